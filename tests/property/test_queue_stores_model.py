@@ -15,7 +15,7 @@ from tests.reference.queue_model import LATER, Message, QueueModel
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.postgres import PostgresStore
-from zmqcluster.stores.queues.database import MessageBatch
+from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.records import FAILED, HANDLED, PAUSED, WAITING, NewMessage, QueueDefinition, TaskOutcome
 from zmqcluster.stores.queues.retention import delete_step
@@ -130,9 +130,9 @@ class Comparison:
         await self.send(self.commit_batch, MessageBatch(scope, "publisher", version, messages, queues), len(known))
 
     async def commit_batch(self, batch, known_count):
-        new = await self.database.append(batch)
+        appended = await self.database.run(batch)
         if known_count < sum(each.definition.scope == batch.scope for each in self.model.queues.values()):
-            assert new is None
+            assert appended is None
             return
         [rows] = await self.database.read((MESSAGES, {}))
         numbers = {(scope, topic, message_id): number for number, scope, topic, message_id, _ in rows}
@@ -141,7 +141,7 @@ class Comparison:
             message = Message(batch.scope, each.topic, each.id, each.value, self.model.now_h, each.keep_ms // HOUR_MS)
             if self.model.append(numbers[batch.scope, each.topic, each.id], message):
                 expected.append((each.id, each.topic))
-        assert sorted(new) == sorted(expected)
+        assert sorted(appended.new) == sorted(expected)
 
     # --- turns
 

@@ -95,8 +95,8 @@ def test_sqlite_answers_as_the_store_in_memory(
     async def main(path: Path) -> None:
         store = SqliteStore(path)
         try:
-            store._reader().execute("PRAGMA synchronous=OFF")
-            store._reader().setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, values_max)
+            store._executor.reader().execute("PRAGMA synchronous=OFF")
+            store._executor.reader().setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, values_max)
             expected = await answers(MemoryStore(), batches, ranges, inboxes)
             assert await answers(store, batches, ranges, inboxes) == expected
         finally:

@@ -101,7 +101,7 @@ def test_child_that_is_forked_during_a_commit_of_the_store_can_enqueue(queues):
             time.sleep(0.1)
         async def main():
             store = SqliteStore(STORE)
-            await store._run(store._write, write_slowly)
+            await store._executor.write(write_slowly)
             await store.close()
         threading.Thread(target=asyncio.run, args=[main()]).start()
         has_begun.wait()

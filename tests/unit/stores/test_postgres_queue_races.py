@@ -12,7 +12,8 @@ import pytest
 from tests.support.postgres_server import WITHIN_S, new_database, sql
 from tests.support.running import until
 from zmqcluster.stores.postgres import PostgresStore
-from zmqcluster.stores.queues.database import MessageBatch, NotCommitted
+from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.database import NotCommitted
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.records import HANDLED, PAUSED, NewMessage, QueueDefinition, TaskOutcome
 from zmqcluster.stores.queues.repairs import drop_failed
@@ -109,12 +110,12 @@ def append(*ids):
 
     async def step(database):
         messages = [NewMessage(each, "t", 0, "", b"v") for each in ids]
-        new = None
-        while new is None:
+        appended = None
+        while appended is None:
             version, queues = await read_scope(database, "s")
             matching = {"t": [each.id for each in queues.values()]}
-            new = await database.append(MessageBatch("s", "publisher", version, messages, matching))
-        return new
+            appended = await database.run(MessageBatch("s", "publisher", version, messages, matching))
+        return appended.new
 
     return step
 

@@ -7,7 +7,7 @@ from contextlib import closing
 import psycopg
 
 from tests.support.postgres_server import new_database
-from zmqcluster.stores.postgres import queue_database as postgres
+from zmqcluster.stores.postgres import queue_connection as postgres
 from zmqcluster.stores.postgres.migration_sql import create_store
 from zmqcluster.stores.queues import cancelling, definitions, progress, repairs, retention, summary, turns
 from zmqcluster.stores.queues.database import Sql
@@ -118,7 +118,8 @@ def reads_in(plan):
 
 def test_plans_of_postgres():
     def reads_of(text):
-        statement, names = postgres._translated(text)
+        template, names = postgres._template_of(text)
+        statement = (template % {name.encode(): b"$%d" % number for number, name in enumerate(names, 1)}).decode()
         types = [TYPES.get(name, "bigint") for name in names] or ["bigint"]
         connection.execute(f"PREPARE examined({', '.join(types)}) AS {statement}")
         [([explained],)] = connection.execute(
@@ -129,7 +130,7 @@ def test_plans_of_postgres():
 
     with psycopg.connect(new_database(), prepare_threshold=None) as connection:
         connection.execute(create_store())
-        connection.execute("SELECT " + postgres.PLANS.replace("$1", "'off'"))
+        connection.execute(postgres.OF_SESSION)
         assert_plans(reads_of)
         connection.execute("ANALYZE zmqcluster_tasks, zmqcluster_messages")
         assert_plans(reads_of)

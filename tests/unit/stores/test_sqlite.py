@@ -150,10 +150,10 @@ def test_a_file_that_becomes_read_only_delays_changes(tmp_path: Path) -> None:
     async def main() -> None:
         store = SqliteStore(tmp_path / "s.db")
         assert await store.save([change("a", 0, b"1")]) == [True]
-        store._reader().execute("PRAGMA query_only = 1")  # as when the kernel remounts a disk with errors
+        store._executor.reader().execute("PRAGMA query_only = 1")  # as when the kernel remounts a disk with errors
         with pytest.raises(OSError, match="readonly"):
             await store.save([change("a", 0, b"2")])
-        store._reader().execute("PRAGMA query_only = 0")
+        store._executor.reader().execute("PRAGMA query_only = 0")
         assert await store.save([change("a", 0, b"2")]) == [True]
         await store.close()
 

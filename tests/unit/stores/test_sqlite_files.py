@@ -16,8 +16,8 @@ import pytest
 
 from tests.unit.stores.test_sqlite import small_disk
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.sqlite import executor
 from zmqcluster.stores.sqlite import pin as sqlite_pin
-from zmqcluster.stores.sqlite import store as sqlite
 from zmqcluster.stores.sqlite.file import SqliteFile
 from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
@@ -47,7 +47,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture(autouse=True)
 def never_idle(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sqlite, "IDLE_S", 3600.0)
+    monkeypatch.setattr(executor, "IDLE_S", 3600.0)
 
 
 def elsewhere(path: Path, query: str = STATE) -> str:
@@ -137,7 +137,7 @@ def test_a_log_that_is_deleted_under_two_nodes_loses_nothing(path: Path, caplog:
 
 
 def test_the_file_of_an_idle_store_is_complete(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sqlite, "IDLE_S", 0.02)
+    monkeypatch.setattr(executor, "IDLE_S", 0.02)
 
     async def main() -> None:
         store = SqliteStore(path)

@@ -29,7 +29,7 @@ async def steps_among(count: int, store: SqliteStore, *, is_analyzed: bool) -> d
     keys = [Key(KIND, f"{number:08}") for number in range(count)]
     await store.save([indexed(at(b"k"), key) for key in keys])
     if is_analyzed:
-        store._reader().execute("ANALYZE")
+        store._executor.reader().execute("ANALYZE")
     middle = keys[count // 2]
     page = WHOLE._replace(start=b"k", end=b"k\0", count_max=9, after=(b"k", middle.name))
     repair = Repair(middle.name, (await load(store, middle)).revision, at(b"z"))
@@ -48,7 +48,7 @@ async def steps_among(count: int, store: SqliteStore, *, is_analyzed: bool) -> d
     }
     steps = dict.fromkeys(requests, 0)
     for name, request in requests.items():
-        store._reader().set_progress_handler(lambda name=name: steps.update({name: steps[name] + 1}), 1)
+        store._executor.reader().set_progress_handler(lambda name=name: steps.update({name: steps[name] + 1}), 1)
         await request
     return steps
 
@@ -65,7 +65,7 @@ def test_requests_cost_the_same_among_many_equal_keys(tmp_path: Path, is_analyze
 def test_entries_add_two_statements_to_a_batch(tmp_path: Path) -> None:
     async def main(store: SqliteStore) -> None:
         keys, statements = [Key(KIND, str(number)) for number in range(64)], []
-        store._reader().set_trace_callback(statements.append)
+        store._executor.reader().set_trace_callback(statements.append)
         for entries in ({}, at(b"k")):
             await store.save([indexed(entries, key) for key in keys])
         assert sum("zmqcluster_rows" in each for each in statements) == 2
@@ -81,7 +81,7 @@ def test_large_state_is_of_the_same_commit_as_its_entry(tmp_path: Path) -> None:
 
     async def main(store: SqliteStore) -> None:
         await store.save([indexed(at(b"k"), state=bytes(5_000))])
-        store._reader().set_trace_callback(change_before_loading)
+        store._executor.reader().set_trace_callback(change_before_loading)
         for expected in (bytes(5_000), b"\0"):
             assert (await store.read_index(WHOLE))[1].items[0].saved.state == expected
 
@@ -115,7 +115,7 @@ def test_commits_continue_during_long_counts_and_the_log_starts_over(
     async def main(store: SqliteStore) -> None:
         await store.write_catalog(KIND, None, FIRST)
         await store.save([indexed(at(b"a", b"b", b"c"))])
-        store._long_reader()._database.create_function("hex", 1, held_hex)
+        store._executor._long_reader()._database.create_function("hex", 1, held_hex)
         frames = []
         for number in range(5):
             counting = asyncio.create_task(store.count_index(WHOLE))
@@ -123,7 +123,7 @@ def test_commits_continue_during_long_counts_and_the_log_starts_over(
             assert await store.save([indexed(at(b"d"), Key(KIND, str(number)))]) == [True]
             await asyncio.to_thread(meeting.wait)
             assert await counting == (FIRST, 3 + number)
-            frames.append(store._open()._pin.index().frames_count)
+            frames.append(store._executor._opened()._pin.index().frames_count)
         assert frames[-1] == frames[0]
 
     using(tmp_path / "s.db", main)
@@ -139,7 +139,7 @@ def test_close_ends_a_long_query_and_those_that_wait(tmp_path: Path) -> None:
 
     async def main() -> None:
         store = SqliteStore(tmp_path / "s.db")
-        queries = asyncio.gather(store._run_long(endless), store.count_states(KIND), return_exceptions=True)
+        queries = asyncio.gather(store._executor.read_long(endless), store.count_states(KIND), return_exceptions=True)
         assert await asyncio.to_thread(has_begun.wait, 30)
         await store.close()
         assert [type(each) for each in await queries] == [OSError, OSError]
@@ -176,7 +176,7 @@ def test_names_with_nul_are_paged_repaired_and_forgotten(tmp_path: Path, encodin
         repairs = [Repair("a\0", found[2].saved.revision, at())]
         assert await store.write_catalog(KIND, None, FIRST, repairs) == [True]
         await store.save([change("a", 0, None, Key(KIND, "a\0b"))])
-        store._reader().execute("DELETE FROM zmqcluster_state")
+        store._executor.reader().execute("DELETE FROM zmqcluster_state")
         assert (await all_of(store.orphans(KIND)), await store.catalogs()) == (["\0", "a", "a\0\0"], {KIND: FIRST})
 
     using(tmp_path / "s.db", main)
@@ -206,9 +206,7 @@ def test_view_leaves_out_incomplete_and_built_in_indexes(tmp_path: Path) -> None
     columns = '{"city": "Zürich", "total": 12345678901234567890.10}'
     entries = at(b"k", columns=columns.encode()) | at(b"k", index_name="by_age") | at(b"k", index_name="zc.jobs")
     catalog = json.dumps({"indexes": {"by_city": {"status": "complete"}, "by_age": {"status": "building"}}})
-    using(
-        tmp_path / "s.db", lambda store: store.write_catalog(KIND, None, catalog, [Repair(KEY.name, 0, entries)])
-    )
+    using(tmp_path / "s.db", lambda store: store.write_catalog(KIND, None, catalog, [Repair(KEY.name, 0, entries)]))
     with closing(sqlite3.connect(tmp_path / "s.db")) as database:
         assert database.execute("SELECT * FROM zmqcluster_index").fetchall() == [(KIND, "by_city", KEY.name, columns)]
         with pytest.raises(sqlite3.OperationalError, match="is a view"):

@@ -52,14 +52,14 @@ async def steps_among(count: int, store: SqliteStore) -> dict[str, int]:
         "consume": store.save([row_change(1, key=Key("immediate", "x"), consumed=[keys[-1]])]),
         "lives": all_of(store.lives(KEY.kind)),
         "remove": store.remove_life(KEY, LIFE, 9, 2**62),
-        "list rows": store._run(store._read, row_reads.rows_of, KEY, LIFE, StoredRow("log", keys[-9], b"")),
-        "list mail": store._run(store._read, row_reads.letters, None, None, sent[-9]),
+        "list rows": store._executor.read(row_reads.rows_of, KEY, LIFE, StoredRow("log", keys[-9], b"")),
+        "list mail": store._executor.read(row_reads.letters, None, None, sent[-9]),
         **{f"inboxes {kind}": all_of(store.inboxes(kind, 5)) for kind in ("delayed", "parked")},
         **{f"mail {kind}": store.read_mail([InboxRange(Key(kind, "x"), 5, 9, keys[-90])]) for kind in DUE_MS},
     }
     steps = dict.fromkeys(requests, 0)
     for name, request in requests.items():
-        store._reader().set_progress_handler(lambda name=name: steps.update({name: steps[name] + 1}), 1)
+        store._executor.reader().set_progress_handler(lambda name=name: steps.update({name: steps[name] + 1}), 1)
         await request
     return steps
 
@@ -72,7 +72,7 @@ def test_requests_cost_the_same_among_many_rows_and_letters(tmp_path: Path) -> N
 def test_statements_are_few_and_a_plain_batch_uses_no_new_table(tmp_path: Path) -> None:
     async def main(store: SqliteStore) -> None:
         keys, statements = [Key("donors", str(number)) for number in range(64)], []
-        store._reader().set_trace_callback(statements.append)
+        store._executor.reader().set_trace_callback(statements.append)
         await store.save([change("a", 0, b"1", key) for key in keys])
         assert [each for each in statements if "zmqcluster_" in each.replace("zmqcluster_state", "")] == []
         await store.save([row_change(1, key=key, written=put(b"k"), sent=[letter(b"1", key)]) for key in keys])
@@ -131,10 +131,11 @@ def test_file_of_the_program_in_utf_16_has_rows_and_mail(tmp_path: Path) -> None
 def test_number_of_a_forgotten_server_goes_with_its_tombstone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main(store: SqliteStore) -> None:
         await store.save([change("a", 0, b"1", key) for key in (KEY, OTHER_KEY)])
-        store._reader().executemany("INSERT INTO zmqcluster_numbers VALUES (?, ?, 'a', 1)", [KEY, OTHER_KEY])  # as 0.2
+        as_in_0_2 = "INSERT INTO zmqcluster_numbers VALUES (?, ?, 'a', 1)"
+        store._executor.reader().executemany(as_in_0_2, [KEY, OTHER_KEY])
         monkeypatch.setattr(sql_rows, "TOMBSTONE_MS", -1)
         await store.save([change("tool", 0, None)])
-        assert store._reader().execute("SELECT name FROM zmqcluster_numbers").fetchall() == [(OTHER_KEY.name,)]
+        assert store._executor.reader().execute("SELECT name FROM zmqcluster_numbers").fetchall() == [(OTHER_KEY.name,)]
 
     using(tmp_path / "s.db", main)
 
@@ -228,7 +229,7 @@ def test_short_inboxes_equal_those_of_the_general_query(tmp_path: Path, monkeypa
 
     async def main(store: SqliteStore) -> None:
         await store.save([row_change(1, sent=sent)])
-        assert any(row_reads.read_short_inboxes(store._reader(), ranges))
+        assert any(row_reads.read_short_inboxes(store._executor.reader(), ranges))
         pages = await store.read_mail(ranges)
         monkeypatch.setattr(row_reads, "read_short_inboxes", lambda *_: None)
         assert pages == await store.read_mail(ranges)

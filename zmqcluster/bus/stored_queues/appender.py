@@ -18,7 +18,8 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.stores.queues.database import MessageBatch, NotCommitted
+from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted
 from zmqcluster.stores.queues.definitions import read_scope
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
@@ -153,8 +154,8 @@ class Appender:
         messages = [pending.message for pending in batch]
         queues = {topic: matcher.matching(topic) for topic in dict.fromkeys(each.topic for each in messages)}
         try:
-            new = await self.queues.store.synced.append(
-                MessageBatch(self._scope, self._publisher, self._version, messages, queues)
+            new = await self.queues.store.synced.run(
+                MessageBatch(self._scope, self._publisher, self._version, messages, queues), SHORT_LOCK_S
             )
         except (NotCommitted, ConfigError):
             _on_rolled_back(batch)
@@ -165,7 +166,7 @@ class Appender:
             return
         self.queues.wakeups.wake({queue for matching in queues.values() for queue in matching})
         self.queues.note_enqueued(self._scope, queues)
-        self._confirm(batch, set(new))
+        self._confirm(batch, set(new.new))
 
     async def _read_definitions(self) -> QueueMatcher:
         await self.queues.open(self._scope)

@@ -21,7 +21,15 @@ from zmqcluster.stores.postgres.shared_reads import SharedReads
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import Row
 
-__all__ = ["PostgresClient"]
+__all__ = [
+    "ANSWER_S_MAX",
+    "LATE_S",
+    "LOCKED_TABLE",
+    "PostgresClient",
+    "close_after_failover",
+    "connect_to_primary",
+    "prepare_session",
+]
 
 LATE_S = 1.0
 ANSWER_S_MAX = 10.0  # without a byte sent or received, for a small request
@@ -31,6 +39,12 @@ SELECT relname::text, coalesce(pid, 0) FROM pg_locks JOIN pg_class c ON c.oid = 
 WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
     AND relname ~ '^zmqcluster_' AND pg_table_is_visible(c.oid) AND locktype = 'relation'
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+""")
+# The server keeps the locks of a client that is cut off until it notices, which by default takes two hours. These
+# settings make that 8 s. They do nothing on a Unix socket.
+DETECT_LOST_CLIENT = Statement("""
+SELECT set_config('tcp_keepalives_idle', '3', false), set_config('tcp_keepalives_interval', '1', false),
+    set_config('tcp_keepalives_count', '5', false), set_config('tcp_user_timeout', '8000', false)
 """)
 # Why a server refuses a connection until somebody corrects the URL or the database. libpq has no error codes for these.
 REFUSED = re.compile(
@@ -85,12 +99,13 @@ class PostgresClient:
 
     async def _transact_in_turn(self, statements: Sequence[Statement], bytes_max: float = math.inf) -> list[list[Row]]:
         is_prepared = self._connection is not None
-        connection = self._connection = self._connection or await self._connect()
+        connection = self._connection or await connect_to_primary(self._url, was_connected=self._was_connected)
+        self._connection = connection
         self._watch = asyncio.get_running_loop().call_later(LATE_S, self._on_late, connection)
         connection.limit_silence(ANSWER_S_MAX)
         try:
             if not is_prepared:
-                self._has_rows = await prepare_tables(connection, only_reads=self._only_reads())
+                self._has_rows = await prepare_session(connection, only_reads=self._only_reads())
                 is_prepared = self._was_connected = True
             return await self._transact(connection, statements, bytes_max) if statements else []
         except BaseException as error:
@@ -117,23 +132,34 @@ class PostgresClient:
                 return await self._transact(connection, statements, bytes_max)
         return answers
 
-    async def _connect(self) -> Connection:
-        try:
-            return await PrimarySearch(self._url).connect()
-        except OSError as error:
-            if self._was_connected or not REFUSED.search(str(error)):
-                raise
-            raise Rejected(f"the server refuses this node: {error}", "") from None
-
     def _on_late(self, connection: Connection) -> None:
-        self._watch = asyncio.create_task(self._close_after_failover(connection))
+        self._watch = asyncio.create_task(close_after_failover(connection, self._url))
 
-    async def _close_after_failover(self, connection: Connection) -> None:
-        while True:
-            with suppress(OSError, Rejected):  # there is no other primary, so the transaction waits until its timeout
-                primary = await PrimarySearch(self._url).connect()
-                primary.close()
-                if primary.server != connection.server:
-                    connection.close("no answer, and another server has become the primary")
-                    return
-            await asyncio.sleep(LATE_S)
+
+async def prepare_session(connection: Connection, *, only_reads: bool) -> bool:
+    """Prepare a new connection for its first transaction. See ``prepare_tables`` for the result and the errors."""
+    if connection.is_direct:  # the session behind a pooler is not ours, and its socket leads to the pooler
+        await connection.transact(DETECT_LOST_CLIENT)
+    return await prepare_tables(connection, only_reads=only_reads)
+
+
+async def connect_to_primary(url: PostgresUrl, *, was_connected: bool) -> Connection:
+    """Raises OSError, or Rejected if the server refuses a client that it has never accepted."""
+    try:
+        return await PrimarySearch(url).connect()
+    except OSError as error:
+        if was_connected or not REFUSED.search(str(error)):
+            raise
+        raise Rejected(f"the server refuses this node: {error}", "") from None
+
+
+async def close_after_failover(connection: Connection, url: PostgresUrl) -> None:
+    """Search for the primary until cancelled, and close the connection if that is another server."""
+    while True:
+        with suppress(OSError, Rejected):  # there is no other primary, so the transaction waits until its timeout
+            primary = await PrimarySearch(url).connect()
+            primary.close()
+            if primary.server != connection.server:
+                connection.close("no answer, and another server has become the primary")
+                return
+        await asyncio.sleep(LATE_S)

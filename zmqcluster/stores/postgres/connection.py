@@ -25,7 +25,16 @@ from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, bytes_in, encode, rows_in, type_of
 from zmqcluster.support.forks import close_on_fork, fork_lock
 
-__all__ = ["ROWS_PER_TURN", "Connection", "Rejected", "Statement"]
+__all__ = [
+    "DRAIN_S",
+    "ROWS_PER_TURN",
+    "Connection",
+    "Rejected",
+    "Statement",
+    "error_of",
+    "is_about_policies",
+    "transfer_s",
+]
 
 
 class Statement(NamedTuple):
@@ -79,34 +88,34 @@ class Connection:
         self._numbers = count()  # for these names
         conninfo = make_conninfo("", **parameters).encode()
         with fork_lock:
-            self._pq = pq.PGconn.connect_start(conninfo)
+            self.pq = pq.PGconn.connect_start(conninfo)
             close_on_fork(self)  # or the server would not see it close, and would keep the locks of its transaction
         sources: set[str] = set()  # functions of the server that have sent a warning: its text depends on the locale
-        self._pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
-        self._warning_sources = sources
+        self.pq.notice_handler = lambda notice: sources.add(_field(notice, pq.DiagnosticField.SOURCE_FUNCTION))
+        self.warning_sources = sources
 
     def fileno(self) -> int:
         """Return the socket; -1 if there is none."""
         try:
-            return self._pq.socket
+            return self.pq.socket
         except psycopg.OperationalError:
             return -1
 
     @property
     def is_idle(self) -> bool:
         """Whether it is open, and outside a transaction."""
-        return not self._closed_because and self._pq.transaction_status == pq.TransactionStatus.IDLE
+        return not self._closed_because and self.pq.transaction_status == pq.TransactionStatus.IDLE
 
     async def open(self) -> None:
         """Connect and log in. Raises OSError."""
         status: int = pq.PollingStatus.WRITING
         while status != pq.PollingStatus.OK:
-            if self._pq.status == pq.ConnStatus.BAD:
-                raise OSError(" ".join(self._pq.error_message.decode(errors="replace").split()))
-            await self._wait(reads=status == pq.PollingStatus.READING, writes=status == pq.PollingStatus.WRITING)
-            status = self._pq.connect_poll()
-        self._pq.nonblocking = 1
-        self._pq.enter_pipeline_mode()
+            if self.pq.status == pq.ConnStatus.BAD:
+                raise OSError(" ".join(self.pq.error_message.decode(errors="replace").split()))
+            await self.wait(reads=status == pq.PollingStatus.READING, writes=status == pq.PollingStatus.WRITING)
+            status = self.pq.connect_poll()
+        self.pq.nonblocking = 1
+        self.pq.enter_pipeline_mode()
 
     def limit_silence(self, silence_s_max: float) -> None:
         """From now on, fail a small request that makes no progress for this long."""
@@ -123,25 +132,24 @@ class Connection:
         """
         settings = self._settings
         transaction = [BEGIN, *settings, *statements, *_ending_of(statements)]
-        self._warning_sources.clear()
+        self.warning_sources.clear()
         results = await self._exchange(transaction, bytes_max)
         if failed := _failed(results):
-            error = _error_of(failed)
-            if self._pq.transaction_status == pq.TransactionStatus.INERROR:
+            error = error_of(failed)
+            if self.pq.transaction_status == pq.TransactionStatus.INERROR:
                 await self._exchange([ROLLBACK])
-            if _is_about_policies(failed) and ALLOW_OPEN_POLICIES not in settings:
+            if is_about_policies(failed) and ALLOW_OPEN_POLICIES not in settings:
                 self._settings = [SETTINGS, ALLOW_OPEN_POLICIES]
                 return await self.transact(*statements, bytes_max=bytes_max)
             raise error
-        if "SyncRepWaitForLSN" in self._warning_sources:  # PostgreSQL reports such a commit as a success
-            raise OSError(UNREPLICATED)
-        self._note_server(results[1])
+        self.check_replicated()
+        self._note_settings(results[1])
         return await _decoded(results[1 + len(settings) :][: len(statements)])
 
     async def execute(self, statement: Statement) -> None:
         """Run a statement that cannot be part of a transaction. Raises as ``transact``."""
         if failed := _failed(await self._exchange([statement])):
-            raise _error_of(failed)
+            raise error_of(failed)
 
     async def fetch(self, *statements: Statement) -> list[Row]:
         """As ``transact``, and return the rows of the last statement."""
@@ -151,18 +159,27 @@ class Connection:
         """Close the socket at once. A transaction that waits for its answer raises OSError."""
         self._closed_because = self._closed_because or because
         self._end_wait()
-        self._pq.finish()
+        self.pq.finish()
 
-    def _note_server(self, settings: PGresult) -> None:
-        self.server = int.from_bytes(settings.get_value(0, 0) or b"")
-        self.is_direct = int.from_bytes(settings.get_value(0, 2) or b"") == self._pq.backend_pid
-        if settings.get_value(0, 1) != b"\0" and self._needs_primary:
+    def check_replicated(self) -> None:
+        """Raise OSError if the last commit did not wait for its standby. PostgreSQL reports that as a success."""
+        if "SyncRepWaitForLSN" in self.warning_sources:
+            raise OSError(UNREPLICATED)
+
+    def note_server(self, start_time: bytes, *, is_standby: bool) -> None:
+        """Remember which server has answered. Raises OSError if that is a standby, and a primary is needed."""
+        self.server = int.from_bytes(start_time)
+        if is_standby and self._needs_primary:
             raise OSError(STANDBY)
+
+    def _note_settings(self, settings: PGresult) -> None:
+        self.is_direct = int.from_bytes(settings.get_value(0, 2) or b"") == self.pq.backend_pid
+        self.note_server(settings.get_value(0, 0) or b"", is_standby=settings.get_value(0, 1) != b"\0")
 
     async def _exchange(self, statements: list[Statement], left_bytes: float = math.inf) -> list[PGresult]:
         """Return the result of each statement, which is in its position unless one has failed."""
         results: list[PGresult] = []
-        is_busy, get_result = self._pq.is_busy, self._pq.get_result
+        is_busy, get_result = self.pq.is_busy, self.pq.get_result
         try:
             silence_s, preparing = self._send(statements)
             await self._receive(silence_s, silence_s)
@@ -175,7 +192,7 @@ class Connection:
                         return results
                     if left_bytes < math.inf and result.status == pq.ExecStatus.TUPLES_OK:
                         if left_bytes < 0:
-                            result = self._pq.make_empty_result(DROPPED)
+                            result = self.pq.make_empty_result(DROPPED)
                         left_bytes -= bytes_in(result)
                     results.append(result)
             problem = "the server closed the connection"
@@ -201,13 +218,13 @@ class Connection:
             if name is None and self.is_direct and (values or text in IN_EACH_COMMIT):
                 name = self._prepared[text] = b"zmqcluster_%d" % next(self._numbers)
                 preparing[position + len(preparing)] = text
-                self._pq.send_prepare(name, text.encode(), list(map(type_of, values)))
+                self.pq.send_prepare(name, text.encode(), list(map(type_of, values)))
             if name:
-                self._pq.send_query_prepared(name, fields, formats, BINARY)
+                self.pq.send_query_prepared(name, fields, formats, BINARY)
             else:
-                self._pq.send_query_params(text.encode(), fields, list(map(type_of, values)), formats, BINARY)
-        self._pq.pipeline_sync()
-        return silence_s + min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN, preparing
+                self.pq.send_query_params(text.encode(), fields, list(map(type_of, values)), formats, BINARY)
+        self.pq.pipeline_sync()
+        return silence_s + transfer_s(sent_bytes), preparing
 
     def _note_prepared(self, preparing: dict[int, str], results: list[PGresult]) -> None:
         """Remove the results of successful preparations, which outlast a rollback, and forget the other names."""
@@ -224,19 +241,19 @@ class Connection:
         has begun, it is therefore asked again after pauses that double.
         """
         left_s = silence_s
-        while (has_unsent := bool(self._pq.flush())) or self._pq.is_busy():
-            if await self._wait(reads=True, writes=has_unsent, within_s=min(pause_s, left_s)):
+        while (has_unsent := bool(self.pq.flush())) or self.pq.is_busy():
+            if await self.wait(reads=True, writes=has_unsent, within_s=min(pause_s, left_s)):
                 pause_s, left_s = DRAIN_S, silence_s
             elif left_s > 0:
                 pause_s, left_s = 2 * pause_s, left_s - pause_s
             else:
                 raise Unfinished(f"no answer within {silence_s:.3g} s")
-            self._pq.consume_input()
+            self.pq.consume_input()
 
-    async def _wait(self, *, reads: bool, writes: bool, within_s: float = math.inf) -> bool:
+    async def wait(self, *, reads: bool, writes: bool, within_s: float = math.inf) -> bool:
         """Return whether the socket has become ready. The loop watches it only meanwhile: libpq may replace it."""
         loop = asyncio.get_running_loop()
-        socket, ready = self._waiting = self._pq.socket, loop.create_future()
+        socket, ready = self._waiting = self.pq.socket, loop.create_future()
         timer = loop.call_later(within_s, self._end_wait, False) if within_s < math.inf else None
         try:
             if reads:
@@ -259,6 +276,11 @@ class Connection:
             ready.get_loop().remove_writer(socket)
             if not ready.done():
                 ready.set_result(is_ready)
+
+
+def transfer_s(sent_bytes: int) -> int:
+    """Return how much longer the socket may be silent after a request of this size."""
+    return min(sent_bytes, BUFFERED_BYTES_MAX) // LINK_BYTES_PER_S_MIN
 
 
 def _ending_of(statements: Sequence[Statement]) -> list[Statement]:
@@ -295,13 +317,13 @@ def _failed(results: list[PGresult]) -> PGresult | None:
     return None
 
 
-def _is_about_policies(result: PGresult) -> bool:
+def is_about_policies(result: PGresult) -> bool:
     return _field(result, pq.DiagnosticField.SOURCE_FUNCTION) == row_security.SOURCE
 
 
-def _error_of(result: PGresult) -> OSError | Rejected:
+def error_of(result: PGresult) -> OSError | Rejected:
     message, sqlstate = _field(result, pq.DiagnosticField.MESSAGE_PRIMARY), _field(result, pq.DiagnosticField.SQLSTATE)
-    if _is_about_policies(result):
+    if is_about_policies(result):
         message = f"{message}. {row_security.HIDDEN_ROWS}"
     severity = _field(result, pq.DiagnosticField.SEVERITY_NONLOCALIZED)
     return error_for(message, sqlstate, ends_session=severity != "ERROR")

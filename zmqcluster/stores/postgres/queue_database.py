@@ -1,114 +1,110 @@
-"""The ``QueueDatabase`` of PostgreSQL. See stores/queues/database.py for the dialect of its statements."""
+"""The ``QueueDatabase`` of PostgreSQL. An event loop hands its transactions to a thread.
+
+So a handler that blocks the loop cannot stop a transaction halfway.
+"""
 
 from __future__ import annotations
 
-import re
-from functools import cache
-from typing import Any
+import asyncio
+import threading
+from collections.abc import Callable
+from typing import TypeVar
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.postgres.client import PostgresClient
-from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.client import ANSWER_S_MAX
 from zmqcluster.stores.postgres.failures import Rejected, RolledBack
-from zmqcluster.stores.postgres.statement_parts import REPLICATED
+from zmqcluster.stores.postgres.queue_connection import QueueConnection
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, columns_of
-from zmqcluster.stores.queues.database import VERSION, MessageBatch, NotCommitted, Query, Rows, scope_lock_key
+from zmqcluster.stores.queues.database import NotCommitted, Query, Rows, Transact, Transaction
+from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["PostgresQueueDatabase"]
 
-PARAMETER = re.compile(r"(?<!:):([a-z_]+)")
-NOW_MS = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"
-# As BY_INDEX of statement_parts.py. A merge or a hash might read all messages for one task.
-PLANS = """
-    set_config('enable_seqscan', $1, true), set_config('enable_bitmapscan', $1, true),
-    set_config('enable_mergejoin', $1, true), set_config('enable_hashjoin', $1, true),
-    set_config('enable_material', $1, true), set_config('enable_sort', $1, true), set_config('jit', $1, true),
-    set_config('plan_cache_mode', 'force_generic_plan', true)
-"""
-SYNCED = Statement(f"SELECT WHERE num_nulls({PLANS}) > 0", ["off"])
-UNSYNCED = Statement(f"SELECT WHERE num_nulls({PLANS}, set_config('synchronous_commit', $1, true)) > 0", ["off"])
-
-SHARE_LOCK = "SELECT pg_advisory_xact_lock_shared(:key)"
-APPEND = f"""
-WITH new AS (
-    INSERT INTO zmqcluster_messages (scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
-    SELECT :scope, :publisher, :now_ms, CASE WHEN topic = ANY(:matched) THEN 'matched' ELSE 'unmatched' END,
-        id, topic, :now_ms + keep_ms, headers, value
-    FROM unnest(:ids, :topics, :keeps_ms, :headers, :values) AS given(id, topic, keep_ms, headers, value)
-    WHERE ({VERSION}) = :version
-    ON CONFLICT (id, topic, scope) DO NOTHING RETURNING number, id, topic
-), tasks AS (
-    INSERT INTO zmqcluster_tasks (number, queue)
-    SELECT number, queue FROM new JOIN unnest(:matched, :queues) AS matches(topic, queue) USING (topic)
-)
-SELECT id, topic FROM new UNION ALL SELECT NULL, NULL WHERE ({VERSION}) <> :version
-"""
-STALE_VERSION = [(None, None)]
+T = TypeVar("T")
 
 
 class PostgresQueueDatabase:
+    can_block = True
+
     def __init__(self, url: PostgresUrl, *, is_synced: bool) -> None:
         self._url = url
-        self._client = PostgresClient(url, only_reads=lambda: True)  # which creates no tables
-        self._settings = SYNCED if is_synced else UNSYNCED
+        self._is_synced = is_synced
+        self._thread = DaemonThreads(1, "zmqcluster-queues")
+        self._in_use = threading.Lock()
+        self._connection: QueueConnection | None = None
+        self._was_connected = False
         self._is_closed = False
 
     async def write(self, *queries: Query) -> list[Rows]:
-        return await self._transact(*[_statement(getattr(text, "postgres", text), values) for text, values in queries])
+        return await self._in_thread(lambda transact: transact(*queries))
 
     read = write
 
-    async def append(self, batch: MessageBatch) -> Rows | None:
-        matches = [(topic, queue) for topic, queues in batch.queues.items() for queue in queues]
-        columns = columns_of(batch.messages, (TEXT, TEXT, BIGINT, TEXT, BYTEA)) + columns_of(matches, (TEXT, BIGINT))
-        values: dict[str, Any] = {"scope": batch.scope, "publisher": batch.publisher, "version": batch.version}
-        values.update(
-            zip(("ids", "topics", "keeps_ms", "headers", "values", "matched", "queues"), columns, strict=True)
-        )
-        _, new = await self.write((SHARE_LOCK, {"key": scope_lock_key(batch.scope)}), (APPEND, values))
-        if new == STALE_VERSION:
-            return None
-        if not new:  # nothing was written, and a synchronous standby may still lack the commits that it has seen
-            return await self._append_replicated(batch, values)
-        return new
+    async def run(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+        return await self._in_thread(transaction.run_on_postgres)
 
-    async def _append_replicated(self, batch: MessageBatch, values: dict[str, Any]) -> Rows | None:
-        """Repeat the append in a transaction that waits for the standbys. There may have been a failover meanwhile."""
-        lock = _statement(SHARE_LOCK, {"key": scope_lock_key(batch.scope)})
-        _, new, _ = await self._transact(lock, _statement(APPEND, values), REPLICATED)
-        return None if new == STALE_VERSION else new
+    def run_blocking(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+        self._check_open()
+        return self._call(transaction.run_on_postgres)
 
     async def close(self) -> None:
+        """It does not wait: a transaction that has been started closes the connection at its end."""
         self._is_closed = True
-        self._client.close()
+        self._thread.shutdown()
+        self._disconnect_unless_used()
 
-    async def _transact(self, *statements: Statement) -> list[Rows]:
-        is_sent = False
+    async def _in_thread(self, work: Callable[[Transact], T]) -> T:
+        self._check_open()
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self._call, work)
+
+    def _call(self, work: Callable[[Transact], T]) -> T:
+        if not self._in_use.acquire(timeout=ANSWER_S_MAX):
+            raise NotCommitted(f"{self._url}: an earlier transaction has not ended within {ANSWER_S_MAX:g} s")
         try:
-            if not self._client.is_connected:
-                await self._client.transact()
-            is_sent = True
-            return (await self._client.transact(self._settings, *statements))[1:]
+            self._connected()  # before ``work`` decides what to send
+            return work(self._transact)
+        finally:
+            self._in_use.release()
+            if self._is_closed:
+                self._disconnect_unless_used()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise NotCommitted(f"{self._url} is closed")
+
+    def _connected(self) -> QueueConnection:
+        if self._connection is None:
+            try:
+                self._connection = QueueConnection(
+                    self._url, is_synced=self._is_synced, was_connected=self._was_connected
+                )
+            except Rejected as error:
+                raise ConfigError(f"{self._url}: {error}") from None
+            except OSError as error:
+                raise NotCommitted(f"{self._url}: {error}") from None
+            self._was_connected = True
+        return self._connection
+
+    def _transact(self, *queries: Query) -> list[Rows]:
+        connection = self._connected()
+        try:
+            return connection.transact(queries)
         except Rejected as error:
             raise ConfigError(f"{self._url}: {error}") from None
         except OSError as error:
-            is_uncertain = is_sent and not isinstance(error, RolledBack)
-            raise (OSError if is_uncertain else NotCommitted)(f"{self._url}: {error}") from None
+            raise (NotCommitted if isinstance(error, RolledBack) else OSError)(f"{self._url}: {error}") from None
         finally:
-            if self._is_closed:  # a transaction that was under way at the close may have connected again
-                self._client.close()
+            if not connection.is_reusable:
+                self._disconnect()
 
+    def _disconnect_unless_used(self) -> None:
+        if self._in_use.acquire(blocking=False):
+            try:
+                self._disconnect()
+            finally:
+                self._in_use.release()
 
-@cache
-def _translated(text: str) -> tuple[str, list[str]]:
-    """Return the statement with numbered parameters, and their names."""
-    text = text.replace(":now_ms", NOW_MS)
-    names = list(dict.fromkeys(PARAMETER.findall(text)))
-    return PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", text), names
-
-
-def _statement(text: str, given: dict[str, Any]) -> Statement:
-    numbered, names = _translated(text)
-    values = [given[name] for name in names]
-    return Statement(numbered, [Array(BIGINT, each) if type(each) is list else each for each in values])
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None

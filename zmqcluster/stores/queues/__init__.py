@@ -5,9 +5,10 @@
     zmqcluster_tasks      a row for each message that a queue has yet to handle. It is written with the message
 
     records.py      what is stored, and what a member asks for
-    database.py     the interface of a connection, and the dialect of the statements
+    database.py     the interface of a connection, and of its transactions
     store.py        ``QueueStore``: migrates the store, and has the connections
     definitions.py  creates a queue, and gives it the messages that are kept
+    appending.py    the transaction of a producer: stores messages with their tasks
     turns.py        the transaction of a member: finish, renew and take
     retention.py    deletes the messages that have expired
     summary.py      counts the messages, and reads those with errors

@@ -1,11 +1,12 @@
-"""``QueueDatabase``: one connection to the tables of stored queues.
+"""``QueueDatabase``: one connection to the tables of stored queues, and the transactions that it runs.
 
-A transaction is a list of statements with no code between them, so that it is one round trip to PostgreSQL. Both
-databases run the same statements. These are written for PostgreSQL, and SQLite, which has one writer, omits the locks.
+Most transactions are a list of statements, which ``read`` and ``write`` take. A statement is one text if both databases
+understand it, and otherwise an ``Sql`` with a text for each. A transaction on the path of every message is instead a
+``Transaction``, which has a function for each database.
 
-    :name             a parameter: an int, a str, or in ``= ANY(:name)`` a list of ints
-    :now_ms           the Unix time by the database's clock, so the clocks of the programs do not matter
-    +number           finds tasks by their message. Before any other column, a plus sign keeps an index from being used
+    :name       a parameter: an int, a str, bytes, or a list. SQLite gets a list as JSON, and PostgreSQL as an array
+    :now_ms     in SQLite, the Unix time in ms. PostgreSQL has NOW_MS, so the clocks of the programs do not matter
+    +column     in SQLite, it keeps an index from being used. PostgreSQL has an index of tasks on (+number, +queue)
 
 The statistics of a queue often say that it is empty. PostgreSQL then takes any index with a column of the condition,
 even as its last, and reads all of it. So each statement must fit only the index that is meant.
@@ -13,10 +14,12 @@ even as its last, and reads all of it. So each statement must fit only the index
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
-from zmqcluster.stores.queues.records import NewMessage, queue_id
+from zmqcluster.stores.queues.records import queue_id
+
+if TYPE_CHECKING:
+    import sqlite3
 
 __all__ = [
     "JOIN_MESSAGE",
@@ -24,16 +27,22 @@ __all__ = [
     "LOCK",
     "MAINTENANCE",
     "NOW_MS",
-    "VERSION",
-    "MessageBatch",
+    "SHORT_LOCK_S",
+    "BytesList",
     "NotCommitted",
     "Query",
     "QueueDatabase",
     "Rows",
     "Sql",
+    "TextList",
+    "Transact",
+    "Transaction",
     "scope_lock_key",
     "within_step",
 ]
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 
 class Sql(NamedTuple):
@@ -43,17 +52,25 @@ class Sql(NamedTuple):
     postgres: str
 
 
+class TextList(list[str]):
+    """A parameter that is an array of text in PostgreSQL. A plain list is an array of integers."""
+
+
+class BytesList(list[bytes]):
+    """A parameter that is an array of binary values in PostgreSQL."""
+
+
 Query = tuple[Sql | str, dict[str, Any]]
 Rows = list[tuple[Any, ...]]
 
+# A producer waits so long for SQLite's lock, and then starts over. So a caller with a short timeout learns the cause.
+SHORT_LOCK_S = 1.0
 STEP_BYTES_MAX = 16 * 2**20
 
 NOW_MS = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"  # for PostgreSQL
 LOCK = Sql(sqlite="", postgres="SELECT pg_advisory_xact_lock(:key)")  # SQLite has only one writer
 # Held by whatever deletes messages, or adds tasks to existing ones. So no task loses its message.
 MAINTENANCE: Query = (LOCK, {"key": queue_id("", "")})
-# All queues of a scope get a new random version when one of them changes.
-VERSION = "SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = :scope LIMIT 1), 0)"
 # For a plain join to the tasks ``t``, or for max(), PostgreSQL would read all of a table that it believes to be empty.
 JOIN_MESSAGE = "CROSS JOIN LATERAL (SELECT * FROM zmqcluster_messages WHERE number = t.number OFFSET 0) AS m"
 LAST_NUMBER = "SELECT coalesce((SELECT number FROM zmqcluster_messages ORDER BY number DESC LIMIT 1), 0)"
@@ -78,24 +95,41 @@ class NotCommitted(OSError):
     """A transaction has certainly had no effect, and a retry may succeed."""
 
 
-class MessageBatch(NamedTuple):
-    """``queues`` has the ids of the queues that match each topic, as of that ``version``."""
+class Transact(Protocol):
+    def __call__(self, *queries: Query) -> list[Rows]:
+        """Commit the statements together in one round trip to PostgreSQL, and return the rows of each. It blocks.
 
-    scope: str
-    publisher: str
-    version: int
-    messages: list[NewMessage]
-    queues: dict[str, list[int]]
+        The server takes no lock before it has the whole request. It does hold its locks while it sends the rows, so
+        read large values in a second call, which takes none.
+        """
+        ...
+
+
+class Transaction(Protocol[T_co]):
+    """A change of the tables, written out for each database. Its methods may be called in any thread."""
+
+    def run_on_sqlite(self, connection: sqlite3.Connection, now_ms: int) -> T_co:
+        """Execute the statements. The connection is in a write transaction, which commits when this returns."""
+        ...
+
+    def run_on_postgres(self, transact: Transact) -> T_co:
+        """Call ``transact``. If it is called twice, an error of the second call says nothing about the first."""
+        ...
 
 
 class QueueDatabase(Protocol):
-    """It connects when necessary, and runs one transaction at a time.
+    """It connects when necessary, and runs one transaction at a time. Every wait for the database has a limit.
+
+    Attributes:
+        can_block: whether it has ``run_blocking``. The database of the test kit works only on the event loop.
 
     Raises:
         NotCommitted: see there.
         OSError: a retry may succeed. The transaction may have been committed, or may still be.
         ConfigError: it was not committed, and somebody has to act.
     """
+
+    can_block: bool
 
     async def read(self, *queries: Query) -> list[Rows]:
         """Return the rows of each query."""
@@ -105,8 +139,19 @@ class QueueDatabase(Protocol):
         """Commit the statements together, and return the rows of each."""
         ...
 
-    async def append(self, batch: MessageBatch) -> Sequence[tuple[str, str]] | None:
-        """Store the messages with their tasks. Return the id and topic of each new one; None for a stale version."""
+    async def run(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+        """Commit the transaction, and return its result. If the caller is cancelled, it may still be committed.
+
+        Args:
+            lock_s: how long it waits for the lock of a SQLite file. The default is 10 s.
+        """
+        ...
+
+    def run_blocking(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+        """``run`` in the calling thread, which must be neither that of an event loop, nor the main thread.
+
+        In the main thread, Ctrl-C could interrupt it while it holds a lock.
+        """
         ...
 
     async def close(self) -> None: ...

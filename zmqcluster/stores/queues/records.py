@@ -70,6 +70,7 @@ class NewMessage(NamedTuple):
     keep_ms: int
     headers: str
     value: bytes
+    delay_ms: int = 0
 
 
 class TaskLease(NamedTuple):

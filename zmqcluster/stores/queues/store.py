@@ -8,7 +8,7 @@ import logging
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.migrations import OLDEST_RELEASE_COUNT, WITH_QUEUES
-from zmqcluster.stores.queues.database import QueueDatabase
+from zmqcluster.stores.queues.database import SHORT_LOCK_S, QueueDatabase
 from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.stores.sqlite.queue_database import MemoryQueueDatabase
 from zmqcluster.stores.sqlite.store import SqliteStore
@@ -84,6 +84,8 @@ def _store_options(store: object) -> list[str]:
 async def _prepare(store: SqlStore, may_migrate: bool) -> str:
     """Return the identity of a store that has the tables, or else "". Close the store, which frees its connection."""
     new_path = store.path if isinstance(store, SqliteStore) and not store.path.exists() else None
+    if isinstance(store, SqliteStore) and may_migrate:
+        store.limit_lock_waits(SHORT_LOCK_S)
     if not may_migrate:
         if new_path is not None:
             return ""

@@ -5,7 +5,7 @@
     state.db-shm    its index, see pin.py
     state.db-lock   see lock.py
 
-Before each request the files on disk are compared with the open ones. One thread uses a connection, and it blocks.
+Before each request the files on disk are compared with the open ones. One thread at a time uses a connection.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from pathlib import Path
 from weakref import WeakSet
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LogBase
+from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
 from zmqcluster.support.system.files import file_system
 
-__all__ = ["IDLE_S", "SqliteFile", "check_log", "disconnect_all", "explained_errors"]
+__all__ = ["IDLE_S", "SqliteFile", "check_log", "disconnect_all", "explain_error", "explained_errors", "is_busy"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -64,21 +64,31 @@ def disconnect_all() -> None:
         file._is_suspended = True
 
 
+def is_busy(error: BaseException) -> bool:
+    """Whether one of SQLite's own locks was taken, as by a connection that does not know the lock file."""
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
+
+
+def explain_error(error: sqlite3.DatabaseError, path: Path, *, was_usable: bool) -> OSError | ConfigError:
+    """Return an OSError if a retry may succeed, and otherwise a ConfigError."""
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    if code in TRANSIENT_ERRORS or (code in ACCESS_ERRORS and was_usable):
+        return OSError(f"{path}: {error}")
+    if code in CORRUPTION:
+        return ConfigError(
+            f"{path} is corrupted, or is not a SQLite file: {error}. Stop the nodes, move {path.name}* aside, and "
+            "restore a backup, or what the command .recover of sqlite3 finds"
+        )
+    return ConfigError(f"{path} cannot be used as a store: {error}")
+
+
 @contextmanager
 def explained_errors(path: Path, *, was_usable: bool = False) -> Iterator[None]:
-    """Turn the errors of SQLite into OSError if a retry may succeed, and otherwise into ConfigError."""
+    """Replace the errors of SQLite by those of ``explain_error``."""
     try:
         yield
     except sqlite3.DatabaseError as error:
-        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-        if code in TRANSIENT_ERRORS or (code in ACCESS_ERRORS and was_usable):
-            raise OSError(f"{path}: {error}") from error
-        if code in CORRUPTION:
-            raise ConfigError(
-                f"{path} is corrupted, or is not a SQLite file: {error}. Stop the nodes, move {path.name}* aside, and "
-                "restore a backup, or what the command .recover of sqlite3 finds"
-            ) from error
-        raise ConfigError(f"{path} cannot be used as a store: {error}") from error
+        raise explain_error(error, path, was_usable=was_usable) from error
 
 
 def check_log(path: Path, lock: LockFile) -> None:
@@ -88,26 +98,35 @@ def check_log(path: Path, lock: LockFile) -> None:
 
 
 class SqliteFile:
-    """Opens ``path``, and creates its tables unless it ``only_reads``. Raises ConfigError, OSError, SQLite's errors."""
+    """Opens ``path``, and creates its tables unless it ``only_reads``. Raises ConfigError, OSError, SQLite's errors.
 
-    def __init__(
-        self, path: Path, *, only_reads: bool = False, is_synced: bool = True, lock_class: type[LockFile] = LockFile
-    ) -> None:
+    Unless it ``waits``, it connects at its first use, and a method that needs a lock which is taken raises LockIsHeld,
+    or an error that ``is_busy``. That method has then changed nothing.
+
+    Attributes:
+        was_usable: whether it has ever been open.
+    """
+
+    def __init__(self, path: Path, *, only_reads: bool = False, is_synced: bool = True, waits: bool = True) -> None:
+        self.was_usable = False
         self._synchronous = "FULL" if is_synced else "NORMAL"
-        self._path, self._log_path = path, beside(path, "-wal")
-        self._prepare_tables = check_tables if only_reads else create_tables
+        self._busy_s = LOCK_S_MAX if waits else 0.0
+        self._path = path
+        self._log_path = beside(path, "-wal")
+        self._only_reads = only_reads
         lock_path = path.with_name(path.name + "-lock")
         check_place(path, lock_path)
         self._is_open = False
         self._is_suspended = False  # by a fork, until the next request
         self._long_reader: LongReader | None = None
+        self._file_id: FileId | None = None
         self._log_id: FileId | None = None
         self._noted_salt = 0
-        self._status: tuple[int, ...] = ()  # of the file, when it was last found to be the one that is open
-        self._lock = lock_class(lock_path)
+        self._status: tuple[int, ...] | None = None  # of the file, when it was last found to be the one that is open
+        self._lock = LockFile(lock_path, waits=waits)
         try:
-            with self._lock:
-                self._open()
+            if waits:
+                self.reader()
         except BaseException:
             self._lock.close()
             raise
@@ -115,13 +134,29 @@ class SqliteFile:
     def reader(self) -> sqlite3.Connection:
         """Return the connection for a query."""
         if not self._is_as_before():
-            with self._lock:
-                self._examine()
+            try:
+                with self._lock:
+                    self._examine()
+            except LockIsHeld:
+                if not self._open_beside_writer():
+                    raise
         return self._database
 
-    def ready_reader(self) -> sqlite3.Connection | None:
-        """Return the connection for a query, or None where ``reader`` would wait for the lock."""
-        return self._database if self._is_as_before() else None
+    def _open_beside_writer(self) -> bool:
+        """Open the file without the lock if that is safe, so that a writer that is stopped prevents no query."""
+        if self._is_open or not self._only_reads or not self._log_path.exists():
+            return False
+        if self.was_usable and file_id(self._path) != self._file_id:
+            return False
+        try:
+            check_log(self._path, self._lock)
+            self._connect()
+            check_tables(self._database, self._path)
+        except (OSError, ConfigError, sqlite3.DatabaseError):  # the writer may be creating the store, or checkpointing
+            self._disconnect()
+            return False
+        self._become_usable()
+        return True
 
     def long_reader(self) -> LongReader:
         """Return the connection for one long query, after the last one has ended."""
@@ -144,8 +179,9 @@ class SqliteFile:
                 with self._database:
                     self._database.execute("BEGIN IMMEDIATE")
                     yield self._database
-            except sqlite3.OperationalError:
-                self._try_checkpoint()  # the log may fill the disk: the retry begins a new one
+            except sqlite3.OperationalError as error:
+                if not is_busy(error):
+                    self._try_checkpoint()  # the log may fill the disk: the retry begins a new one
                 raise
             if not self._pin.is_lasting and not self._has_log():
                 raise OSError(f"{self._log_path} was deleted during a commit")
@@ -163,7 +199,7 @@ class SqliteFile:
                 return not found.st_size
         try:
             self._lock.take()
-        except BlockingIOError:  # queries must not wait for a process that is stopped
+        except LockIsHeld:  # queries must not wait for a process that is stopped
             return False
         try:
             self._examine()
@@ -213,19 +249,24 @@ class SqliteFile:
         self._connect()
         try:
             self._examine()  # other nodes may have it open, and have cached the pages of the file before
-            self._prepare_tables(self._database, self._path)
-            self._database.execute("PRAGMA temp_store=MEMORY")  # each statement of a batch has an undo journal
+            prepare_tables = check_tables if self._only_reads else create_tables
+            prepare_tables(self._database, self._path)
             self._try_checkpoint("TRUNCATE")
         except BaseException:
             self._disconnect()
             raise
+        self._become_usable()
+
+    def _become_usable(self) -> None:
+        self._database.execute("PRAGMA temp_store=MEMORY")  # each statement of a batch has an undo journal
+        self.was_usable = True
 
     def _connect(self) -> None:
         create_privately(self._path, self._lock.mode())
         database = sqlite3.connect(
             self._path,
             isolation_level=None,
-            timeout=LOCK_S_MAX,
+            timeout=self._busy_s,
             check_same_thread=False,
             cached_statements=STATEMENTS_MAX,
         )
@@ -245,7 +286,7 @@ class SqliteFile:
         self._is_suspended = False
         _connected.add(self)
         self._file_id, self._log_id = file_id(self._path), file_id(self._log_path)
-        self._status = ()
+        self._status = None
         try:
             self._pin.take()
         except BaseException:
@@ -262,7 +303,7 @@ class SqliteFile:
 
     def _examine(self) -> None:
         """Raise OSError if the file is no longer the one that was opened. Replace a log that was deleted."""
-        if file_id(self._path) != self._file_id:
+        if self.was_usable and file_id(self._path) != self._file_id:
             raise OSError(
                 f"{self._path} was removed or replaced while this node has it open: put it back, or restart the node"
             )
@@ -286,11 +327,11 @@ class SqliteFile:
         self._lock.erase_note()
         self._database.execute("PRAGMA busy_timeout=0")
         try:
-            ((is_busy, _, _),) = self._database.execute(f"PRAGMA wal_checkpoint({mode})")
+            ((is_blocked, _, _),) = self._database.execute(f"PRAGMA wal_checkpoint({mode})")
         finally:
-            self._database.execute(f"PRAGMA busy_timeout={int(LOCK_S_MAX * 1000)}")
+            self._database.execute(f"PRAGMA busy_timeout={int(self._busy_s * 1000)}")
         self._note()
-        return not is_busy
+        return not is_blocked
 
     def _note(self) -> None:
         self._noted_salt, status = self._pin.index().salt, self._pin.synced_status()

@@ -4,7 +4,7 @@ SQLite shares its locks and the index of the log among the connections of a proc
 use those that it has inherited. It would wait forever for a transaction of its parent, or commit to an index that has
 since been deleted, which loses the commit. Source: https://sqlite.org/howtocorrupt.html
 
-A thread uses a connection only with ``NO_FORK``, or with a lock of a ``StoreThreadLocks``. A fork takes them all.
+A thread uses a connection only with a lock of its executor's ``StoreThreadLocks``. A fork takes them all.
 """
 
 from __future__ import annotations
@@ -17,16 +17,14 @@ from weakref import WeakSet
 from zmqcluster.stores.sqlite.file import disconnect_all
 from zmqcluster.support.forks import ForkStage, guard_forks
 
-__all__ = ["NO_FORK", "StoreThreadLocks"]
-
-NO_FORK = threading.Lock()  # for stored queues. They take it after the lock of the file, so a fork takes it last
+__all__ = ["StoreThreadLocks"]
 
 _stores: WeakSet[StoreThreadLocks] = WeakSet()
 _stores_lock = threading.Lock()
 
 
 class StoreThreadLocks:
-    """A lock for each thread of a ``SqliteStore``."""
+    """A lock for each connection of a ``SqliteExecutor``."""
 
     def __init__(self) -> None:
         self.long_query = threading.Lock()
@@ -45,7 +43,6 @@ def _disconnected() -> Iterator[None]:
         for store in _stores:
             held.enter_context(store.long_query)  # first, because it begins with a request
             held.enter_context(store.request)
-        held.enter_context(NO_FORK)
         disconnect_all()
         yield
 

@@ -13,20 +13,27 @@ from __future__ import annotations
 import fcntl
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from zmqcluster.stores.sqlite.lock_holders import lock_is_held
 from zmqcluster.support.forks import close_on_fork, fork_lock
 from zmqcluster.support.system.files import flush_to_disk
 
-__all__ = ["IS_HELD", "LOCK_S_MAX", "LockFile", "LogBase", "wait_for_lock"]
+__all__ = ["LockFile", "LockIsHeld", "LogBase", "lock_pauses", "wait_for_lock"]
 
 LOCK_S_MAX = 10.0
-PAUSE_S_MIN, PAUSE_S_MAX = 0.0005, 0.005
+PAUSE_S_MIN = 0.0001
+PAUSE_S_MAX = 0.001  # busy writers leave the lock free only for moments, so a waiting writer must look often
+STUCK_S = 1.0  # after so long a wait, the holder is probably stopped or in a long transaction
+STUCK_PAUSE_S = 0.01
 NOTE_BYTES_MAX = 100
-IS_HELD = "another process has held the lock of {} for {:g} s: is it stopped?"
+
+
+class LockIsHeld(BlockingIOError):
+    """Another connection has the lock. Nothing was changed."""
 
 
 class LogBase(NamedTuple):
@@ -37,38 +44,58 @@ class LogBase(NamedTuple):
     size_bytes: int
 
 
-def wait_for_lock(take: Callable[[], object], name: object) -> None:
-    """Call ``take`` until it has the lock: a thread that waits in the kernel would keep the program from exiting."""
-    end_s = time.monotonic() + LOCK_S_MAX
+def lock_pauses(limit_s: float | None = None) -> Iterator[float]:
+    """Yield the pauses between the attempts at a lock, until ``limit_s`` has passed, by default LOCK_S_MAX.
+
+    A wait in the kernel could have no time limit.
+    """
+    limit_s = LOCK_S_MAX if limit_s is None else limit_s
+    began_s = time.monotonic()
     pause_s = PAUSE_S_MIN
+    while (waited_s := time.monotonic() - began_s) < limit_s:
+        yield pause_s if waited_s < STUCK_S else STUCK_PAUSE_S
+        pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+
+def wait_for_lock(take: Callable[[], object], path: Path) -> None:
+    """Call ``take`` until it has the lock of the file ``path``. Raises TimeoutError."""
+    pauses = None
     while True:
         try:
             take()
             return
         except (BlockingIOError, PermissionError):  # POSIX allows both for a lock that is taken
-            if time.monotonic() > end_s:
-                raise TimeoutError(IS_HELD.format(name, LOCK_S_MAX)) from None
+            pauses = pauses or lock_pauses()
+            if (pause_s := next(pauses, None)) is None:
+                raise TimeoutError(lock_is_held(path, LOCK_S_MAX)) from None
         time.sleep(pause_s)
-        pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
 class LockFile:
-    """``with`` holds the lock. The kernel releases it when the process is killed."""
+    """``with`` holds the lock, or raises LockIsHeld unless it ``waits``. The kernel releases a killed process's."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, waits: bool = True) -> None:
+        self._path = path
+        self._waits = waits
         with fork_lock:
             self._file = path.open("a+b", buffering=0)
             close_on_fork(self._file)  # or a child would keep the lock of a parent that is killed during a commit
 
     def __enter__(self) -> None:
-        wait_for_lock(self.take, self._file.name)
+        if self._waits:
+            wait_for_lock(self.take, self._path)
+        else:
+            self.take()
 
     def __exit__(self, *_: object) -> None:
         self.release()
 
     def take(self) -> None:
-        """Take the lock, or raise BlockingIOError."""
-        fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        """Take the lock, or raise LockIsHeld."""
+        try:
+            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except (BlockingIOError, PermissionError):
+            raise LockIsHeld from None
 
     def release(self) -> None:
         fcntl.flock(self._file, fcntl.LOCK_UN)

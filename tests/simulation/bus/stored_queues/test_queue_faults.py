@@ -9,7 +9,7 @@ from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
 from zmqcluster.stores.queues import retention, turns
-from zmqcluster.stores.sqlite import queue_database
+from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.testing.virtual_loop import CELL
 
 pytestmark = pytest.mark.usefixtures("quiet")
@@ -23,7 +23,7 @@ def test_faults_then_each_message_was_handled(seeds):
         run_seed(seed)
 
 
-def skips_a_late_commit(batch, *arguments, append=queue_database.append_messages):
+def skips_a_late_commit(batch, *arguments, append=MessageBatch.run_on_sqlite):
     """As if the queues had a position, which has passed these messages."""
     is_late = CELL.get() is None
     if is_late and all(each.keep_ms == LONG_KEEP_S * 1000 for each in batch.messages):
@@ -55,7 +55,7 @@ def denies_each_commit(message_id, _, cause):
 
 
 BUGS = {
-    "skipped late commit": (queue_database, "append_messages", skips_a_late_commit, "^lost", 5),
+    "skipped late commit": (MessageBatch, "run_on_sqlite", skips_a_late_commit, "^lost", 5),
     "stale release": (member, "run_turn", releases_the_lease_of_a_successor, "lost its lease", 26),
     "early deletion": (retention, "DELETE", "DELETE FROM zmqcluster_messages WHERE number = ANY(:numbers)", "early", 1),
     "outage ends leases": (member, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 57),

@@ -19,7 +19,8 @@ from zmqcluster.stores.backup_rows import BackupItem
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.postgres import backup as postgres_backup
 from zmqcluster.stores.postgres.migration_sql import GRANTS
-from zmqcluster.stores.queues.database import MessageBatch, QueueDatabase
+from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.records import FAILED, HANDLED, NewMessage, QueueDefinition, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.store import QueueStore
@@ -69,14 +70,14 @@ async def enqueue(store: str, ids: str, size: int = 1) -> None:
     """Store a message for each character of ``ids``."""
     async with opened(store) as database:
         if ids:
-            assert await database.append(await batch_of(database, ids, size))
+            assert await database.run(await batch_of(database, ids, size))
 
 
 async def fill(store: str) -> TaskLease:
     """Leave z handled, y failed, x running and w waiting, and AUDIT before its backfill. Return the lease of x."""
     async with opened(store) as database:
         await create_queue(database, WORKERS, DAY_MS)
-        await database.append(await batch_of(database, "1z2yxw3"))
+        await database.run(await batch_of(database, "1z2yxw3"))
         await create_queue(database, AUDIT, DAY_MS)
         _, handled, _, failed, running = await turn(database, 5)
         await turn(database, 0, TaskOutcome(handled, HANDLED), TaskOutcome(failed, FAILED, error="no paper"))
@@ -124,7 +125,7 @@ def test_a_restore_voids_leases_and_cached_definitions(store: str) -> None:
             assert command(["backup", "monday.db", "--store", store]) == 0
             await enqueue(store, "u")
             assert await asyncio.to_thread(command, ["restore", "monday.db", "--store", store, "--replace"]) == 0
-            assert await database.append(stale) is None
+            assert await database.run(stale) is None
             await turn(database, 0, TaskOutcome(lease, HANDLED))
 
     asyncio.run(main())
@@ -145,7 +146,7 @@ def test_a_first_append_waits_for_a_restore_and_sees_its_queues() -> None:
 
             def items() -> Iterator[BackupItem]:
                 yield from postgres_backup.read_rows(source)
-                appends.append(asyncio.run_coroutine_threadsafe(database.append(batch), loop))
+                appends.append(asyncio.run_coroutine_threadsafe(database.run(batch), loop))
                 asyncio.run(until(lambda: appends[0].done() or sql(target, BLOCKED) != [], WITHIN_S))
 
             await asyncio.to_thread(postgres_backup.restore_rows, target, items(), may_replace=False)

@@ -19,7 +19,8 @@ from zmqcluster.__main__ import main
 from zmqcluster.bus.stored_queues.appender import QueueMatcher
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.queues import repairs, summary
-from zmqcluster.stores.queues.database import MessageBatch, QueueDatabase
+from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.records import FAILED, PAUSED, WAITING, NewMessage, QueueDefinition, TaskOutcome
 from zmqcluster.stores.queues.retention import delete_step
@@ -37,7 +38,7 @@ async def append(database: QueueDatabase, topic: str, ids: str, scope: str = "do
     version, queues = await read_scope(database, scope)
     messages = [NewMessage(each, topic, 0, "", zc.encode({"pages": 3, "password": "hunter2"})) for each in ids]
     matching = {topic: QueueMatcher(queues.values()).matching(topic)}
-    assert await database.append(MessageBatch(scope, "front@host", version, messages, matching))
+    assert await database.run(MessageBatch(scope, "front@host", version, messages, matching))
 
 
 async def fail(database: QueueDatabase, queue: QueueDefinition, count: int, state: str, end: str = FAILED) -> list[int]:

@@ -1,0 +1,67 @@
+"""Values in the text format of PostgreSQL, for its simple query protocol: see queue_connection.py.
+
+Every literal has its type, and means the same whatever the server's settings are. The client's encoding is UTF-8.
+"""
+
+from __future__ import annotations
+
+from binascii import b2a_base64, unhexlify
+from collections.abc import Callable
+from typing import Any
+
+from psycopg.pq.abc import PGresult
+
+from zmqcluster.stores.postgres.failures import Rejected
+from zmqcluster.stores.postgres.values import BIGINT, BOOLEAN, BYTEA, INTEGER, SMALLINT, Row
+from zmqcluster.stores.queues.database import BytesList, TextList
+
+__all__ = ["literal", "text_rows", "type_name"]
+
+TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", BytesList: b"bytea[]", bytes: b"bytea"}
+DECODERS: dict[int, Callable[[bytes], Any]] = {
+    BOOLEAN: b"t".__eq__,
+    BYTEA: lambda field: unhexlify(memoryview(field)[2:]),
+    **dict.fromkeys((SMALLINT, INTEGER, BIGINT), int),
+}
+
+
+def type_name(value: object) -> bytes:
+    return b"bigint" if isinstance(value, int) else b"text" if isinstance(value, str) else TYPE_NAMES[type(value)]
+
+
+def literal(value: Any) -> bytes:
+    """Return a parameter as SQL. Raises Rejected for a text that PostgreSQL cannot store."""
+    if isinstance(value, int):
+        return b"'%d'::bigint" % value
+    if isinstance(value, str):
+        return _quoted(value) + b"::text"
+    if isinstance(value, bytes):
+        return _binary(value)
+    if isinstance(value, BytesList):
+        return b"ARRAY[%b]::bytea[]" % b",".join(map(_binary, value))
+    if isinstance(value, TextList):
+        items = ['"' + each.replace("\\", "\\\\").replace('"', '\\"') + '"' for each in value]
+        return _quoted("{" + ",".join(items) + "}") + b"::text[]"
+    return b"'{%b}'::bigint[]" % b",".join([b"%d" % each for each in value])
+
+
+def _quoted(text: str) -> bytes:
+    if "\0" in text:  # it would end the request
+        raise Rejected("a text has the character NUL, which PostgreSQL cannot store", "")
+    return b"E'%b'" % text.replace("\\", "\\\\").replace("'", "''").encode()
+
+
+def _binary(value: bytes) -> bytes:
+    return b"decode('%b','base64')" % b2a_base64(value, newline=False)
+
+
+def text_rows(result: PGresult) -> list[Row]:
+    """Return the rows of a result. A value that is no integer, boolean or binary value stays text."""
+    if not result.ntuples:
+        return []
+    columns = [(column, DECODERS.get(result.ftype(column), bytes.decode)) for column in range(result.nfields)]
+    value_at = result.get_value
+    return [
+        tuple([None if (field := value_at(row, column)) is None else decode(field) for column, decode in columns])
+        for row in range(result.ntuples)
+    ]

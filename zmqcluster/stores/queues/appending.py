@@ -1,0 +1,157 @@
+"""The transaction of a producer: it stores messages, each with a task for every queue that matches its topic.
+
+A delayed message has its due time as its ``time_ms``. So its retention counts from then, and a queue that is created
+later can delay it too. Its tasks are waiting, with that time as their ``due_ms``. That of other tasks is 0.
+
+The producer has matched the topics against its own copy of the scope's queues. All queues of a scope get a new random
+version when one of them changes, and the transaction stores nothing if the copy is stale.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, NamedTuple
+
+from zmqcluster.stores.queues.database import NOW_MS, BytesList, Query, TextList, Transact, scope_lock_key
+from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
+from zmqcluster.stores.sqlite.statements import write
+
+if TYPE_CHECKING:
+    import sqlite3
+
+__all__ = ["Appended", "MessageBatch"]
+
+# No number is used again while a backfill may still read it. AUTOINCREMENT would write a further page in each commit.
+SQLITE_HEAD = """
+SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = ? LIMIT 1), 0), max(
+    (SELECT coalesce(max(number), 0) FROM zmqcluster_messages),
+    (SELECT coalesce(max(backfill_end), 0) FROM zmqcluster_queues)
+)"""
+SQLITE_ADD_MESSAGES = """
+INSERT INTO zmqcluster_messages (number, scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
+VALUES {rows} ON CONFLICT (id, topic, scope) DO NOTHING
+"""
+SQLITE_ADDED = "SELECT json_group_array(number) FROM zmqcluster_messages WHERE number > ?"
+SQLITE_ADD_TASKS = "INSERT INTO zmqcluster_tasks (number, queue, due_ms) VALUES {rows}"
+SQLITE_HAS_MESSAGE = "SELECT 1 FROM zmqcluster_messages WHERE id = ? AND topic = ? AND scope = ?"
+
+POSTGRES_SHARE_LOCK = "SELECT pg_advisory_xact_lock_shared(:key)"
+# The server holds that lock while it sends the answer, which therefore stays small: it names the dropped messages by
+# their positions.
+POSTGRES_APPEND = f"""
+WITH head AS (
+    SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = :scope LIMIT 1), 0) = :version AS is_current,
+        {NOW_MS} AS now_ms
+), new AS (
+    INSERT INTO zmqcluster_messages (scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
+    SELECT :scope, :publisher, now_ms + delay_ms, CASE WHEN topic = ANY(:matched) THEN 'matched' ELSE 'unmatched' END,
+        id, topic, now_ms + delay_ms + keep_ms, headers, value
+    FROM head, unnest(:ids, :topics, :keeps_ms, :headers, :values, :delays_ms)
+        AS given(id, topic, keep_ms, headers, value, delay_ms)
+    WHERE is_current
+    ON CONFLICT (id, topic, scope) DO NOTHING RETURNING number, id, topic, time_ms
+), tasks AS (
+    INSERT INTO zmqcluster_tasks (number, queue, due_ms)
+    SELECT number, queue, CASE WHEN time_ms > now_ms THEN time_ms ELSE 0 END
+    FROM head, new JOIN unnest(:matched, :queues) AS matches(topic, queue) USING (topic)
+)
+SELECT (SELECT is_current FROM head), coalesce(min(number), 0), current_setting('synchronous_standby_names') <> '',
+    CASE WHEN count(*) < cardinality(:ids) THEN (
+        SELECT json_object_agg(position - 1, (
+            SELECT true FROM zmqcluster_messages m
+            WHERE m.id = given.id AND m.topic = given.topic AND m.scope = :tombstone_scope
+        ))
+        FROM unnest(:ids, :topics) WITH ORDINALITY AS given(id, topic, position)
+        WHERE (id, topic) NOT IN (SELECT id, topic FROM new)
+    ) END
+FROM new
+"""
+# A commit waits for the synchronous standbys only if its transaction has written to the log.
+POSTGRES_WRITE_TO_LOG = "SELECT pg_logical_emit_message(true, 'zmqcluster', '')"
+
+
+class Appended(NamedTuple):
+    """The result of a commit. Each message is named by its id and its topic.
+
+    Attributes:
+        new: the messages that it has stored. The others were dropped, because their ids are in use.
+        first_number: the lowest number of a new message; 0 if there is none.
+        cancelled: the dropped messages whose ids belong to a message that was cancelled.
+    """
+
+    new: list[tuple[str, str]]
+    first_number: int
+    cancelled: list[tuple[str, str]]
+
+
+class MessageBatch(NamedTuple):
+    """A ``Transaction``, whose result is None if ``version`` is stale.
+
+    Attributes:
+        queues: the ids of the queues that match each topic, as of that ``version``.
+    """
+
+    scope: str
+    publisher: str
+    version: int
+    messages: list[NewMessage]
+    queues: dict[str, list[int]]
+
+    def run_on_sqlite(self, connection: sqlite3.Connection, now_ms: int) -> Appended | None:
+        [(version, last_number)] = connection.execute(SQLITE_HEAD, (self.scope,))
+        if version != self.version:
+            return None
+        new = dict(enumerate(self.messages, last_number + 1))
+        rows: list[object] = []
+        for number, (message_id, topic, keep_ms, headers, value, delay_ms) in new.items():
+            status = "matched" if self.queues[topic] else "unmatched"
+            rows += (number, self.scope, self.publisher, now_ms + delay_ms, status)
+            rows += (message_id, topic, now_ms + delay_ms + keep_ms, headers, bytearray(value))
+        cancelled = []
+        if write(connection, SQLITE_ADD_MESSAGES, "(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows) < len(new):
+            [(numbers,)] = connection.execute(SQLITE_ADDED, (last_number,))
+            dropped = new
+            new = {number: dropped.pop(number) for number in json.loads(numbers)}
+            cancelled = [(each.id, each.topic) for each in dropped.values() if self._is_cancelled(connection, each)]
+        tasks: list[object] = []
+        for number, message in new.items():
+            due_ms = now_ms + message.delay_ms if message.delay_ms else 0
+            for queue in self.queues[message.topic]:
+                tasks += (number, queue, due_ms)
+        write(connection, SQLITE_ADD_TASKS, "(?, ?, ?)", tasks)
+        return Appended([(each.id, each.topic) for each in new.values()], min(new, default=0), cancelled)
+
+    def _is_cancelled(self, connection: sqlite3.Connection, message: NewMessage) -> bool:
+        tombstone = (message.id, message.topic, cancelled_scope(self.scope))
+        return bool(connection.execute(SQLITE_HAS_MESSAGE, tombstone).fetchall())
+
+    def run_on_postgres(self, transact: Transact) -> Appended | None:
+        queries = self._postgres_queries()
+        _, [(is_current, first_number, has_standbys, dropped)] = transact(*queries)
+        if is_current and has_standbys and not first_number:
+            # The standbys may still lack the messages that it has found, and there may be a failover meanwhile.
+            _, [(is_current, first_number, _, dropped)], _ = transact(*queries, (POSTGRES_WRITE_TO_LOG, {}))
+        if not is_current:
+            return None
+        keys = [(each.id, each.topic) for each in self.messages]
+        is_cancelled = {keys[int(position)]: found for position, found in json.loads(dropped or "{}").items()}
+        new = [key for key in dict.fromkeys(keys) if key not in is_cancelled]
+        return Appended(new, first_number, [key for key, found in is_cancelled.items() if found])
+
+    def _postgres_queries(self) -> tuple[Query, Query]:
+        ids, topics, keeps_ms, headers, values, delays_ms = zip(*self.messages, strict=True)
+        parameters = {
+            "scope": self.scope,
+            "tombstone_scope": cancelled_scope(self.scope),
+            "publisher": self.publisher,
+            "version": self.version,
+            "ids": TextList(ids),
+            "topics": TextList(topics),
+            "keeps_ms": list(keeps_ms),
+            "headers": TextList(headers),
+            "values": BytesList(values),
+            "delays_ms": list(delays_ms),
+            "matched": TextList(topic for topic, queues in self.queues.items() for _ in queues),
+            "queues": [queue for queues in self.queues.values() for queue in queues],
+        }
+        return (POSTGRES_SHARE_LOCK, {"key": scope_lock_key(self.scope)}), (POSTGRES_APPEND, parameters)
