@@ -4,7 +4,8 @@ A channel of ``new_channel`` has an *owner*: the layer whose id is in its name. 
 so a join needs no traffic. An owner has one subscription, to its id and to ``EVERYONE``, which keeps a sender's order.
 
 Any other channel is *named*. Its messages wait in their sender, which forwards each by a request when a process reads
-that channel. Its membership of a group is kept by the layer that has last added it.
+that channel. ``send`` waits only briefly for that handover, and the close of the Bus waits for the rest. A named
+channel's membership of a group is kept by the layer that has last added it.
 
 Callers have any thread, and often an event loop for one call. So the layer's tasks run on the loop of the node, and
 ``_lock`` guards the channels, the groups and the table of tasks.
@@ -36,6 +37,7 @@ from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoMe
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_trusted
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["ChannelLayer"]
@@ -48,6 +50,7 @@ MESSAGE_BYTES_MAX = 16 * 2**20
 BURST_FACTOR = 100  # no round trip paces a sender, so a burst outruns even a fast consumer
 READING_S = 2.0  # so long after a ``receive``, its channel still counts as read
 TICK_S = 1.0
+HANDOVER_S = 0.5  # ``send`` waits so long for a reader, which paces a burst, and then no more until that one answers
 SWEEP_S = 60.0
 CONFIRM_S = 10.0
 UNCONFIRMED = "only {} of {} processes have confirmed this change of the channel layer; the others may still make it"
@@ -64,11 +67,16 @@ class LocalChannel:
         self.waiters: list[asyncio.Future[None]] = []
         self.read_s = -inf
         self.forwarded_s = -inf
+        self.handover: asyncio.Timeout | None = None  # while a message is on its way to a reader. A flush ends it
+        self.is_slow = False  # a ``send`` has given up waiting for the current handover
         self.has_overflowed = False
         self.expired_count = 0
 
     def is_read(self) -> bool:
         return bool(self.waiters) or monotonic() - self.read_s < READING_S
+
+    def unread_count(self) -> int:
+        return len(self.messages) + self.expired_count + (self.handover is not None)
 
     def has_messages(self) -> bool:
         """Drop the expired messages, and return whether any are left."""
@@ -134,7 +142,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         elif not self._put(channel, payload, self.expiry):
             raise ChannelFull(channel)
         elif owner is None:
-            await self._until_ready(self._forward, channel)
+            await self._hand_over(channel)
 
     async def receive(self, channel: str) -> Any:
         needed: list[tuple[Work, str]] = [(self._listen, EVERYONE)]
@@ -303,6 +311,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
                     for local in self._channels.values():
                         local.messages.clear()
                         local.read_s = -inf
+                        if local.handover is not None and not local.handover.expired():
+                            local.handover.reschedule(0)
 
     # --- named channels
 
@@ -327,10 +337,26 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         finally:
             await service.stop()
 
+    async def _hand_over(self, channel: str) -> None:
+        """Start to forward a named channel's messages, and wait for that unless the reader is slow."""
+        portal = (await attachment_of(self.bus)).portal
+        forwarded = await self._start(self._forward, channel)
+        with self._lock:
+            local = self._channels[channel]
+        if not local.is_slow and await portal.until_done(forwarded, HANDOVER_S):
+            forwarded.result()
+        else:
+            local.is_slow = not forwarded.done()
+            await self._until_ready(self._listen, EVERYONE)  # to hear of a flush
+
     async def _forward(self, channel: str, _: Future[None]) -> None:
         """It is ready only at its end."""
-        while await self._forward_one(channel):
-            pass
+        (await attachment_of(self.bus)).endpoint.before_close.add(self._finish_forwarding)
+        goes_on = True
+        while goes_on:
+            goes_on = await self._forward_one(channel)
+            with self._lock:
+                self._channels[channel].is_slow = False
         if channel in self._held:
             await self._until_ready(self._listen, EVERYONE)  # for the next tries, and to hear of a flush
 
@@ -357,12 +383,18 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
                 return True
             expires_s, payload = local.messages.popleft()
         try:
-            is_taken = await self.bus.request(address, payload, expires_s - monotonic())
+            left_s = max(0.0, expires_s - monotonic())
+            async with asyncio.timeout(None) as local.handover:
+                is_taken = await self.bus.request(address, payload, left_s, timeout_s=left_s)
         except (NoMember, Overloaded):
             is_taken = False
         except ClusterError as error:
             log.warning("a message to the channel %r may be lost, and is not sent again: %s", channel, error)
             return False
+        except TimeoutError:  # it was flushed
+            return True
+        finally:
+            local.handover = None
         if is_taken:
             local.forwarded_s = monotonic()
             return True
@@ -370,6 +402,23 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
             self._channels[channel].messages.appendleft((expires_s, payload))
             self._wake(self._channels[channel])
         return False
+
+    async def _finish_forwarding(self, limit_s: float) -> None:
+        """Before the Bus closes: give slow readers time to take their messages."""
+        await wait_until(lambda: all(work != self._forward for work, _ in self._tasks.copy()), limit_s)
+
+    async def _retry_held(self) -> None:
+        """Forward to the channels that have a reader now, and log what has expired. Unread channels cost no traffic."""
+        if not self._held:
+            return
+        caller = (await attachment_of(self.bus)).endpoint.start_services().caller
+        await caller.track_members()
+        for channel in self._held.copy():
+            with self._lock:
+                local = self._channels[channel]
+                has_ended = not local.has_messages() or local.expired_count > 0
+            if has_ended or caller.has_members(_address_of(channel)):
+                await self._start(self._forward, channel)
 
     # --- the tasks on the node's loop
 
@@ -429,8 +478,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         swept_s = monotonic()
         while True:
             await asyncio.sleep(TICK_S)
-            for channel in self._held.copy():
-                await self._start(self._forward, channel)
+            await self._retry_held()
             with self._lock:
                 full = self._overflowed
                 self._overflowed = []
@@ -443,7 +491,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     def _log_unread(self) -> None:
         with self._lock:
             held = {channel: self._channels[channel] for channel in sorted(self._held)}
-            counts = {channel: len(local.messages) + local.expired_count for channel, local in held.items()}
+            counts = {channel: local.unread_count() for channel, local in held.items()}
         unread = {channel: count for channel, count in counts.items() if count}
         if unread:
             log.warning("the channel layer ends with %d unread messages: %.500r", sum(unread.values()), unread)

@@ -7,7 +7,7 @@ scope.py, and lifecycle/closing.py has the order in which a close calls its meth
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol
 
 from zmqcluster.bus.handlers.handler import Handlers
@@ -41,6 +41,7 @@ class Endpoint:
         services: None until its first request or server.
         handlers: None until its first handler.
         stored_queues: None until its first ``enqueue`` or ``consume``.
+        before_close: what a close awaits while requests are still possible. Each gets its time limit in seconds.
         stop_s: the time that a server or a handler gets at its ``stop``.
     """
 
@@ -62,6 +63,7 @@ class Endpoint:
         self.subscriptions = OpenSubscriptions(scope, shared.topics, shared.retainer, self.program, shutdown_s)
         self.services: Services | None = None
         self.handlers: Handlers | None = None
+        self.before_close: set[Callable[[float], Awaitable[None]]] = set()
         self.stop_s = DRAIN_SHARE * shutdown_s
         self.topics = shared.topics
         self.loss_log = shared.loss_log

@@ -4,7 +4,7 @@ import asyncio
 import datetime
 import functools
 import time
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from channels.exceptions import ChannelFull, MessageTooLarge
@@ -293,3 +293,63 @@ asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result()
 """
     with scripts(tmp_path) as start:
         assert output(start(hook + SCRIPT + source)) == "1 0 False"
+
+
+def test_send_returns_beside_a_busy_worker_and_the_exit_hands_the_messages_over(tmp_path):
+    """The worker keeps the GIL until the sends have returned, and the default timeout of a request is over."""
+    working = f"""
+import ctypes, zmqcluster.adapters.channels
+zmqcluster.adapters.channels.READING_S = 60
+async def main():
+    first = asyncio.create_task(layer.receive("work"))
+    await layer.bus.subscribers("named.work", min_count=1)
+    print("ready")
+    await first
+    while not os.path.exists("{tmp_path}/sent"):
+        await asyncio.sleep(0.01)
+    ctypes.PyDLL(None).system(b"cd {tmp_path}; touch busy; for i in $(seq 400); do [ -e free ] || sleep 0.1; done")
+    print([(await layer.receive("work"))["n"] for _ in range(3)])
+asyncio.run(main())
+"""
+    sending = f"""
+os.chdir("{tmp_path}")
+while not sync(layer.bus.subscribers)("named.work"):
+    time.sleep(0.01)
+sync(layer.send)("work", {{}})
+while layer._held:
+    time.sleep(0.01)
+open("sent", "w").close()
+while not os.path.exists("busy"):
+    time.sleep(0.01)
+for number in range(3):
+    sync(layer.send)("work", {{"n": number}})
+time.sleep(5)
+atexit.register(lambda: open("free", "w").close())
+"""
+    with scripts(tmp_path) as start:
+        worker = start(SCRIPT + working)
+        assert "lost" not in start(SCRIPT + sending).communicate()[1]
+        assert output(worker) == "[0, 1, 2]"
+
+
+@in_real_time
+async def test_unread_channels_are_not_polled_and_reach_a_later_reader(layers, monkeypatch):
+    sender, reader, _ = layers
+    for number in range(20):
+        await sender.send(f"unread{number}", {"n": number})
+    await eventually(lambda: len(sender._tasks) == 2)
+    monkeypatch.setattr(sender, "_retry_held", AsyncMock(wraps=sender._retry_held))
+    monkeypatch.setattr(sender.bus, "subscribers", Mock(wraps=sender.bus.subscribers))
+    await eventually(lambda: sender._retry_held.await_count > 3)
+    assert not sender.bus.subscribers.called
+    assert await reader.receive("unread7") == {"n": 7}
+
+
+@in_real_time
+async def test_flush_withdraws_a_message_that_waits_for_its_reader(layers):
+    sender, reader, flusher = layers
+    async with reader.bus.subscribe("named.work"):  # as if the reader had stopped just after the sender has seen it
+        await sender.send("work", {})
+        await eventually(lambda: sender._channels["work"].handover is not None)
+        await flusher.flush()
+    await assert_empty(sender, reader, "work")

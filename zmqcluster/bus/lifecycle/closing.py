@@ -42,6 +42,9 @@ async def finish_work(
     if callers:  # before the services, which may have to answer them
         await _wait_for(asyncio.gather(*callers), endpoint, limit_s)
         limit_s = DRAIN_SHARE * deadline.left_s
+    for finish in list(endpoint.before_close):
+        await finish(limit_s)
+        limit_s = DRAIN_SHARE * deadline.left_s
     await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
     await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
 

@@ -122,6 +122,10 @@ class ServiceCaller:
             label = f"Bus({self._scope!r}) waits for {name!r}"
             self._watchers[balancer] = self._scheduler.spawn(self._watch(balancer), label=label)
 
+    async def track_members(self) -> None:
+        """Keep ``has_members`` up to date from now on, even without a request."""
+        await start_for_node(self._groups)
+
     def has_members(self, name: str) -> bool:
         return bool(pickable_members(self._groups, name))
 
