@@ -205,3 +205,65 @@ def test_only_a_sink_of_loguru_does_not_wait(start, module, outcome):
             print("raised")
     """
     assert start(source).communicate()[0].strip() == outcome
+
+
+WAITING_HANDLER = """
+    import logging
+    class Waiting(logging.Handler):
+        def emit(self, record):
+            send(record.name)
+            print(record.name)
+    logging.basicConfig(level=logging.DEBUG, handlers=[Waiting()])
+    logging.getLogger("app").info("first")
+"""
+
+
+@pytest.mark.parametrize("has_uvloop", [True, False])
+def test_handler_that_enqueues_gets_the_records_of_the_start(start, tmp_path, has_uvloop):
+    source = f"""
+        if not {has_uvloop}:
+            sys.modules["uvloop"] = None  # asyncio's own loop logs its creation
+        bus = zc.Bus("f", store="{tmp_path}/audit.db")
+        send = lambda name: bus.enqueue("log", name, timeout_s=30)
+    """
+    names = start(dedent(source) + dedent(WAITING_HANDLER)).communicate()[0].split()
+    assert names[0] == "app"
+    assert "zmqcluster.discovery" in names
+
+
+def test_handler_that_sends_to_a_group_of_channels(start):
+    pytest.importorskip("channels")
+    source = """
+        from asgiref.sync import async_to_sync
+        from zmqcluster.adapters.channels import ChannelLayer
+        layer = ChannelLayer()
+        send = lambda name: async_to_sync(layer.group_send)("log", {"name": name})
+    """
+    program = start(dedent(source) + dedent(WAITING_HANDLER).replace("DEBUG", "INFO"))
+    names = program.communicate()[0].split()
+    assert (program.returncode, names[0]) == (0, "app")
+    assert "zmqcluster.discovery" in names
+
+
+def test_handler_that_raises_or_is_slow_neither_harms_the_node_nor_loses_records(start):
+    source = """
+        import logging
+        may_continue = threading.Event()
+        class Faulty(logging.Handler):
+            def emit(self, record):
+                may_continue.wait()
+                if record.getMessage() == "1":
+                    raise OSError("planted")
+                print(record.getMessage())
+        logging.basicConfig(handlers=[Faulty()])
+        async def work():
+            for number in range(3):
+                logging.getLogger("zmqcluster.bus").warning("%d", number)
+        with zc.Bus("f") as bus:
+            bus.serve("work", work)
+            bus.request("work", timeout_s=30)
+            may_continue.set()
+    """
+    printed, logged = start(source).communicate()
+    assert printed.split()[:2] == ["0", "2"]
+    assert "OSError: planted\n1\n" in logged

@@ -14,6 +14,7 @@ from weakref import WeakSet
 from zmqcluster.errors import UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
+from zmqcluster.program.host.log_relay import LOG_RELAY
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
@@ -85,7 +86,7 @@ class HostThread:
     def _run(self) -> None:
         failure = None
         try:
-            with new_runner(fastest_loop()) as runner:
+            with LOG_RELAY.for_this_thread(), new_runner(fastest_loop()) as runner:
                 try:
                     runner.run(self._serve())
                 finally:
@@ -98,6 +99,7 @@ class HostThread:
             settle(self.ended, error=failure)
             for watcher in list(self.watchers):
                 watcher.on_gone()
+            LOG_RELAY.flush()
 
     async def _serve(self) -> None:
         threads = use_daemon_threads()

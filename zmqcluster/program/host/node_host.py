@@ -33,6 +33,7 @@ from zmqcluster.program.host.child_exit import call_at_child_exit, deferred_sigt
 from zmqcluster.program.host.futures import settle
 from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads
 from zmqcluster.program.host.lease import Lease
+from zmqcluster.program.host.log_relay import LOG_RELAY
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
@@ -233,6 +234,7 @@ class NodeHost:
 
     def _stop_at_exit(self) -> None:
         with deferred_sigterm():  # a pool also terminates a spawned child that has come to ``atexit``
+            LOG_RELAY.flush()  # a handler may need a Bus for these records
             self.has_exit_begun = True
             for lease in list(self._leases):
                 if not lease.is_of_bus:

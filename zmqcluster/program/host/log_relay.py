@@ -1,0 +1,113 @@
+"""Passes the log records of the host's thread to the program's handlers in another thread.
+
+A logging handler holds its lock while it runs. If the handler waits for the node, as ``enqueue`` does, and the node's
+thread logs meanwhile, the two would wait for each other forever. The handler also could not wait for the node if it ran
+in the node's thread. So the host's thread never runs a handler for a record of zmqcluster.
+
+Instead it starts a *relay* thread, and waits briefly for that thread to finish. Ordinary handlers have therefore seen a
+record when the logging call returns. While a handler takes longer, further records queue up in order.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import traceback
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context, copy_context
+
+from zmqcluster.runtime.introspection import call_before_pools_close
+from zmqcluster.runtime.log_escaping import LOGGERS
+from zmqcluster.support.forks import reset_in_child
+from zmqcluster.support.system.threads import Thread
+
+__all__ = ["LOG_RELAY"]
+
+WAIT_S = 0.2  # for one record, which delays the node
+FLUSH_S = 5.0  # for all queued records, when the node or the program ends
+RECORDS_MAX = 10_000  # further records go to stderr
+
+
+class LogRelay:
+    def __init__(self) -> None:
+        self._has_exit_hook = False
+        self._reset()
+        reset_in_child(self._reset)
+
+    def _reset(self) -> None:
+        self._lock = threading.RLock()  # a finalizer may log while its thread holds this
+        self._records: deque[tuple[logging.LogRecord, Context]] = deque()
+        self._thread: Thread | None = None
+        self._sources: set[int] = set()  # the threads whose records are relayed
+
+    @contextmanager
+    def for_this_thread(self) -> Iterator[None]:
+        names = ["zmqcluster", *(f"zmqcluster.{each}" for each in LOGGERS)]
+        if logging.getLogger("asyncio").isEnabledFor(logging.DEBUG):  # then it logs the creation of the loop
+            names.append("asyncio")
+        for name in names:
+            filters = logging.getLogger(name).filters
+            if self._filter not in filters:
+                filters.insert(0, self._filter)  # first, so that the other filters run only in the relay thread
+        self._sources.add(threading.get_ident())
+        try:
+            yield
+        finally:
+            self._sources.discard(threading.get_ident())
+
+    def flush(self, limit_s: float = FLUSH_S) -> None:
+        """Wait until the handlers have had all queued records."""
+        with self._lock:
+            thread = self._thread
+        if thread is not None and thread is not threading.current_thread():
+            thread.join(limit_s)
+
+    def _filter(self, record: logging.LogRecord) -> bool:
+        """Return whether the calling thread is to handle the record itself."""
+        if threading.get_ident() not in self._sources:
+            return True
+        if len(self._records) >= RECORDS_MAX:
+            _write_to_stderr(record)
+            return False
+        with self._lock:
+            self._records.append((record, copy_context()))
+            if self._thread is not None:
+                return False
+            try:
+                self._thread = Thread(target=self._run, name="zmqcluster-log", daemon=True)
+                self._thread.start()
+            except RuntimeError:  # no thread can start, as during the exit of Python 3.12.0
+                self._thread = None
+                self._records.pop()
+                return True
+        self.flush(WAIT_S)
+        if self._thread is not None and not self._has_exit_hook:
+            self._has_exit_hook = True
+            with suppress(RuntimeError):  # the exit has begun
+                call_before_pools_close(self.flush)  # ``async_to_sync`` in a handler needs a pool
+        return False
+
+    def _run(self) -> None:
+        while True:
+            with self._lock:
+                if not self._records:
+                    self._thread = None
+                    return
+                record, context = self._records.popleft()
+            try:
+                context.run(logging.getLogger(record.name).handle, record)
+            except BaseException as error:  # SystemExit ends a daemon thread that uses a Bus during the exit
+                if isinstance(error, Exception):
+                    with suppress(OSError, ValueError):  # stderr is closed
+                        traceback.print_exc()
+                _write_to_stderr(record)
+
+
+def _write_to_stderr(record: logging.LogRecord) -> None:
+    if logging.lastResort is not None:
+        logging.lastResort.handle(record)
+
+
+LOG_RELAY = LogRelay()
