@@ -146,6 +146,7 @@ from zmqcluster.native.timer_wheel cimport (
     wheel_take_slot,
 )
 from zmqcluster.support.system.c_library cimport COARSE_CLOCK, LEASE_CLOCK, MONOTONIC_CLOCK, current_thread, trim_heap
+from zmqcluster.support.system.fork_count cimport forks_count
 
 import asyncio
 import collections

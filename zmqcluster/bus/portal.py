@@ -24,6 +24,7 @@ from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.current_test import current_test
+from zmqcluster.support.forks import check_fork
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.system.threads import is_running
 
@@ -191,6 +192,7 @@ class Portal:
 
     def check(self) -> bool:
         """End the Bus if its loop has gone. Return whether a caller that waits has to check again."""
+        check_fork()
         if self.is_on_loop():
             return False
         self._check()

@@ -50,7 +50,7 @@ from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_node
 from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
-from zmqcluster.support.forks import check_fork, reset_in_child
+from zmqcluster.support.forks import notice_bypass, reset_in_child
 from zmqcluster.support.lazy_imports import uses_durable
 
 __all__ = ["Background", "aevents", "use_this_node"]
@@ -231,7 +231,7 @@ class Background:
 
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         """Return the loop of the node; None if it has to be started, or is being started or stopped."""
-        check_fork()
+        notice_bypass()
         lease = self._lease
         scheduler = self._scheduler
         if lease is None or lease.ended.done():  # it ends by itself if a process calls sys.exit()

@@ -10,12 +10,14 @@ through these steps:
 5. The child calls the functions of ``reset_in_child``, which make each module forget the parent's nodes.
 
 A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
-state without its threads, and would lose messages silently. ``check_fork`` raises an error there.
+state without its threads, and would lose messages silently. ``check_fork`` raises an error there. It compares
+two counters, so it is cheap enough for every call; the compiled outbox of a Bus makes the same comparison.
+
+Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
 """
 
 from __future__ import annotations
 
-import logging  # its own hook takes a lock, and must be registered first so that it runs after our guards
 import os
 import sys
 import threading
@@ -28,7 +30,9 @@ from weakref import ref
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
-from zmqcluster.support.system.descriptors import replace_by_null
+from zmqcluster.support.system.descriptors import open_files, replace_by_null
+from zmqcluster.support.system.fork_count import fork_depth
+from zmqcluster.support.system.processes import process_status
 
 __all__ = [
     "ForkStage",
@@ -38,12 +42,12 @@ __all__ = [
     "fork_lock",
     "forked_by",
     "guard_forks",
+    "inherited_files",
+    "notice_bypass",
     "on_fork",
     "precede_other_hooks",
     "reset_in_child",
 ]
-
-log = logging.getLogger("zmqcluster.node")
 
 BYPASSED = (
     "this process was forked without Python's fork hooks while its parent was running a node, so it cannot use "
@@ -77,8 +81,9 @@ _holders: set[ref[HasDescriptor]] = set()
 _callbacks: dict[object, Callable[[], object]] = {}
 _resets: list[Callable[[], object]] = []
 _postponed: list[Callable[[], object]] = []
-_known_fork = os.getpid()
+_known_depth = fork_depth()
 _forked_by = ""
+_inherited_files: dict[int, tuple[int, int]] | None = None
 _is_unusable = False
 
 
@@ -107,7 +112,7 @@ def on_fork(callback: Callable[[], object]) -> Callable[[], object]:
 
 
 def reset_in_child(reset: Callable[[], object]) -> None:
-    """Call ``reset`` in every forked child, and in its children. It must not depend on the order of these calls."""
+    """Call ``reset`` in every forked child, and in its children. That of the compiled core runs first."""
     _resets.append(reset)
 
 
@@ -121,25 +126,39 @@ def forked_by() -> str:
     return _forked_by
 
 
+def inherited_files() -> dict[int, tuple[int, int]]:
+    """Return the device and inode of each file, by descriptor, to which a SQLite connection may have been inherited.
+
+    After a fork that the hooks have not seen, these are all open files if the system reports that fork.
+    """
+    notice_bypass()
+    if _inherited_files is not None:
+        return _inherited_files
+    status = process_status()
+    return open_files() if status is not None and status.is_forked else {}
+
+
 def check_fork() -> None:
     """Raise UsageError if a fork has bypassed Python's hooks while a node was running."""
-    _notice_bypass()
+    notice_bypass()
     if _is_unusable:
         raise UsageError(BYPASSED)
 
 
-def _notice_bypass() -> None:
-    global _known_fork, _is_unusable
-    if _known_fork != os.getpid() and threading.get_ident() not in _entered:
+def notice_bypass() -> None:
+    """After such a fork, forget the parent's nodes, so that nothing waits for them. No node can start any more."""
+    global _known_depth, _is_unusable, _inherited_files
+    if _known_depth != fork_depth() and threading.get_ident() not in _entered:
         _is_unusable = _is_unusable or bool(_callbacks)
-        _known_fork = os.getpid()
+        _known_depth = fork_depth()
+        _inherited_files = None
         if _is_unusable:
-            _forget_parent()  # or the exit would wait for the parent's nodes
+            _forget_parent()
 
 
 def _before_fork() -> None:
     if threading.get_ident() not in _entered:
-        _notice_bypass()
+        notice_bypass()
         entered = _entered[threading.get_ident()] = ExitStack()
 
         def enter(stage: ForkStage) -> None:
@@ -156,10 +175,11 @@ def _leave_guards() -> None:
 
 
 def _after_fork_in_child() -> None:
-    global _known_fork, _forked_by
-    _known_fork = os.getpid()
+    global _known_depth, _forked_by, _inherited_files
+    _known_depth = fork_depth()
     caller = sys._getframe().f_back
     _forked_by = "" if caller is None else caller.f_code.co_qualname
+    _inherited_files = open_files() if "_sqlite3" in sys.modules else {}
     _call_all([_leave_guards, _entered.clear, _forget_parent])
 
 

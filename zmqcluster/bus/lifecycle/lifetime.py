@@ -202,6 +202,7 @@ class Lifetime(Usage):
 
     def running(self) -> BusAttachment | None:
         """Return the attachment that is open or starting, if any."""
+        check_fork()
         return self._usage().running_attachment()
 
     def started(self, *, will_block: bool, only_sends: bool = True) -> BusAttachment:

@@ -61,6 +61,7 @@ cdef class BaseOutbox:
     cdef bint is_waking
     cdef bint has_first_waited          # for a busy link
     cdef bint is_retired
+    cdef unsigned int forks_count       # of the process that made it
     cdef readonly bint has_published    # it was given a message
 
     cdef bint is_open                   # the fields below are set by ``open``
@@ -76,6 +77,7 @@ cdef class BaseOutbox:
     def __init__(self, uint32_t count_max, size_t bytes_max, uint32_t reserve_count_max, size_t reserve_bytes_max):
         self.lock = ReentrantLock()
         self.dropped = {}
+        self.forks_count = forks_count
         self.count_max = count_max
         self.bytes_max = bytes_max
         self.reserve_count_max = reserve_count_max
@@ -257,6 +259,8 @@ cdef int count_unsent(dict counts, object topic) except -1:
 cdef inline bint is_usable(BaseOutbox outbox) except -1:
     """Whether it is open, and its loop runs. That may have been stopped or closed without notice."""
     if outbox is None or not outbox.is_open or outbox.is_retired or outbox.refusal is not None:
+        return False
+    if outbox.forks_count != forks_count:       # the slow path calls ``check_fork``
         return False
     return (outbox.has_own_thread and outbox.is_scheduled) or outbox.is_loop_running()
 

@@ -10,6 +10,8 @@ from cpython.exc cimport PyErr_CheckSignals
 from posix.unistd cimport close as close_fd, read as read_fd, write as write_fd
 
 import os
+
+from zmqcluster.support.forks import reset_in_child
 from signal import set_wakeup_fd
 
 cdef extern from "poll.h" nogil:
@@ -114,7 +116,7 @@ def _close_inherited_pipes():
     SPARE_FDS.clear()
 
 
-os.register_at_fork(after_in_child=_close_inherited_pipes)
+reset_in_child(_close_inherited_pipes)
 
 
 # --- for tasks

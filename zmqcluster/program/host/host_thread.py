@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 from concurrent.futures import Future
 from contextlib import suppress
@@ -25,9 +26,15 @@ from zmqcluster.support.system.threads import Thread
 
 __all__ = ["HostThread", "LoopWatcher", "check_not_finalizing", "check_threads"]
 
+log = logging.getLogger("zmqcluster.node")
+
 GREEN_THREADS = (
     "{0} has replaced the threads of this program, and zmqcluster needs a real one for its node: "
     "run gunicorn with workers of the kind gthread or sync, or write {1}"
+)
+UWSGI_MASTER = (
+    "a node is starting in uWSGI's master. If it still runs when uWSGI forks, the workers cannot use zmqcluster, and "
+    "may hang: start uWSGI with --lazy-apps"
 )
 FINALIZING = (
     "Python is shutting down and runs no more threads, so nothing was sent: "
@@ -102,12 +109,23 @@ class HostThread:
             LOG_RELAY.flush()
 
     async def _serve(self) -> None:
+        _warn_in_uwsgi_master()
         threads = use_daemon_threads()
         self.loop = asyncio.get_running_loop()
         settle(self._has_loop)
         if not self.is_ending:
             await self._unused.wait()
         await end_tasks_and_threads(self._time or ShutdownTime(0), threads)
+
+
+def _warn_in_uwsgi_master() -> None:
+    """A worker that is forked while this thread has the GIL never runs again, so it could not report the cause."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "masterpid"):  # a module of the program may have that name
+        return
+    will_fork = uwsgi.worker_id() == 0 and (uwsgi.masterpid() or uwsgi.numproc > 1)
+    if will_fork and not any(option.endswith("fork-hooks") for option in uwsgi.opt):
+        log.warning(UWSGI_MASTER)
 
 
 def check_not_finalizing() -> None:

@@ -37,7 +37,7 @@ from zmqcluster.program.host.log_relay import LOG_RELAY
 from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
-from zmqcluster.support.forks import on_fork, reset_in_child
+from zmqcluster.support.forks import notice_bypass, on_fork, reset_in_child
 
 __all__ = ["HOST", "SECOND_NODE", "NodeHost"]
 
@@ -233,6 +233,7 @@ class NodeHost:
             self._has_exit_hook = True
 
     def _stop_at_exit(self) -> None:
+        notice_bypass()
         with deferred_sigterm():  # a pool also terminates a spawned child that has come to ``atexit``
             LOG_RELAY.flush()  # a handler may need a Bus for these records
             self.has_exit_begun = True

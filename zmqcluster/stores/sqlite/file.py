@@ -21,6 +21,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.stores.sqlite.inherited import check_not_inherited
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
@@ -263,6 +264,7 @@ class SqliteFile:
 
     def _connect(self) -> None:
         create_privately(self._path, self._lock.mode())
+        check_not_inherited(self._path)
         database = sqlite3.connect(
             self._path,
             isolation_level=None,

@@ -12,11 +12,14 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
     descriptors.py  ``/dev/fd``; without it every descriptor is polled.
                     epoll, which only has to be emptied in a forked child where it exists
     files.py        locks of open file descriptions; without them SQLite's locks are taken again and again.
+                    ``/proc/self/fdinfo`` and ``maps``; without them a forked child is refused a SQLite store
+                    even if its inherited connection was unused, or has been reopened.
                     The table of mounts; without it a network file system is not refused.
                     ``/dev/shm`` and ``/run/user``; without them nodes meet in ``/tmp``
     sockets.py      Linux's options of TCP; without them retransmissions back off, handshakes are not limited, and
                     the key of an open port cannot change
     threads.py      the default size of a thread's stack; where it is unknown, our threads ask for their own
+    fork_count.pyx  ``pthread_atfork``, which a port needs
     c_library.pxd   the same for compiled code. Its clocks must be those of clocks.py
 
 docs/operation/installing.md tells users what a Mac lacks.

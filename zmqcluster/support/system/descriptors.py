@@ -7,6 +7,7 @@ import resource
 import select
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from glob import glob
 
 __all__ = [
@@ -15,6 +16,7 @@ __all__ = [
     "highest_fd_limit",
     "inheritable_selectors",
     "open_fds",
+    "open_files",
     "replace_by_null",
 ]
 
@@ -36,6 +38,16 @@ def open_fds() -> list[int]:
             poller.register(fd, 0)
         closed = {fd for fd, events in poller.poll(0) if events & select.POLLNVAL}
         return [fd for fd in range(soft) if fd not in closed]
+
+
+def open_files() -> dict[int, tuple[int, int]]:
+    """Return the device and inode of each open descriptor."""
+    found: dict[int, tuple[int, int]] = {}
+    for fd in open_fds():
+        with suppress(OSError):  # it was closed meanwhile
+            status = os.fstat(fd)
+            found[fd] = status.st_dev, status.st_ino
+    return found
 
 
 def replace_by_null(fds: list[int]) -> None:

@@ -9,7 +9,16 @@ import struct
 import sys
 from pathlib import Path
 
-__all__ = ["HAS_LASTING_LOCKS", "LOGIN_DIRECTORY", "SHARED_MEMORY", "file_system", "flush_to_disk", "set_lasting_lock"]
+__all__ = [
+    "HAS_LASTING_LOCKS",
+    "LOGIN_DIRECTORY",
+    "SHARED_MEMORY",
+    "file_system",
+    "flush_to_disk",
+    "has_posix_lock",
+    "may_be_mapped",
+    "set_lasting_lock",
+]
 
 LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
 SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and so has a read-only container
@@ -17,6 +26,22 @@ SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and s
 HAS_LASTING_LOCKS = sys.platform == "linux"
 F_OFD_SETLK = 37  # a Python that was built with old headers lacks the name
 LINUX_LOCK = struct.Struct("hhqqi4x")  # struct flock
+
+
+def has_posix_lock(fd: int) -> bool:
+    """Return whether this process is known to hold a POSIX lock through ``fd``. Only Linux tells."""
+    try:
+        return b" POSIX " in Path(f"/proc/self/fdinfo/{fd}").read_bytes()
+    except OSError:
+        return False
+
+
+def may_be_mapped(path: Path) -> bool:
+    """Return False if this process is known not to map that file, or a deleted one of that name. Only Linux tells."""
+    try:
+        return os.fsencode(path) in Path("/proc/self/maps").read_bytes()
+    except OSError:
+        return True
 
 
 def set_lasting_lock(fd: int, kind: int, start: int, length: int) -> None:
