@@ -812,13 +812,25 @@ class StoreTimeout(ProcessError):
 class EnqueueError(ClusterError):
     """The message {0.id!r} {0.outcome}: {0.cause} (it is safe to enqueue it again with this id).
 
-    ``may_be_stored`` is True if a commit has begun, and its answer is missing.
+    ``may_be_stored`` is True if a commit has begun, and its answer is missing. After ``enqueue_many``,
+    ``confirmed_count`` is the number of messages that are certainly stored, and ``id`` is that of the next one.
     """
 
     FIELDS = ("id", "may_be_stored", "cause")
     id: str
     may_be_stored: bool
     cause: str
+    confirmed_count: int = 0
+    is_of_many: bool = False
+
+    def __str__(self) -> str:
+        if not self.is_of_many:
+            return super().__str__()
+        rest = "some of the others may have been stored" if self.may_be_stored else "the others were not stored"
+        return (
+            f"enqueue_many has confirmed {self.confirmed_count:,} messages, and {rest}: {self.cause} "
+            "(if the call had ids=, it is safe to repeat it with the same ids)"
+        )
 
     @property
     def outcome(self) -> str:

@@ -259,16 +259,38 @@ class AsyncBus:
         headers: Mapping[str, str] | None = None,
         *,
         id: str | None = None,
+        delay_s: float = 0,
         keep_s: float = ENQUEUE_KEEP_S,
         timeout_s: float | None = ENQUEUE_TIMEOUT_S,
     ) -> Coroutine[Any, Any, str]:
         """As ``Bus.enqueue``."""
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
+            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall, EnqueueOptions  # slow to import
 
         require_await("bus.enqueue(topic, value)")
-        call = EnqueueCall(self._lifetime, topic, value, id, headers, keep_s, timeout_s)
-        return MustAwait(call.outcome(), "bus.enqueue(topic, value)")
+        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return MustAwait(EnqueueCall(self._lifetime, options, value, id).outcome(), "bus.enqueue(topic, value)")
+
+    def enqueue_many(
+        self,
+        topic: str,
+        values: Iterable[object],
+        headers: Mapping[str, str] | None = None,
+        *,
+        ids: Iterable[str] | None = None,
+        delay_s: float = 0,
+        keep_s: float = ENQUEUE_KEEP_S,
+        timeout_s: float | None = ENQUEUE_TIMEOUT_S,
+    ) -> Coroutine[Any, Any, list[str]]:
+        """As ``Bus.enqueue_many``. ``values`` is an ordinary iterable, which is read on the event loop."""
+        with fork_lock:
+            from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions
+            from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall
+
+        require_await("bus.enqueue_many(topic, values)")
+        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        call = EnqueueManyCall(self._lifetime, options, values, ids)
+        return MustAwait(call.outcome(), "bus.enqueue_many(topic, values)")
 
     @overload
     def consume(

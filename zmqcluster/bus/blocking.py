@@ -358,6 +358,7 @@ class Bus(GuardedBlock):
         headers: Mapping[str, str] | None = None,
         *,
         id: str | None = None,
+        delay_s: float = 0,
         keep_s: float = ENQUEUE_KEEP_S,
         timeout_s: float | None = ENQUEUE_TIMEOUT_S,
     ) -> str:
@@ -369,15 +370,21 @@ class Bus(GuardedBlock):
         Example::
 
             bus.enqueue("documents.new", "invoice.pdf", id="invoice-17")
+            bus.enqueue("mail.reminders", "ada@example.com", delay_s=3600)
 
         Args:
             topic: The topic: at most 256 characters, without wildcards.
             value: The payload, at most 128 MiB when encoded.
             headers: Optional strings that consumers find in ``message.headers``, at most 16 KiB in total.
             id: The message id, which serves as an idempotency key: a second message with the same id and topic is
-                dropped while the first is retained. By default a unique id is generated.
-            keep_s: Minimum time to retain the message, in seconds. Defaults to one day, and is never less than
-                ``timeout_s``. A message is not deleted until every matching queue has acknowledged it.
+                dropped while the first is retained. That includes a message that was cancelled, for which a warning is
+                logged. By default a unique id is generated.
+            delay_s: Time before a consumer may get the message, in seconds, by the database's clock. Defaults to 0.
+                The call still returns at the commit, and subscribers get their copy then. A delayed message does not
+                block an ordered queue while it waits. For a consumer, ``message.time_s`` is the time when it was due.
+            keep_s: Minimum time to retain the message, in seconds, counted from when it is due. Defaults to one day,
+                and is never less than ``timeout_s``. A message is not deleted until every matching queue has
+                acknowledged it.
             timeout_s: How long to keep retrying while the store is unreachable, in seconds. Defaults to 30. None means
                 no limit.
         Returns:
@@ -390,10 +397,62 @@ class Bus(GuardedBlock):
                 ``id=error.id``.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall  # slow to import
+            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall, EnqueueOptions  # slow to import
 
         refuse_await("bus.enqueue(topic, value)")
-        return EnqueueCall(self._lifetime, topic, value, id, headers, keep_s, timeout_s).result()
+        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return EnqueueCall(self._lifetime, options, value, id).result()
+
+    def enqueue_many(
+        self,
+        topic: str,
+        values: Iterable[object],
+        headers: Mapping[str, str] | None = None,
+        *,
+        ids: Iterable[str] | None = None,
+        delay_s: float = 0,
+        keep_s: float = ENQUEUE_KEEP_S,
+        timeout_s: float | None = ENQUEUE_TIMEOUT_S,
+    ) -> list[str]:
+        """Store one message for each of ``values``, in their order. This is much faster than a loop of ``enqueue``.
+
+        The messages are committed in chunks of up to 1,000 messages or about 1 MiB, so a generator of any length needs
+        little memory. The call is not atomic: consumers get the first chunks while it runs, and after an error those
+        stay stored. Give ``ids`` to make it safe to repeat the call.
+
+        Example::
+
+            paths = ["a.pdf", "b.pdf", "c.pdf"]
+            bus.enqueue_many("documents.new", paths, ids=paths)
+
+        Args:
+            topic: The topic of all the messages: at most 256 characters, without wildcards.
+            values: The payloads: any iterable except a string, bytes or a mapping. A collection, such as a list, is
+                checked completely before anything is stored. A generator is checked chunk by chunk, and a chunk is
+                stored only when it is full or the generator has ended.
+            headers: Optional strings that consumers find in ``message.headers``, the same for all the messages.
+            ids: One id for each value, as ``id`` of ``enqueue``: a message whose id is in use is dropped. By default
+                unique ids are generated.
+            delay_s: Time before a consumer may get a message, in seconds from the commit of its chunk. Defaults to 0.
+            keep_s: Minimum time to retain each message, in seconds, counted from when it is due. Defaults to one day.
+            timeout_s: How long to keep retrying each chunk while the store is unreachable, in seconds. Defaults to 30.
+                None means no limit.
+        Returns:
+            The ids of the messages, in the order of ``values``, including those of dropped duplicates.
+        Raises:
+            ConfigError: An argument is invalid, ``ids`` and ``values`` differ in length, or the bus has no store.
+            EncodeError: A value cannot be encoded.
+            FrameTooLarge: An encoded value is too large.
+            EnqueueError: The store did not confirm a chunk in time. ``error.confirmed_count`` is the number of messages
+                that it has confirmed. Any other exception has that number in a note, unless it is 0.
+        """
+        with fork_lock:
+            from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions
+            from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall
+
+        refuse_await("bus.enqueue_many(topic, values)")
+        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return EnqueueManyCall(self._lifetime, options, values, ids).result()
 
     @overload
     def consume(

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "perform", "wait_in_virtual_time"]
+__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "new_queue", "perform", "wait_in_virtual_time"]
 
 T = TypeVar("T")
 
@@ -58,8 +58,8 @@ class DaemonThreads(Executor):
 
     def __init__(self, threads_max: int, name: str) -> None:
         self._threads_max, self._name = threads_max, name
-        self._work: queue.SimpleQueue[Work | None] = _new_queue()
-        self._idle: queue.SimpleQueue[None] = _new_queue()  # an item for each function that has ended
+        self._work: queue.SimpleQueue[Work | None] = new_queue()
+        self._idle: queue.SimpleQueue[None] = new_queue()  # an item for each function that has ended
         self._lock = threading.Lock()
         self._threads_count = 0
         self._end = weakref.finalize(self, self._work.put, None)
@@ -102,8 +102,8 @@ class DaemonThreads(Executor):
         return self._threads_count > 0
 
 
-def _new_queue() -> queue.SimpleQueue[Any]:
-    """gevent may have replaced the class by one that does not work between threads."""
+def new_queue() -> queue.SimpleQueue[Any]:
+    """Return a SimpleQueue. gevent may have replaced the class by one that does not work between threads."""
     monkey = sys.modules.get("gevent.monkey")
     queue_class = queue.SimpleQueue if monkey is None else monkey.get_original("queue", "SimpleQueue")
     return queue_class()

@@ -6,7 +6,9 @@
 Correctness depends on the store alone. Without a wake-up, a member finds its work at its next poll.
 
     enqueue.py      the caller of ``enqueue``
+    enqueue_many.py the caller of ``enqueue_many``, which commits in chunks
     appender.py     commits the messages of concurrent callers together
+    group_commit.py one attempt at such a commit
     plan.py         checks the arguments of ``consume``, and stores its queue
     member.py       runs the turns of one member, and stops it
     planner.py      decides what each turn does

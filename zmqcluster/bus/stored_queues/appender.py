@@ -1,66 +1,38 @@
 """``Appender``: group commit for the messages that one Bus enqueues. Those that arrive during a commit share the next.
 
+    caller ──> queue ──> the appender's thread commits ──> the node's loop wakes consumers, and publishes the copies
+
 It finds the queues of each topic in a copy of the scope's definitions. The store refuses a commit if that is stale.
 A commit is retried until its callers give up. The ids keep a retry from storing a message twice.
+
+The thread works only while there is such a copy. Otherwise the node's loop takes over: it backs off after a failure,
+opens the store, and reads the definitions. With the test kit's store there is no thread, and the loop also commits.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from itertools import islice
+from collections import deque
+from collections.abc import Iterable
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.stored_queues.group_commit import GroupCommit, PendingMessages, QueueMatcher
 from zmqcluster.bus.stored_queues.node_queues import acquire_queues, retry_pause_s
 from zmqcluster.core import Delivery
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
-from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.appending import Appended
 from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted
 from zmqcluster.stores.queues.definitions import read_scope
-from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
+from zmqcluster.support.daemon_threads import is_late_thread, new_queue
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
+from zmqcluster.support.system.threads import Thread
 
-__all__ = ["Appender", "PendingMessage", "QueueMatcher", "appender_of"]
+__all__ = ["Appender", "appender_of"]
 
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 2**20
-
-
-@dataclass(slots=True, eq=False)
-class PendingMessage:
-    """One call of ``enqueue``, which its caller shares with the node's loop.
-
-    A caller that gives up sets ``is_withdrawn``, and then reads ``open_commits_count``. The loop raises that count, and
-    then reads the flag. So no message is sent after its caller was told that it is not stored.
-    """
-
-    message: NewMessage
-    copy: Delivery  # for subscribers
-    wake: Callable[[], None] = lambda: None
-    is_stored: bool = False
-    is_withdrawn: bool = False
-    open_commits_count: int = 0  # they have had it, and their outcome is unknown
-    problem: OSError | None = None  # the last one, which is retried
-    error: Exception | None = None  # it is not retried
-
-
-class QueueMatcher:
-    """Finds the queues that match a topic, at a cost that does not depend on the others."""
-
-    def __init__(self, queues: Iterable[QueueDefinition]) -> None:
-        self._patterns = PatternIndex()
-        self._queues: dict[str, list[int]] = {}  # by topic or pattern
-        for queue in queues:
-            for pattern in queue.topics:
-                self._patterns.add(pattern)
-                self._queues.setdefault(pattern, []).append(queue.id)
-
-    def matching(self, topic: str) -> list[int]:
-        return sorted({queue for pattern in self._patterns.matching(topic) for queue in self._queues[pattern]})
 
 
 def appender_of(attachment: BusAttachment) -> Appender:
@@ -71,140 +43,210 @@ def appender_of(attachment: BusAttachment) -> Appender:
 
 
 class Appender:
-    """All of it runs on the node's loop. It keeps the node's ``queues`` open until its Bus ends, also for members."""
+    """It keeps the node's ``queues`` open until its Bus ends, also for consumers.
+
+    Attributes:
+        has_thread: from now on, any thread may call ``add``.
+        problem: the failure that is being retried, if there is one.
+    """
 
     def __init__(self, attachment: BusAttachment) -> None:
         self.queues = acquire_queues()
+        self.has_thread = False
+        self.problem: OSError | None = None
+        self._database = self.queues.store.synced
+        self._portal = attachment.portal
         self._scope = attachment.scope
         self._topics = attachment.endpoint.topics
         self._publisher = self.queues.node.scheduler.node
-        self._pending: dict[PendingMessage, None] = {}
-        self._version = 0
+        self._calls: set[PendingMessages] = set()  # whose callers wait
+        self._queue: deque[PendingMessages] = deque()
+        self._signals = new_queue()  # for the thread: True if there may be work, False to end
         self._matcher: QueueMatcher | None = None
-        self._problem: OSError | None = None
-        self._committing: asyncio.Task[None] | None = None
+        self._count_max = BATCH_MAX
+        self._failed_count = 0
+        self._pause_s = 0.0  # before the next attempt
+        self._is_announcing = False
+        self._task: asyncio.Task[None] | None = None
         self._releasing: asyncio.Task[None] | None = None
-        attachment.portal.call_at_end(lambda: attachment.portal.call_soon(self._release))
+        attachment.portal.call_at_end(self._on_end_of_bus)
 
-    def add(self, pending: PendingMessage) -> None:
-        pending.problem = self._problem
-        self._pending[pending] = None
-        if self._committing is None or self._committing.done():
-            self._start_committing()
+    # --- for callers. Ctrl-C may interrupt them anywhere, so these methods take no lock.
 
-    def discard(self, pending: PendingMessage) -> None:
-        self._pending.pop(pending, None)
+    def add(self, pending: PendingMessages) -> None:
+        """On the node's loop, unless it ``has_thread``."""
+        self._calls.add(pending)
+        self._queue.append(pending)
+        if self.has_thread:
+            self._signal_thread()
+        else:
+            self._start_task()
+
+    def discard(self, pending: PendingMessages) -> None:
+        self._calls.discard(pending)
+
+    def _signal_thread(self) -> None:
+        if self._signals.empty():
+            self._signals.put(True)
+
+    def _on_end_of_bus(self) -> None:
+        self._signals.put(False)
+        self._portal.call_soon(self._release)
+
+    # --- on the node's loop
 
     async def close(self, limit_s: float) -> None:
         """Wait for the calls that are under way."""
-        await wait_until(lambda: not self._pending, limit_s)
+        await wait_until(lambda: not self._calls, limit_s)
         await asyncio.shield(self._release())
 
     def _release(self) -> asyncio.Task[None]:
         if self._releasing is None:
-            if self._committing is not None:
-                self._committing.cancel()
+            self._signals.put(False)
+            if self._task is not None:
+                self._task.cancel()
             self._releasing = asyncio.create_task(self.queues.release())
         return self._releasing
 
-    def _start_committing(self) -> None:
-        if self._releasing is None:
+    def _start_task(self) -> None:
+        if self._releasing is None and (self._task is None or self._task.done()):
             scheduler = self.queues.node.scheduler
-            self._committing = scheduler.loop.create_task(self._commit_all(), context=scheduler.context.copy())
+            self._task = scheduler.loop.create_task(self._work_on_loop(), context=scheduler.context.copy())
             if not scheduler.virtual:
-                outlast_end_of_loop(self._committing)  # a handler that finishes then may still enqueue
+                outlast_end_of_loop(self._task)  # a handler that finishes then may still enqueue
 
-    async def _commit_all(self) -> None:
-        failed_count = 0
-        count_max = BATCH_MAX
-        while self._pending:
-            batch = self._next_batch(count_max)
-            try:
-                await self._commit(batch)
-            except OSError as problem:
-                self._on_outage(problem)
-                failed_count += 1
-                await asyncio.sleep(retry_pause_s(failed_count))
-            except Exception as error:
-                if len(batch) > 1 and self._matcher is not None:  # one message may be at fault
-                    count_max = len(batch) // 2
-                else:
-                    self._refuse(batch, error)
-                    count_max = BATCH_MAX
+    async def _work_on_loop(self) -> None:
+        while self._queue:
+            if self._matcher is None:
+                await self._read_definitions()
+            elif self.has_thread or self._start_thread():
+                self._signal_thread()
+                return
             else:
-                self._problem = None
-                failed_count = 0
+                commit = self._next_commit(self._matcher)
+                try:
+                    appended = await self._database.run(commit, SHORT_LOCK_S)
+                except Exception as error:
+                    self._on_failed(commit, error)
+                else:
+                    self._on_answer(commit, appended)
 
-    def _next_batch(self, count_max: int) -> list[PendingMessage]:
-        batch = []
-        size_bytes = 0
-        for pending in islice(self._pending, count_max):
-            batch.append(pending)
-            size_bytes += len(pending.message.value) + len(pending.message.headers)
-            if size_bytes >= BATCH_BYTES_MAX:
-                break
-        return batch
-
-    async def _commit(self, batch: list[PendingMessage]) -> None:
-        """The messages stay pending if the definitions were stale."""
-        matcher = self._matcher or await self._read_definitions()
-        batch = [pending for pending in batch if self._begin(pending)]
-        if not batch:
-            return
-        messages = [pending.message for pending in batch]
-        queues = {topic: matcher.matching(topic) for topic in dict.fromkeys(each.topic for each in messages)}
+    async def _read_definitions(self) -> None:
+        """After a failure, this also makes sure that the store answers before any message is sent again."""
+        if self._pause_s:
+            await asyncio.sleep(self._pause_s)
+            self._pause_s = 0.0
+            self._put_back(self._take_all())
+            if not self._queue:
+                return
         try:
-            new = await self.queues.store.synced.run(
-                MessageBatch(self._scope, self._publisher, self._version, messages, queues), SHORT_LOCK_S
-            )
-        except (NotCommitted, ConfigError):
-            _on_rolled_back(batch)
-            raise
-        if new is None:
-            _on_rolled_back(batch)
+            await self.queues.open(self._scope)
+            version, definitions = await read_scope(self._database, self._scope)
+        except OSError as problem:
+            self._on_outage(problem)
+        except Exception as error:
+            self._refuse(self._take_all(), error)
+        else:
+            self._matcher = QueueMatcher(definitions.values(), version)
+
+    def _start_thread(self) -> bool:
+        if self._database.can_block:
+            try:
+                Thread(target=self._work_in_thread, name="zmqcluster-enqueue", daemon=True).start()
+                self.has_thread = True
+            except RuntimeError as error:
+                if not is_late_thread(error):
+                    self._refuse(self._take_all(), error)
+        return self.has_thread
+
+    def _announce(self, commit: GroupCommit, copies: list[Delivery], to_wake: list[PendingMessages]) -> None:
+        self._is_announcing = False
+        try:
+            self.queues.wakeups.wake({queue for matching in commit.queues.values() for queue in matching})
+            self.queues.note_enqueued(self._scope, commit.queues)
+            for copy in copies:
+                self._topics.publish_best_effort(copy)
+        finally:
+            self._wake(to_wake)
+
+    # --- in the thread
+
+    def _work_in_thread(self) -> None:
+        while self._signals.get():
+            while self._queue and (matcher := self._matcher) is not None:
+                self._commit_in_thread(self._next_commit(matcher))
+            if self._queue and self._matcher is None:
+                self._portal.call_soon(self._start_task)
+
+    def _commit_in_thread(self, commit: GroupCommit) -> None:
+        try:
+            appended = self._database.run_blocking(commit, SHORT_LOCK_S)
+        except Exception as error:
+            self._on_failed(commit, error)
+        else:
+            self._on_answer(commit, appended)
+
+    # --- in the thread or on the loop, whichever has the work. To drop the matcher hands it over, so that comes last.
+
+    def _next_commit(self, matcher: QueueMatcher) -> GroupCommit:
+        calls = []
+        count = size_bytes = 0
+        while self._queue and count < self._count_max and size_bytes < BATCH_BYTES_MAX:
+            calls.append(pending := self._queue.popleft())
+            count += len(pending.messages)
+            size_bytes += pending.size_bytes
+        return GroupCommit(self._scope, self._publisher, matcher, calls)
+
+    def _take_all(self) -> list[PendingMessages]:
+        return [self._queue.popleft() for _ in range(len(self._queue))]
+
+    def _put_back(self, calls: list[PendingMessages]) -> None:
+        self._queue.extendleft([each for each in reversed(calls) if not each.is_withdrawn])
+
+    def _on_answer(self, commit: GroupCommit, appended: Appended | None) -> None:
+        if appended is None:  # the definitions are stale
+            commit.on_rolled_back()
+            self._put_back(commit.calls)
             self._matcher = None
             return
-        self.queues.wakeups.wake({queue for matching in queues.values() for queue in matching})
-        self.queues.note_enqueued(self._scope, queues)
-        self._confirm(batch, set(new.new))
+        self.problem = None
+        self._failed_count = 0
+        self._count_max = min(2 * self._count_max, BATCH_MAX)
+        copies = commit.on_committed(appended)
+        if not self.has_thread:
+            self._announce(commit, copies, commit.sent)
+            return
+        # A caller need not wait for the loop, unless that lags behind, or the caller could see that its copy is late.
+        must_wait = self._is_announcing or self._topics.has_local_subscribers or commit.has_async_caller
+        self._is_announcing = True
+        self._portal.call_soon(self._announce, commit, copies, commit.sent if must_wait else [])
+        if not must_wait:
+            self._wake(commit.sent)
 
-    async def _read_definitions(self) -> QueueMatcher:
-        await self.queues.open(self._scope)
-        self._version, definitions = await read_scope(self.queues.store.synced, self._scope)
-        self._matcher = QueueMatcher(definitions.values())
-        return self._matcher
-
-    def _begin(self, pending: PendingMessage) -> bool:
-        """Return whether the message is to be sent."""
-        pending.open_commits_count += 1
-        if pending.is_withdrawn:
-            self.discard(pending)
-        return not pending.is_withdrawn
-
-    def _confirm(self, batch: list[PendingMessage], new: set[tuple[str, str]]) -> None:
-        for pending in batch:
-            key = (pending.message.id, pending.message.topic)
-            has_lost_answer = pending.open_commits_count > 1
-            if key in new or has_lost_answer:
-                new.discard(key)
-                self._topics.publish_best_effort(pending.copy)
-            pending.is_stored = True
-            self.discard(pending)
-            pending.wake()
+    def _on_failed(self, commit: GroupCommit, error: Exception) -> None:
+        if isinstance(error, NotCommitted | ConfigError):
+            commit.on_rolled_back()
+        if not isinstance(error, OSError) and len(commit.calls) == 1:
+            self._refuse(commit.calls, error)
+            return
+        # One message may be at fault, or the commit may be too large for the server's statement_timeout.
+        self._count_max = max(len(commit.calls) // 2, 1)
+        self._put_back(commit.calls)
+        if isinstance(error, OSError):
+            self._on_outage(error)
 
     def _on_outage(self, problem: OSError) -> None:
-        self._matcher = None  # so the next attempt sends no message before the store has answered
-        self._problem = problem
-        for pending in self._pending:
-            pending.problem = problem
+        self.problem = problem
+        self._failed_count += 1
+        self._pause_s = retry_pause_s(self._failed_count)
+        self._matcher = None
 
-    def _refuse(self, batch: list[PendingMessage], error: Exception) -> None:
-        for pending in batch:
+    def _refuse(self, calls: list[PendingMessages], error: Exception) -> None:
+        for pending in calls:
             pending.error = error
+        self._wake(calls)
+
+    def _wake(self, calls: Iterable[PendingMessages]) -> None:
+        for pending in calls:
             self.discard(pending)
             pending.wake()
-
-
-def _on_rolled_back(batch: list[PendingMessage]) -> None:
-    for pending in batch:
-        pending.open_commits_count -= 1

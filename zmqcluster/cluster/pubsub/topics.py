@@ -163,6 +163,11 @@ class Topics(ScopeRoutes):
         if self.driver is not None:
             await self.driver.interest.take_effect(self.scope, *filters)
 
+    @property
+    def has_local_subscribers(self) -> bool:
+        """Whether anything on this node subscribes in this scope. Any thread may ask."""
+        return self.subscribers is not None or not self._sinks.is_empty
+
     def publish_best_effort(self, message: Delivery) -> None:
         """Publish a message for which nobody waits, not even a close. Where it has no room, it is a gap."""
         from zmqcluster.runtime.broadcasts.offer import Offer  # most programs never need it

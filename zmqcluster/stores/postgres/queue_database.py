@@ -15,7 +15,7 @@ from zmqcluster.stores.postgres.client import ANSWER_S_MAX
 from zmqcluster.stores.postgres.failures import Rejected, RolledBack
 from zmqcluster.stores.postgres.queue_connection import QueueConnection
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.queues.database import NotCommitted, Query, Rows, Transact, Transaction
+from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows, Transact
 from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["PostgresQueueDatabase"]
@@ -40,10 +40,10 @@ class PostgresQueueDatabase:
 
     read = write
 
-    async def run(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._in_thread(transaction.run_on_postgres)
 
-    def run_blocking(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         self._check_open()
         return self._call(transaction.run_on_postgres)
 

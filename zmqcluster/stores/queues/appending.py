@@ -85,7 +85,7 @@ class Appended(NamedTuple):
 
 
 class MessageBatch(NamedTuple):
-    """A ``Transaction``, whose result is None if ``version`` is stale.
+    """A ``QueueTransaction``, whose result is None if ``version`` is stale.
 
     Attributes:
         queues: the ids of the queues that match each topic, as of that ``version``.

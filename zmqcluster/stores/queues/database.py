@@ -2,7 +2,7 @@
 
 Most transactions are a list of statements, which ``read`` and ``write`` take. A statement is one text if both databases
 understand it, and otherwise an ``Sql`` with a text for each. A transaction on the path of every message is instead a
-``Transaction``, which has a function for each database.
+``QueueTransaction``, which has a function for each database.
 
     :name       a parameter: an int, a str, bytes, or a list. SQLite gets a list as JSON, and PostgreSQL as an array
     :now_ms     in SQLite, the Unix time in ms. PostgreSQL has NOW_MS, so the clocks of the programs do not matter
@@ -32,11 +32,11 @@ __all__ = [
     "NotCommitted",
     "Query",
     "QueueDatabase",
+    "QueueTransaction",
     "Rows",
     "Sql",
     "TextList",
     "Transact",
-    "Transaction",
     "scope_lock_key",
     "within_step",
 ]
@@ -105,7 +105,7 @@ class Transact(Protocol):
         ...
 
 
-class Transaction(Protocol[T_co]):
+class QueueTransaction(Protocol[T_co]):
     """A change of the tables, written out for each database. Its methods may be called in any thread."""
 
     def run_on_sqlite(self, connection: sqlite3.Connection, now_ms: int) -> T_co:
@@ -139,7 +139,7 @@ class QueueDatabase(Protocol):
         """Commit the statements together, and return the rows of each."""
         ...
 
-    async def run(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         """Commit the transaction, and return its result. If the caller is cancelled, it may still be committed.
 
         Args:
@@ -147,7 +147,7 @@ class QueueDatabase(Protocol):
         """
         ...
 
-    def run_blocking(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         """``run`` in the calling thread, which must be neither that of an event loop, nor the main thread.
 
         In the main thread, Ctrl-C could interrupt it while it holds a lock.

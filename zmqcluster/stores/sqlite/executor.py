@@ -33,15 +33,10 @@ T = TypeVar("T")
 
 
 class SqliteExecutor:
-    """It opens the file at its first use. Its methods raise OSError if a retry may succeed, and otherwise ConfigError.
-
-    Attributes:
-        lock_s: how long a function waits for the lock of another connection, unless its call says otherwise. None
-            is the default of lock.py.
-    """
+    """It opens the file at its first use. It raises OSError if a retry may succeed, and otherwise ConfigError."""
 
     def __init__(self, path: Path, name: str, *, only_reads: Callable[[], bool], is_synced: bool = True) -> None:
-        self.lock_s: float | None = None
+        self._lock_s: float | None = None
         self._path = path
         self._only_reads = only_reads
         self._is_synced = is_synced
@@ -54,6 +49,10 @@ class SqliteExecutor:
         self._is_checkpoint_planned = False
         self._is_closing = False  # it accepts no further function
         self._is_closed = False  # the thread has run those that it had
+
+    def limit_lock_waits(self, lock_s: float) -> None:
+        """Replace the default time for which a function waits for the lock of another connection."""
+        self._lock_s = lock_s
 
     # --- on an event loop
 
@@ -123,7 +122,7 @@ class SqliteExecutor:
                 if isinstance(error, sqlite3.DatabaseError) and not is_busy(error):
                     raise explain_error(error, self._path, was_usable=self._was_usable) from error
                 if pauses is None:
-                    pauses = lock_pauses(lock_s or self.lock_s)
+                    pauses = lock_pauses(lock_s or self._lock_s)
                     began_s = time.monotonic()
                 if (pause_s := next(pauses, None)) is None:
                     raise TimeoutError(self._explain_wait(error, round(time.monotonic() - began_s))) from None

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from zmqcluster.stores.queues.database import NotCommitted, Query, Rows, Transaction
+from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows
 from zmqcluster.stores.sqlite.executor import SqliteExecutor
 from zmqcluster.stores.sqlite.queue_statements import run_queries
 from zmqcluster.stores.sqlite.schema import create_tables
@@ -38,10 +38,10 @@ class FileQueueDatabase:
     async def write(self, *queries: Query) -> list[Rows]:
         return await self._commit(partial(run_queries, queries))
 
-    async def run(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._commit(transaction.run_on_sqlite, lock_s)
 
-    def run_blocking(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         with FileCommit(self._executor, transaction.run_on_sqlite) as commit:
             return self._executor.call(commit, lock_s=lock_s)
 
@@ -99,10 +99,10 @@ class MemoryQueueDatabase:
 
     read = write
 
-    async def run(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._commit(transaction.run_on_sqlite)
 
-    def run_blocking(self, transaction: Transaction[T], lock_s: float | None = None) -> T:
+    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         raise NotImplementedError("a store in memory works only on the event loop: see can_block")
 
     async def close(self) -> None:

@@ -70,7 +70,7 @@ class SqliteStore(SqlStore):
 
     def limit_lock_waits(self, lock_s: float) -> None:
         """Let each later request fail after it has waited this long for another process's lock."""
-        self._executor.lock_s = lock_s
+        self._executor.limit_lock_waits(lock_s)
 
     @property
     def has_last_commit(self) -> bool:

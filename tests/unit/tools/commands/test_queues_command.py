@@ -16,7 +16,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.postgres_server import new_database, sql
 from zmqcluster.__main__ import main
-from zmqcluster.bus.stored_queues.appender import QueueMatcher
+from zmqcluster.bus.stored_queues.group_commit import QueueMatcher
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.queues import repairs, summary
 from zmqcluster.stores.queues.appending import MessageBatch

@@ -1,0 +1,124 @@
+"""``GroupCommit``: one attempt to store the messages of several callers, and what it tells each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from zmqcluster.core import Delivery
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.stores.queues.appending import Appended, MessageBatch
+from zmqcluster.stores.queues.database import Transact
+from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
+
+if TYPE_CHECKING:
+    import sqlite3
+
+__all__ = ["GroupCommit", "PendingMessages", "QueueMatcher"]
+
+NOTHING_APPENDED = Appended([], 0, [])
+
+
+@dataclass(slots=True, eq=False)
+class PendingMessages:
+    """One call of ``enqueue``, or one chunk of ``enqueue_many``. Its caller shares it with the appender.
+
+    A caller that gives up sets ``is_withdrawn``, and then reads ``open_commits_count``. A commit raises that count, and
+    then reads the flag. So no message is sent after its caller was told that it is not stored.
+    """
+
+    topic: str
+    messages: list[NewMessage]
+    copies: list[Delivery]  # for subscribers, one of each message
+    size_bytes: int
+    wake: Callable[[], None] = lambda: None
+    is_async: bool = False
+    is_stored: bool = False
+    is_withdrawn: bool = False
+    open_commits_count: int = 0  # they have had it, and their outcome is unknown
+    error: Exception | None = None  # it is not retried
+    cancelled_ids: list[str] = field(default_factory=list)  # dropped, because a cancelled message has that id
+
+
+class QueueMatcher:
+    """Finds the queues that match a topic, as of one ``version``. The cost does not depend on the other queues."""
+
+    def __init__(self, queues: Iterable[QueueDefinition], version: int = 0) -> None:
+        self.version = version
+        self._patterns = PatternIndex()
+        self._queues: dict[str, list[int]] = {}  # by topic or pattern
+        for queue in queues:
+            for pattern in queue.topics:
+                self._patterns.add(pattern)
+                self._queues.setdefault(pattern, []).append(queue.id)
+
+    def matching(self, topic: str) -> list[int]:
+        return sorted({queue for pattern in self._patterns.matching(topic) for queue in self._queues[pattern]})
+
+
+class GroupCommit:
+    """A ``QueueTransaction``, whose result is None if the matcher is stale.
+
+    It counts as open only once it has the connection and SQLite's lock. So a caller that gives up during the wait for
+    those learns that its messages were not stored.
+
+    Attributes:
+        sent: the calls that had not been withdrawn by then.
+        queues: the ids of the queues that match each of their topics.
+    """
+
+    def __init__(self, scope: str, publisher: str, matcher: QueueMatcher, calls: list[PendingMessages]) -> None:
+        self.calls = calls
+        self.sent: list[PendingMessages] = []
+        self.queues = {topic: matcher.matching(topic) for topic in dict.fromkeys(each.topic for each in calls)}
+        self._batch = MessageBatch(scope, publisher, matcher.version, [], self.queues)
+        self._has_begun = False
+
+    @property
+    def has_async_caller(self) -> bool:
+        return any(each.is_async for each in self.sent)
+
+    def run_on_sqlite(self, connection: sqlite3.Connection, now_ms: int) -> Appended | None:
+        return self._batch.run_on_sqlite(connection, now_ms) if self._begin() else NOTHING_APPENDED
+
+    def run_on_postgres(self, transact: Transact) -> Appended | None:
+        return self._batch.run_on_postgres(transact) if self._begin() else NOTHING_APPENDED
+
+    def _begin(self) -> bool:
+        """Return whether there is anything to send. Idempotent."""
+        if not self._has_begun:
+            self._has_begun = True
+            for pending in self.calls:
+                pending.open_commits_count += 1
+                if pending.is_withdrawn:
+                    pending.open_commits_count -= 1
+                else:
+                    self.sent.append(pending)
+                    self._batch.messages.extend(pending.messages)
+        return bool(self.sent)
+
+    def on_rolled_back(self) -> None:
+        for pending in self.sent:
+            pending.open_commits_count -= 1
+
+    def on_committed(self, appended: Appended) -> list[Delivery]:
+        """Return the copies to publish: those of the new messages."""
+        is_all_new = len(appended.new) == len(self._batch.messages)
+        new = set(() if is_all_new else appended.new)
+        cancelled = set(appended.cancelled)
+        copies: list[Delivery] = []
+        for pending in self.sent:
+            has_lost_answer = pending.open_commits_count > 1  # so an earlier attempt may have stored them
+            if is_all_new:
+                copies += pending.copies
+            else:
+                for message, copy in zip(pending.messages, pending.copies, strict=True):
+                    key = (message.id, message.topic)
+                    if key in cancelled:
+                        pending.cancelled_ids.append(message.id)
+                    elif key in new or has_lost_answer:
+                        new.discard(key)
+                        copies.append(copy)
+            pending.is_stored = True
+        return copies
