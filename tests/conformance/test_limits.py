@@ -60,7 +60,7 @@ def figures() -> dict[str, list[float]]:
             of("network.transport.shared_memory.arena.SLOT_BYTES_MAX") / MIB,
             2 * of("network.transport.shared_memory.sharing.IDLE_MS") / 1000,
         ],
-        "waiting for one peer": [
+        "messages waiting for one peer": [
             of("support.constants.BUSY_BYTES") / MIB,
             of("support.constants.BUFFER_BYTES_MAX") / MIB,
             of("support.constants.UNACKED_MESSAGES_MAX"),
@@ -75,7 +75,7 @@ def figures() -> dict[str, list[float]]:
             of("support.constants.BUSY_BYTES") / MIB,
             of("runtime.broadcasts.link.PUBLISHER_BYTES_MAX") / MIB,
         ],
-        "the same, of all publishers": [
+        "broadcasts of all publishers": [
             of("support.constants.WINDOW_BYTES_MAX") / MIB,
             of("runtime.broadcasts.link.PACING_BYTES_MAX") / MIB,
             of("runtime.broadcasts.link.EXCUSED_BYTES_MAX") / MIB,
@@ -107,7 +107,7 @@ def figures() -> dict[str, list[float]]:
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "time for a queue group": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
         "combinations of queue": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
-        "waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
+        "messages waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "changes of groups": [
             of("network.protocol.replication.reader_window.SLOW_BYTES") / MIB,
             of("cluster.map_replica.PAUSE_S_MAX"),
@@ -189,8 +189,8 @@ def figures() -> dict[str, list[float]]:
         "wake-ups that one node": [of("durable.workers.call.IN_FLIGHT_MAX")],
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
         "jobs that keep their group": [of("durable.limits.settings.HOLDERS_MAX")],
-        "the terms of a": [of("durable.limits.limit.GROUP_LENGTH_MAX"), of("durable.limits.backlog.PRIORITY_MAX")],
-        "priorities that remember": [of("durable.limits.backlog.CURSORS_MAX")],
+        "the group and": [of("durable.limits.limit.GROUP_LENGTH_MAX"), of("durable.limits.backlog.PRIORITY_MAX")],
+        "priorities for which": [of("durable.limits.backlog.CURSORS_MAX")],
         "outcomes of ended jobs": [of("durable.jobs.outcomes.KEPT_MS") / 1000],
         "replies that a server keeps": [
             of("durable.once.reply_rows.WINDOW_S"),
