@@ -49,7 +49,8 @@ if TYPE_CHECKING:
     from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue
     from zmqcluster.otp.child_spec import ChildSpec
 else:
-    ChildSpec = Any  # for ``get_type_hints``: a script without a supervisor does not import that module
+    # For ``get_type_hints``: a script without stored queues or a supervisor does not import their modules.
+    AsyncStoredQueue = ChildSpec = Any
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops"]
 

@@ -41,6 +41,8 @@ from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
 if TYPE_CHECKING:
     from zmqcluster.bus.stored_queues.handle import StoredQueue
+else:
+    StoredQueue = Any  # for ``get_type_hints``: a script without stored queues does not import that module
 
 __all__ = ["Bus", "Service"]
 
