@@ -41,7 +41,8 @@ class StoreThreadLocks:
 def _disconnected() -> Iterator[None]:
     with _stores_lock, ExitStack() as held:
         for store in _stores:
-            held.enter_context(store.long_query)  # first, because it begins with a request
+            held.enter_context(store.long_query)  # all of these first, because a long query begins with a request
+        for store in _stores:
             held.enter_context(store.request)
         disconnect_all()
         yield
