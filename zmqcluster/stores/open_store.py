@@ -68,9 +68,21 @@ def _is_file_name(text: str) -> bool:
     return True
 
 
-def _sqlite(path: str) -> Store:
+def _intended_path(text: str) -> str:
+    """Expand ``~``, and drop the white space that a file of settings may add. Earlier releases did neither."""
+    path = os.path.expanduser(text.strip())
+    if path != text and os.path.isfile(text):
+        log.warning("store=%r is taken literally, because that file exists: move it to %r", text, path)
+        return text
+    if path == COPIES != text:
+        raise ConfigError(f"store={text!r}: remove the white space around {COPIES!r}")
+    return path
+
+
+def _sqlite(text: str) -> Store:
+    path = _intended_path(text)
     if not Path(path).name:
-        raise ConfigError(f"store={path!r}: {FORMS}")
+        raise ConfigError(f"store={text!r}: {FORMS}")
     from zmqcluster.stores.sqlite.store import SqliteStore  # slow to import
 
     return SqliteStore(path)

@@ -26,9 +26,13 @@ HOSTS = re.compile(r"(?:(?:\[[^\]]*\]|[^:,\[\]]*)(?::\d*)?(?:,|$))*")
 QUERY = re.compile(r"\?\w+=")
 ADDRESS = re.compile(
     r"://|^\s*(?::memory:|(?:file|sqlite3?|postgres(?:ql)?|jdbc)(?:\+\w+)?:)|^[^/:]*:.*@|^\$[{A-Z]"
+    r"|^(?:[^/]*//|\s*postgres(?:ql)?/)[^/]*:.*@"  # a login after a mistyped ://
     r"|(?:^|[\s;?&])(?:host|hostaddr|server|dbname|database|service|user|data source|\w*password|pwd)\s*=",
     re.IGNORECASE | re.DOTALL,
 )
+KNOWN_SCHEME = re.compile(r"\s*(?:postgres(?:ql)?|pgsql|sqlite3?)(?:\+\w+)?", re.IGNORECASE)
+# After a slash too many, or & in place of ?, libpq would take the password for a part of the database's name.
+PASSWORD_IN_PATH = re.compile(r"/[^?]*?(?::[^?]*@|[;&\s]\w*(?:password|pwd)\s*=)", re.IGNORECASE)
 HIDDEN = "..."
 
 
@@ -53,6 +57,11 @@ def postgres_conninfo(text: str) -> str | None:
     if found is None:
         return text if KEYWORDS.fullmatch(text) and looks_like_address(text) and ";" not in text.split()[0] else None
     user, password, place = _parts(found[1])
+    if PASSWORD_IN_PATH.search(place.partition("?")[0]):
+        raise ConfigError(
+            "store=: the name of the database in this URL seems to contain a password, so the URL is not shown. Write "
+            "postgresql://user:password@host:port/database?parameter=value, and in a name write @ as %40"
+        )
     if user is None:
         return f"postgresql://{place}"
     if "/" in f"{user}{password}" and "/" not in place.partition("?")[0]:
@@ -69,9 +78,9 @@ def without_password(text: str) -> str:
     if slashes and "=" not in scheme:
         user, _, place = _parts(rest)
         place, mark, query = place.partition("?")
-        place = re.sub(r"(?is)([;&\s]\w*(?:password|pwd)\s*=).*", rf"\1{HIDDEN}", place)
         hosts, slash, path = place.partition("/")
-        if not HOSTS.fullmatch(hosts):  # the @ may be missing
+        is_malformed = not HOSTS.fullmatch(hosts) or PASSWORD_IN_PATH.search(f"/{place}")  # the @ may be missing
+        if is_malformed or not KNOWN_SCHEME.fullmatch(scheme):  # another system's secret may be anywhere
             return f"{scheme}://{HIDDEN}"
         query = re.sub(r"(?is)((?:pass|pwd|secret|token)\w*=).*", rf"\1{HIDDEN}", query)
         return f"{scheme}://{'' if user is None else f'{user}@'}{hosts}{slash}{path}{mark}{query}"

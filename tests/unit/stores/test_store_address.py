@@ -42,6 +42,14 @@ REFUSED = [
     "Server=db; Password=hunter2",
     "app:hunter2@db/shop",
     "postgresql:/app:hunter2@db/shop",
+    "postgresql//app:hunter2@db/shop",
+    "postgresql/app:hunter2@db/shop",
+    "//app:hunter2@db/shop",
+    "postgresql:///app:hunter2@db/shop",
+    "postgresql://app@db/shop&password=hunter2",
+    "mysql:///app:hunter2@db/shop",
+    "redis://hunter2@db",
+    "libsql://db?key=hunter2",
     "postgresql://app:hun/ter2@db",
     "postgresql://app:hunter2@db/shop?schema=public",
     "postgresql://db/shop?password=hun%ter2",
@@ -128,6 +136,25 @@ def test_a_path_is_a_path_also_in_a_url(name: str) -> None:
 def test_a_file_with_an_odd_name_that_an_earlier_release_has_made_stays_the_store(name: str) -> None:
     Path(name).touch()
     assert repr(open_store(name)) == f"SqliteStore('{Path(name).absolute()}')"
+
+
+@pytest.mark.parametrize("text", ["~/x.db", Path("~/x.db"), "sqlite:///~/x.db", "home/x.db\n", " home/x.db\r\n"])
+def test_a_path_means_what_a_shell_would_make_of_it(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(Path("home").absolute()))
+    assert repr(open_store(text)) == f"SqliteStore('{Path('home/x.db').absolute()}')"
+
+
+@pytest.mark.parametrize("text", ["~/x.db", "x.db\n"])
+def test_a_file_that_an_earlier_release_has_named_literally_stays_the_store(text: str, caplog) -> None:
+    Path("~").mkdir()
+    Path(text).touch()
+    assert repr(open_store(text)) == f"SqliteStore({str(Path(text).absolute())!r})"
+    assert "taken literally" in caplog.text
+
+
+def test_copies_with_a_newline_becomes_no_file() -> None:
+    with pytest.raises(ConfigError, match="white space"):
+        open_store("copies\n")
 
 
 def test_such_a_file_with_a_password_in_its_name_is_neither_shown_nor_left_behind() -> None:
