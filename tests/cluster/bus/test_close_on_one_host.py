@@ -144,6 +144,31 @@ def test_script_does_not_wait_for_a_suspended_program_that_cannot_lack_its_messa
     assert script.returncode == 0
 
 
+@pytest.mark.parametrize("python", RELEASES)
+def test_script_ignores_a_suspended_subscriber_of_other_topics(start, python):
+    """The running subscriber may be of the last release, which must still understand the entries of the others."""
+    bystander = """
+    with zc.Bus("f") as bus, bus.subscribe(["frames", "*.n", "n.>"]), bus.subscribe("jobs", queue="q"):
+        with zc.Bus("g") as other, other.subscribe("n"):
+            print("ready")
+            bus.wait()
+    """
+    subscriber = start(SUBSCRIBER.format(""), python=python)
+    start_suspended(start, bystander)
+    script = start(LOG_EACH_WAIT + SCRIPTS["Bus"].format(""))
+    assert "broadcasts" not in script.communicate()[1]
+    assert script.returncode == 0
+    assert output(subscriber) == "1"
+
+
+@pytest.mark.parametrize("python", RELEASES)
+def test_script_names_a_suspended_program_whose_later_subscription_matches(start, python):
+    source = 'with zc.Bus("f") as bus, bus.subscribe("frames"), bus.subscribe("*"): print("ready"); bus.wait()'
+    subscriber = start_suspended(start, source)
+    error = start(SCRIPTS["Bus"].format("shutdown_s=0.5"), python=python).communicate()[1]
+    assert f"NoConnectionError: No connection to client-{subscriber.pid}-" in error
+
+
 @pytest.mark.parametrize("direct_ipc", [False, True])
 def test_busy_subscriber_reads_the_goodbye_before_it_sees_the_connection_end(start, tmp_path, direct_ipc):
     """With one frame in each turn, or none with ``direct_ipc``, it is as far behind as an overloaded one."""
@@ -289,9 +314,9 @@ def test_close_does_not_review_a_program_that_was_killed_earlier(start):
     with zc.Bus("f") as bus:
         bus.on("n", lambda _: os.kill({victim.pid}, 9), on_lagged=lambda _: has_crashed.set())
         has_crashed.wait()
-        with patch.object(BusClose, "_may_return", autospec=True, side_effect=BusClose._may_return) as may_return:
+        with patch.object(BusClose, "_has_missed", autospec=True, side_effect=BusClose._has_missed) as has_missed:
             with zc.Bus("f") as inner:
                 inner.publish("other", 1)
-        print(may_return.call_count)
+        print(has_missed.call_count)
     """)
     assert output(script) == "0"

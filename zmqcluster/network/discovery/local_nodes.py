@@ -6,20 +6,31 @@ network/discovery/node_entries.py implements it.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from typing import Protocol
 
 from zmqcluster.core import Scheduler
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["LOCAL_NODES", "LocalNodes", "announce_subscription"]
+__all__ = ["LOCAL_NODES", "LocalNodes", "PublishedTopics", "announce_subscription"]
 
 LOCAL_NODES: NodeKey[LocalNodes] = NodeKey("runtime.local_nodes")
 
 
+class PublishedTopics(Protocol):
+    """The messages that a close waits for."""
+
+    @property
+    def scopes(self) -> Collection[str]: ...
+
+    def matches(self, scope: str, pattern: str) -> bool:
+        """Return whether a topic or pattern may match one of the messages in one of ``scopes``."""
+        ...
+
+
 class LocalNodes(Protocol):
-    def announce_scope(self, scope: str, *, is_subscribed: bool = False) -> None:
-        """This node begins to run a scope, or to subscribe in it."""
+    def announce_scope(self, scope: str, pattern: str | None = None) -> None:
+        """This node begins to run a scope, or to subscribe to a topic or pattern in it."""
 
     def is_running(self, node: str) -> bool:
         """Return whether a live process of this host has that name."""
@@ -28,17 +39,18 @@ class LocalNodes(Protocol):
     def is_bystander(self, node: str) -> bool:
         """Return whether this node is a Bus's, and that one runs on this host, and has never run any of its scopes.
 
-        During the close, so is a client that has never subscribed. A node that listens may still name subscribers.
+        During the close, so is a client without a matching subscription. A listening node may still name subscribers.
         """
         ...
 
-    def begin_close(self, published_scopes: Iterable[str]) -> None:
-        """From now on, only the subscribers of these scopes matter to this node."""
+    def begin_close(self, published: PublishedTopics) -> None:
+        """From now on, only the subscribers of these messages matter to this node."""
 
-    def may_subscribe(self, node: str, scopes: Collection[str] = ()) -> bool:
+    def may_subscribe(self, node: str, published: PublishedTopics | None = None) -> bool:
         """Return False if the entry of a node shows another cookie, or that it has never subscribed.
 
-        Only subscriptions in ``scopes`` count, or without them in those of ``begin_close``, or else in any.
+        Only subscriptions that match ``published`` count. That defaults to the argument of ``begin_close``, and before
+        the close any subscription counts.
         """
         ...
 
@@ -47,8 +59,8 @@ class LocalNodes(Protocol):
         ...
 
 
-def announce_subscription(scheduler: Scheduler, scope: str) -> None:
+def announce_subscription(scheduler: Scheduler, scope: str, pattern: str) -> None:
     """Call this before a subscription begins, so that a publisher that closes afterwards waits for this node."""
     local_nodes = scheduler.node_local.get(LOCAL_NODES)
     if local_nodes is not None:
-        local_nodes.announce_scope(scope, is_subscribed=True)
+        local_nodes.announce_scope(scope, pattern)

@@ -17,7 +17,7 @@ import json
 import logging
 import os
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -26,7 +26,7 @@ from zmqcluster.core import Scheduler, hash64
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
-from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
 from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
@@ -39,6 +39,9 @@ __all__ = ["NodeEntries", "NodeEntry", "list_entries"]
 log = logging.getLogger("zmqcluster.discovery")
 
 SCOPES_MAX = 32  # that an entry lists. Each new one rewrites it
+PATTERNS_MAX = 32  # likewise. With more, the entry lists only the scopes in which the node has subscribed
+PATTERN_LENGTH_MAX = 100  # a longer one is listed as ``ANY_TOPIC``, so that the entry stays within ENTRY_BYTES_MAX
+ANY_TOPIC = ">"
 
 
 class NodeEntries:
@@ -60,7 +63,8 @@ class NodeEntries:
         self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
         self._scope_hashes: set[int] | None = None
         self._subscribed_hashes: set[int] = set()
-        self._published_hashes: set[int] | None = None  # during the close
+        self._patterns: set[tuple[int, str]] | None = None  # see ``NodeEntry``
+        self._published: PublishedTopics | None = None  # during the close
         self._entry: NodeEntry | None = None
         self._locks: NameLocks | None = None
         self._file_name = ""  # of the entry
@@ -144,24 +148,36 @@ class NodeEntries:
     def _follow_scopes(self, scheduler: Scheduler | None) -> None:
         """Of several topologies with entries, only the first lists the node's scopes."""
         self._scope_hashes = None
-        self._published_hashes = None
+        self._published = None
         if scheduler is not None and scheduler.node_local.setdefault(LOCAL_NODES, self) is self:
             self._scope_hashes = set(map(hash64, scheduler.routes))
             self._subscribed_hashes = set(self._scope_hashes)
+            self._patterns = {(each, ANY_TOPIC) for each in self._scope_hashes}
 
-    def announce_scope(self, scope: str, *, is_subscribed: bool = False) -> None:
+    def announce_scope(self, scope: str, pattern: str | None = None) -> None:
+        if self._scope_hashes is None:
+            return
         scope_hash = hash64(scope)
-        if self._scope_hashes is None or scope_hash in self._subscribed_hashes:
-            return
-        if is_subscribed:
-            self._subscribed_hashes.add(scope_hash)
-        elif scope_hash in self._scope_hashes:
-            return
+        is_new = scope_hash not in self._scope_hashes
         self._scope_hashes.add(scope_hash)
         if len(self._scope_hashes) > SCOPES_MAX:
             self._scope_hashes = None
-        if self._entry is not None and self._locks is not None:
+        if pattern is not None:
+            is_new = self._add_subscription(scope_hash, pattern) or is_new
+        if is_new and self._entry is not None and self._locks is not None:
             self._write(self._entry, self._locks)
+
+    def _add_subscription(self, scope_hash: int, pattern: str) -> bool:
+        """Return whether the entry changes. It never forgets a subscription, so it is rewritten only a few times."""
+        is_new = scope_hash not in self._subscribed_hashes
+        self._subscribed_hashes.add(scope_hash)
+        listed = (scope_hash, pattern if len(pattern) <= PATTERN_LENGTH_MAX else ANY_TOPIC)
+        if self._patterns is None or listed in self._patterns:
+            return is_new
+        self._patterns.add(listed)
+        if len(self._patterns) > PATTERNS_MAX:
+            self._patterns = None
+        return True
 
     def is_running(self, node: str) -> bool:
         try:
@@ -176,7 +192,7 @@ class NodeEntries:
         if entry is None or entry.scope_hashes is None:
             return False
         if self.is_closing and is_client_name(node):
-            return not self._is_subscriber(entry, self._published_hashes)
+            return not self._is_subscriber(entry, self._published)
         return self._scope_hashes.isdisjoint(entry.scope_hashes)
 
     def is_starting_client(self, node: str) -> bool:
@@ -186,14 +202,14 @@ class NodeEntries:
 
     @property
     def is_closing(self) -> bool:
-        return self._published_hashes is not None
+        return self._published is not None
 
-    def begin_close(self, published_scopes: Iterable[str]) -> None:
-        self._published_hashes = set(map(hash64, published_scopes))
+    def begin_close(self, published: PublishedTopics) -> None:
+        self._published = published
 
-    def may_subscribe(self, node: str, scopes: Collection[str] = ()) -> bool:
+    def may_subscribe(self, node: str, published: PublishedTopics | None = None) -> bool:
         entry = live_entry(self._directories, node)
-        return entry is None or self._is_subscriber(entry, set(map(hash64, scopes)) or self._published_hashes)
+        return entry is None or self._is_subscriber(entry, published or self._published)
 
     def sought_nodes(self, skipped: Collection[str]) -> list[str]:
         own_name = self._file_name.removesuffix(SUFFIX)
@@ -205,15 +221,18 @@ class NodeEntries:
         entries = (live_entry(self._directories, name) for name in sorted(names - {own_name, *skipped}))
         return [each.name for each in entries if each is not None and self._is_sought(each)]
 
-    def _is_subscriber(self, entry: NodeEntry, scope_hashes: set[int] | None) -> bool:
+    def _is_subscriber(self, entry: NodeEntry, published: PublishedTopics | None) -> bool:
         are_buses = self._bus_cluster is not None and entry.bus_cluster is not None
         if are_buses and not self._shares_cookie(entry):
             return False
         if entry.subscribed_hashes is None:
             return True
-        if scope_hashes is None:
+        if published is None:
             return bool(entry.subscribed_hashes)
-        return not scope_hashes.isdisjoint(entry.subscribed_hashes)
+        scopes = {hash64(scope): scope for scope in published.scopes}
+        if entry.patterns is None:
+            return not scopes.keys().isdisjoint(entry.subscribed_hashes)
+        return any(each in scopes and published.matches(scopes[each], pattern) for each, pattern in entry.patterns)
 
     def _files(self, directory: Path) -> list[Path]:
         return [directory / self._file_name]
@@ -230,7 +249,10 @@ class NodeEntries:
         """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""
         hashes = None if self._scope_hashes is None else tuple(sorted(self._scope_hashes))
         subscribed = None if hashes is None else tuple(sorted(self._subscribed_hashes))
-        entry = replace(entry, cookie_ids=self._cookie_ids(), scope_hashes=hashes, subscribed_hashes=subscribed)
+        patterns = None if hashes is None or self._patterns is None else tuple(sorted(self._patterns))
+        entry = replace(
+            entry, cookie_ids=self._cookie_ids(), scope_hashes=hashes, subscribed_hashes=subscribed, patterns=patterns
+        )
         is_outdated = self._written != entry
         self._written = entry
         self._directories = list(locks.held)
@@ -240,6 +262,7 @@ class NodeEntries:
                 if is_outdated or not path.exists():
                     _replace(path, json.dumps(asdict(entry)))
             except OSError as error:
+                self._written = None  # an outdated entry would hide a subscription, so try again
                 problems.add(f"run directory {path.parent}: {error.strerror}")
         for problem in sorted(problems - self._problems):
             text = "%s has no entry where others may look: %s; ZMQCLUSTER_RUN_DIR can name another directory"

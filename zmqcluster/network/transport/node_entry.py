@@ -29,6 +29,8 @@ class NodeEntry:
         bus_cluster, cookie_ids: of a node that a Bus has started. Other Buses with the same connect to it.
         scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, or too many.
         subscribed_hashes: of those in which it has ever subscribed.
+        patterns: the topics and patterns to which it has ever subscribed, each with the hash of its scope. None if
+            they are too many, or the node runs 0.7: then any topic of those scopes may have a subscriber.
     """
 
     name: str
@@ -41,6 +43,7 @@ class NodeEntry:
     cookie_ids: tuple[str, ...] = ()
     scope_hashes: tuple[int, ...] | None = None
     subscribed_hashes: tuple[int, ...] | None = None
+    patterns: tuple[tuple[int, str], ...] | None = None
 
 
 def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
@@ -98,6 +101,10 @@ def _hashes(field: Iterable[Any] | None) -> tuple[int, ...] | None:
     return None if field is None else tuple(map(int, field))
 
 
+def _patterns(field: Iterable[Any] | None) -> tuple[tuple[int, str], ...] | None:
+    return None if field is None else tuple((int(scope_hash), str(pattern)) for scope_hash, pattern in field)
+
+
 def _read(path: Path) -> NodeEntry | None:
     """Return the entry in a file; None: the file is malformed, or was removed meanwhile."""
     name = path.name.removesuffix(SUFFIX)
@@ -115,6 +122,7 @@ def _read(path: Path) -> NodeEntry | None:
             cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
             scope_hashes=_hashes(fields.get("scope_hashes")),
             subscribed_hashes=_hashes(fields.get("subscribed_hashes")),
+            patterns=_patterns(fields.get("patterns")),
         )
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None

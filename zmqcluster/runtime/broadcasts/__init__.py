@@ -14,11 +14,12 @@
     attendance.py                 asks the peers which programs and subscriptions they have
     base64_senders.py             the peers whose texts for bytes are Base64
     replay/                       sends a Bus's subscriptions what they have missed, from the history
-    stopping.py                   what a graceful shutdown waits for, and what it warns of
-    bus_close.py                  the programs that the close of a Bus waits for
-    promises.py                   the broadcasts that it waits for, as against those that are best effort
+    stopping.py                   the graceful shutdown: waits for receivers, says goodbye, and reports losses
+    known_peers.py                one record for each peer that a close may have to wait for or report
+    bus_close.py                  the close of a Bus: finds the peers that lack its messages, and waits for them
+    promises.py                   the broadcasts that a close waits for, as against those that are best effort
     offer.py                      sends a message that is best effort
-    named_clients.py              the clients that are about to dial this node, and who reports their end
+    protocol/verdicts.py          decides for each peer whether a close waits, is done, warns or fails
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
     protocol/first_sessions.py    which of those a peer gets, and the grace period of mailboxes

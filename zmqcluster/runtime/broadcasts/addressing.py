@@ -119,7 +119,7 @@ class Addressing(BaseAddressing):
 
     async def join(self, notice: QueueMember) -> None:
         """Announce a new member, and wait while this node meets its peers, so that a normal start is no gap."""
-        announce_subscription(self._scheduler, notice.scope)
+        announce_subscription(self._scheduler, notice.scope, notice.topic)
         self.announce(notice)
         self._joining.add(notice.subscription)
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from math import ceil, inf
 from typing import Any
@@ -23,11 +23,10 @@ from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, NodeDesc
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
 from zmqcluster.runtime.broadcasts.base64_senders import Base64Senders
-from zmqcluster.runtime.broadcasts.bus_close import BusClose
 from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
+from zmqcluster.runtime.broadcasts.known_peers import KnownPeers
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.named_clients import NamedClients
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
 from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, PeerIncarnation, ReportGap, SendKept, Tell
 from zmqcluster.runtime.broadcasts.protocol.notices import (
@@ -74,18 +73,12 @@ class BroadcastDriver:
         self, scheduler: Scheduler, connections: PeerConnections, timing: Timing, is_searching: Callable[[], bool]
     ) -> None:
         self.publishing = Publishing(scheduler)
-        local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
-        clients = self._named_clients = NamedClients()
-
-        def new_close(local_peers: Container[str]) -> BusClose:
-            return BusClose(self.publishing, connections, self.addressing, clients, timing, local_nodes, local_peers)
-
-        self.stopping = Stopping(
-            self.publishing, connections, clients, scheduler.routes, is_searching, local_nodes, new_close
-        )
         self.interest = InterestDriver(scheduler, self.publishing)
         self.recoveries = self.interest.recoveries
-        self.addressing = Addressing(scheduler, self.publishing, self.stopping.is_joining)
+        self.addressing = Addressing(scheduler, self.publishing, self._is_joining)
+        local_nodes = partial(scheduler.node_local.get, LOCAL_NODES)
+        self._peers = KnownPeers(self.publishing, connections, self.addressing, local_nodes)
+        self.stopping = Stopping(self._peers, timing, scheduler.routes, is_searching)
         scheduler.node_local[ADDRESSING] = self.addressing
         self.base64_senders = Base64Senders()
         self.now_s = self.publishing.now_s
@@ -98,6 +91,9 @@ class BroadcastDriver:
         self._warnings = RateLimit()
         self._deadline_timer: asyncio.TimerHandle | None = None
         self._keep_first_broadcasts(ceil(max(STARTING_S, timing.setup_ms / 1000)))
+
+    def _is_joining(self) -> bool:
+        return self.stopping.is_joining()
 
     def _uptime_s(self) -> float:
         return self.now_s() - self._ledger.started_s
@@ -191,8 +187,7 @@ class BroadcastDriver:
         link = Link(self._ledger.up[node], connection, self.now_s(), capabilities)
         connection.receive_broadcasts_with(SessionSource(link, self._on_notice, self._uptime_s))
         self.publishing.add_link(link)
-        self._named_clients.on_up(node)
-        self.stopping.on_up(node, description)
+        self._peers.on_up(node, description)
 
         # 2. Report the gaps of the peer's previous incarnation, and then note what subscriptions may lack of this one.
         self._perform([each for each in effects if isinstance(each, ReportGap)])
@@ -200,7 +195,7 @@ class BroadcastDriver:
 
         # 3. The greeting must be the first notice. This node's members of queues and its filters follow it.
         greeting = self._greeting_for(link)
-        self._named_clients.on_greeting_sent(link, greeting.clients)
+        self._peers.on_greeting_sent(node, greeting.clients)
         greet(link, greeting)
         self.addressing.greet(link)
         self.interest.send_updates()
@@ -231,7 +226,6 @@ class BroadcastDriver:
     def on_down(self, node: str, reason: str) -> None:
         self.stopping.on_down(self._links[node], reason)
         link = self.publishing.remove_link(node)
-        self._named_clients.on_down(link)
         self.base64_senders.on_down(node)
         self.addressing.on_down(node, reason, is_leaving=self._connections.is_leaving)
         source = link.connection.broadcast_source
@@ -248,7 +242,7 @@ class BroadcastDriver:
         if self.addressing.inquiries is not None:
             self.addressing.inquiries.on_down(link)
         if has_left or not link.account.has_greeted:  # a script that ends during its handshake says no goodbye
-            self._named_clients.on_peer_ended(node)
+            self._peers.on_ended(node)
 
     def on_died(self, node: str, *, was_connected: bool) -> None:
         """A lost node is known to have died. Unless it ``was_connected``, its session had been lost before."""
@@ -256,7 +250,7 @@ class BroadcastDriver:
         if account is not None and not account.has_died and not self._connections.is_leaving:
             account.on_died()
             self._scheduler.context.copy().run(self.recoveries.on_died, account, was_connected=was_connected)
-            self._named_clients.on_peer_ended(node)
+            self._peers.on_ended(node)
 
     def _set_timer(self) -> None:
         if self._deadline_timer is not None:
@@ -304,9 +298,9 @@ class BroadcastDriver:
                 self.publishing.review_if_behind(link)
                 self.interest.on_greeting(link, notice)
                 self.addressing.tell_ages(link, now_s)
-                self.stopping.expect(link, notice.clients, now_s + 2 * self._timing.catch_up_ms / 1000)
+                self._peers.on_greeting(node, notice.clients, now_s + 2 * self._timing.catch_up_ms / 1000)
             case ClientEnded():
-                self._named_clients.on_client_ended(link, notice.node)
+                self._peers.on_client_ended(node, notice.node)
             case Departed():
                 self._perform(self._ledger.on_departed(notice, now_s))
             case Mark():

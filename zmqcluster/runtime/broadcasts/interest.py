@@ -57,7 +57,7 @@ class InterestDriver:
     def start(self, scope: str, *, is_routed: bool = False) -> None:
         local_nodes = self._scheduler.node_local.get(LOCAL_NODES)
         if local_nodes is not None:
-            local_nodes.announce_scope(scope, is_subscribed=not is_routed)
+            local_nodes.announce_scope(scope, None if is_routed else ALL_TOPICS.text)
         self._own.start(scope, self._now_s(), is_routed=is_routed)
         self._ledger.on_widened(scope, self._now_s())
         self._flush()  # at once, so that it precedes what a replica sends
@@ -70,7 +70,7 @@ class InterestDriver:
         now_s = self._now_s()
         can_be_published = encodable(wanted.text) == wanted.text
         if can_be_published and self._own.want(scope, wanted, now_s):
-            announce_subscription(self._scheduler, scope)
+            announce_subscription(self._scheduler, scope, wanted.text)
             self._ledger.on_widened(scope, now_s)
             self.send_updates()  # at once, so that it precedes a message that asks a publisher to broadcast
 

@@ -7,19 +7,70 @@ a peer lacks anything else.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
+from math import inf
+from typing import NamedTuple
 
 from zmqcluster.runtime.broadcasts.marks import Marks
+from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
+from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 
-__all__ = ["LinkPromises", "Owed", "TopicTimes"]
+__all__ = ["LinkPromises", "Owed", "Subscribed", "TopicTimes"]
 
 TopicTimes = Mapping[str | None, float]  # by topic, the time of its latest broadcast. None stands for any topic
-Owed = Mapping[str, TopicTimes]  # by scope, the promised broadcasts that one close waits for
+
+
+class Subscribed(NamedTuple):
+    """The subscriptions of a peer, and its members of queue groups."""
+
+    interest: PeerInterest
+    members: Sequence[QueueTableMember]
+
+
+class Owed:
+    """The promised broadcasts that one close waits for: the ``topics`` of each scope.
+
+    The node has offered messages in the scopes ``offering``, and passed on a queue group's in ``handed_over``.
+    """
+
+    def __init__(self, topics: Mapping[str, TopicTimes], offering: Container[str], handed_over: Container[str]) -> None:
+        self.scopes = [scope for scope in topics if topics[scope]]  # those in which the node has published
+        self._topics = topics
+        self._offering = offering
+        self._handed_over = handed_over
+
+    def matches(self, scope: str, pattern: str) -> bool:
+        topics = self._topics[scope]
+        is_literal = ONE not in pattern and REST not in pattern
+        return None in topics or (pattern in topics if is_literal else any(matches(pattern, t or "") for t in topics))
+
+    def is_wanted_by(self, subscribed: Subscribed, since_s: float = -inf) -> bool:
+        interest = subscribed.interest
+        for scope, promised_s in self._topics.items():
+            members = [each for each in subscribed.members if each.notice.scope == scope]
+            for topic in (topic for topic, time_s in promised_s.items() if time_s >= since_s):
+                if interest.may_want(scope, topic) or any(topic is None or m.matches(topic) for m in members):
+                    return True
+        return False
+
+    def has_work(self, subscribed: Subscribed) -> bool:
+        """Return whether a member of a queue group has not finished messages that may be promised."""
+        busy = [each for each in subscribed.members if each.has_unfinished_work and each.notice.scope in self._topics]
+        return any(self._may_be_promised(each.notice.scope, each.matches) for each in busy)
+
+    def is_among(self, losses: Mapping[str, Filters]) -> bool:
+        return any(self._may_be_promised(scope, lost.matches) for scope, lost in losses.items())
+
+    def _may_be_promised(self, scope: str, is_match: Callable[[str], bool]) -> bool:
+        if scope not in self._offering or scope in self._handed_over:
+            return True
+        return any(topic is None or is_match(topic) for topic in self._topics.get(scope, ()))
 
 
 class LinkPromises:
-    """Those of one session. Each ``total_count`` is the number of all broadcasts that were meant for the peer."""
+    """The promises of one session. Each ``total_count`` counts all broadcasts that were meant for the peer."""
 
     def __init__(self, marks: Marks) -> None:
         self._marks = marks

@@ -63,7 +63,7 @@ class Publishing(Publisher):
         self.links: dict[str, Link] = {}
         self.replays: dict[str, ReplaySender] = {}  # one for each link
         self.pacing = Pacing()
-        self.closes: set[Any] = set()  # each CloseWait of bus_close.py. While there is one, no history expires
+        self.closes: set[Any] = set()  # each BusClose under way. While there is one, no history expires
         self.offering_scopes: set[str] = set()  # see promises.py
         self.handed_over_s: dict[str, float] = {}  # by scope, when a member of a queue last passed a message on
         self._scheduler = scheduler

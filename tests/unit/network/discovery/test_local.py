@@ -21,7 +21,13 @@ from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address
 from zmqcluster.network.discovery.local import Local
-from zmqcluster.network.discovery.node_entries import NodeEntries, NodeEntry, list_entries
+from zmqcluster.network.discovery.node_entries import (
+    PATTERN_LENGTH_MAX,
+    PATTERNS_MAX,
+    NodeEntries,
+    NodeEntry,
+    list_entries,
+)
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.transport.name_lock import NameLock
 from zmqcluster.network.transport.name_locks import KEEP_S
@@ -34,6 +40,7 @@ from zmqcluster.network.transport.run_directory import (
     socket_path,
 )
 from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.runtime.broadcasts.promises import Owed
 from zmqcluster.runtime.current_node import joined
 from zmqcluster.testing.virtual_loop import VirtualLoop
 
@@ -309,3 +316,58 @@ def test_entry_of_a_bus_follows_a_change_of_its_cookie(loop: VirtualLoop, tmp_pa
     assert [each.node for each in loop.run(started_later.find())] == [A, B]
     for entries in (rotated, started_later):
         loop.run(entries.withdraw())
+
+
+# --- the subscriptions that an entry lists
+
+
+def subscribed(run_dir: Path, patterns: list[str]) -> NodeEntries:
+    host = Host(A)
+    host.scheduler = Mock(node_local={}, routes={})
+    entries = NodeEntries(run_dir)
+    asyncio.run(entries.announce(host))
+    for pattern in patterns:
+        entries.announce_scope("shop", pattern)
+    return entries
+
+
+def may_want(entries: NodeEntries, topic: str | None, scope: str = "shop") -> bool:
+    return entries.may_subscribe(A, Owed({scope: {topic: 0.0}}, (), ()))
+
+
+@pytest.mark.parametrize(
+    ("patterns", "topic", "expected"),
+    [
+        ([], "orders", False),
+        (["frames"], "orders", False),
+        (["frames", "orders"], "orders", True),
+        (["orders.*.eu"], "orders.1.eu", True),
+        (["orders.*.eu"], "orders.1.us", False),
+        (["orders.>"], "orders", False),
+        (["frames"], None, True),  # the publisher has too many topics to remember
+        (["x" * (PATTERN_LENGTH_MAX + 1)], "orders", True),
+        ([f"frames{number}" for number in range(PATTERNS_MAX)], "orders", False),
+        ([f"frames{number}" for number in range(PATTERNS_MAX + 1)], "orders", True),
+    ],
+)
+def test_entry_excuses_a_node_only_if_no_subscription_can_match(
+    tmp_path: Path, patterns: list[str], topic: str | None, expected: bool
+) -> None:
+    entries = subscribed(tmp_path, patterns)
+    assert may_want(entries, topic) == expected
+    assert not may_want(entries, topic, scope="other")
+
+
+def test_longest_patterns_fit_into_an_entry(tmp_path: Path) -> None:
+    """JSON takes twelve bytes for each of these characters, and a longer entry would hide the node."""
+    entries = subscribed(tmp_path, [chr(0x1F600 + number) * PATTERN_LENGTH_MAX for number in range(PATTERNS_MAX)])
+    assert [each.node for each in find(entries)] == [A]
+
+
+def test_subscription_that_could_not_be_written_is_written_later(tmp_path: Path, monkeypatch) -> None:
+    entries = subscribed(tmp_path, ["frames"])
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "write_text", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        entries.announce_scope("shop", "orders")
+    entries._write(entries._entry, entries._locks)  # as in each second
+    assert may_want(entries, "orders")
