@@ -71,10 +71,13 @@ WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see f
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
-ENDS = "ends"  # sends and reads ``broadcast.client_ended``: see runtime/broadcasts/named_clients.py
+ENDS = "ends"  # sends and reads ``broadcast.client_ended``: see runtime/broadcasts/known_peers.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
+
+# Add no new capability to this set. A node of 0.7 reads only 32, so these are sent first: see wire/control_messages.py.
+KNOWN_TO_0_7 = frozenset({*REQUIRED, HIDDEN, MESH, COPIES, WATCH, MEMORY, QUIET, TEXTS, ENDS, CLIENT, DIALS, DUPLEX})
 
 RELAYED = "relayed://"  # in place of an endpoint: a tunnel through a node
 
