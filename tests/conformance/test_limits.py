@@ -48,7 +48,7 @@ def figures() -> dict[str, list[float]]:
         "time for a stopping": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "the value of an enqueued": [of("support.constants.MESSAGE_BYTES_MAX") / MIB],
         "waiting and failed messages": [],
-        "the stored error of an": [of("bus.stored_queues.failures.ERROR_LENGTH_MAX")],
+        "the stored error of an": [of("bus.stored_queues.retries.ERROR_LENGTH_MAX")],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,

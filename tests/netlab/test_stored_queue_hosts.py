@@ -17,7 +17,7 @@ from tests.support.cookie import COOKIE
 from tests.support.netlab import Lab
 from tests.support.netlab.namespaces import inside
 from tests.support.postgres_server import Server
-from zmqcluster.bus.stored_queues.leases import LEASE_S, POLL_S
+from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S, LEASE_S
 
 PROGRAM = """
 import sys, time, zmqcluster as zc
@@ -78,7 +78,7 @@ def test_cut_of_the_bus_ends_no_lease_and_stops_no_work(lab: Lab) -> None:
         free = start_member(lab, stack, "b", "", "own")
         pass_message(busy, free, "before")
         lab.cut("a", "b")
-        until_s = time.monotonic() + LEASE_S + 2 * POLL_S
+        until_s = time.monotonic() + LEASE_S + 2 * HEARTBEAT_S
         while time.monotonic() < until_s:
             pass_message(busy, free, "during")
         lab["a"].unplug()

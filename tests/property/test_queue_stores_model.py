@@ -1,6 +1,6 @@
 """Each store of stored queues agrees with a plain model after each step of a generated sequence.
 
-Turns and appends also arrive late or twice. An hour passes by moving the stored times back.
+Exchanges and appends also arrive late or twice. An hour passes by moving the stored times back.
 """
 
 import asyncio
@@ -11,16 +11,25 @@ from itertools import count
 
 import pytest
 
-from tests.reference.queue_model import LATER, Message, QueueModel
+from tests.reference.queue_model import Message, QueueModel
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
-from zmqcluster.stores.queues.records import FAILED, HANDLED, PAUSED, WAITING, NewMessage, QueueDefinition, TaskOutcome
+from zmqcluster.stores.queues.exchange import ExchangeTransaction, leases_of
+from zmqcluster.stores.queues.exchange_records import Exchange, Fetch, Heartbeat, Lookahead
+from zmqcluster.stores.queues.records import (
+    ACKNOWLEDGED,
+    FAILED,
+    PAUSED,
+    RELEASED,
+    NewMessage,
+    QueueDefinition,
+    TaskOutcome,
+)
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
-from zmqcluster.stores.queues.turns import MemberTurn, leases_of, run_turn
 from zmqcluster.stores.sqlite.store import SqliteStore
 
 STEPS_COUNT = 200
@@ -30,7 +39,7 @@ SCOPES = ("s", "s", "s", "S")
 TOPICS = ("t", "T", "é':now_ms")
 IDS = ("NULL", "1", "01", "1.0", "{a,b}", '"\\', "%s $1", "a", "a ", "A", "🙂")
 HOLDERS = ("x", "y")
-MESSAGES = "SELECT number, scope, topic, id, value FROM zmqcluster_messages ORDER BY number"
+MESSAGES = "SELECT number, scope, topic, id, value, time_ms FROM zmqcluster_messages ORDER BY number"
 TASKS = "SELECT queue, number, state, holder, token, beat, failed_count, is_suspect, error FROM zmqcluster_tasks"
 PASS_HOUR = (
     f"UPDATE zmqcluster_messages SET time_ms = time_ms - {HOUR_MS}, expires_ms = expires_ms - {HOUR_MS}",
@@ -53,7 +62,8 @@ class Comparison:
         await self.database.write(*[(f"DELETE FROM zmqcluster_{each}", {}) for each in ("tasks", "messages", "queues")])
         await self.create()
         weights = {
-            self.turn: 20,
+            self.exchange: 20,
+            self.reclaim: 4,
             self.append: 5,
             self.repeat: 6,
             self.backfill: 6,
@@ -69,7 +79,8 @@ class Comparison:
         messages, tasks = await self.database.read((MESSAGES, {}), (TASKS, {}))
         model = self.model
         assert messages == [
-            (number, each.scope, each.topic, each.id, each.value) for number, each in model.messages.items()
+            (number, each.scope, each.topic, each.id, each.value, each.time_ms)
+            for number, each in model.messages.items()
         ]
         assert set(tasks) == {
             (queue_id, number, *astuple(task)[:-1])
@@ -123,8 +134,10 @@ class Comparison:
         scope = choice(SCOPES)
         version, known = await read_scope(self.database, scope)
         messages = [
-            NewMessage(choice(IDS), choice(TOPICS), choice((0, 0, 1, 3)) * HOUR_MS, "", self.chance.randbytes(1))
-            for _ in range(choice((1, 1, 5)))
+            NewMessage(
+                choice(IDS), choice(TOPICS), choice((0, 0, 1, 3)) * HOUR_MS, "", self.chance.randbytes(1), delay_ms
+            )
+            for delay_ms in self.chance.choices((0, 0, 0, HOUR_MS), k=choice((1, 1, 5)))
         ]
         queues = {each.topic: [queue.id for queue in known.values() if each.topic in queue.topics] for each in messages}
         await self.send(self.commit_batch, MessageBatch(scope, "publisher", version, messages, queues), len(known))
@@ -135,64 +148,94 @@ class Comparison:
             assert appended is None
             return
         [rows] = await self.database.read((MESSAGES, {}))
-        numbers = {(scope, topic, message_id): number for number, scope, topic, message_id, _ in rows}
+        stored = {
+            (scope, topic, message_id): (number, time_ms) for number, scope, topic, message_id, _, time_ms in rows
+        }
         expected = []
         for each in batch.messages:
-            message = Message(batch.scope, each.topic, each.id, each.value, self.model.now_h, each.keep_ms // HOUR_MS)
-            if self.model.append(numbers[batch.scope, each.topic, each.id], message):
+            number, time_ms = stored[batch.scope, each.topic, each.id]
+            due_h = self.model.now_h + each.delay_ms // HOUR_MS
+            message = Message(batch.scope, each.topic, each.id, each.value, time_ms, due_h, each.keep_ms // HOUR_MS)
+            if self.model.append(number, message):
                 expected.append((each.id, each.topic))
         assert sorted(appended.new) == sorted(expected)
 
-    # --- turns
+    # --- exchanges
 
-    async def turn(self):
+    async def exchange(self):
         choice = self.chance.choice
         queue = self.any_queue()
-        holder, other = self.chance.sample(HOLDERS, 2)
+        holder = choice(HOLDERS)
         recent = self.leases[queue.definition.id, holder][-4:]
         outcomes = [self.any_outcome(lease) for lease in recent if self.chance.random() < 0.3]
-        if self.chance.random() < 0.2:
-            outcomes += await self.end_leases(queue, other)
         is_ordered = queue.definition.is_ordered != (self.chance.random() < 0.05)
-        turn = MemberTurn(
+        after_number = choice((0, 0, max(queue.tasks, default=1) - 1))
+        source = choice(("new", "new", "delayed", "retry", "retry"))
+        fetch = Fetch(source, choice((1, 1, 1 if is_ordered else 3)), after_number, 0, choice((False, True)))
+        numbers = [lease.number for lease in recent[-2:]]
+        exchange = Exchange(
             queue.definition.id,
             holder,
             next(self.numbers),
             is_ordered,
             outcomes,
-            wanted_count=choice((0, 1, 1, 1 if is_ordered else 3)),
-            wanted_state=choice((WAITING, PAUSED)),
-            is_alone=choice((False, True)),
-            reads_paused=choice((False, True)),
-            running=choice((None, None, None, [], [lease.number for lease in recent[-2:]])),
+            choice((None, fetch, fetch, fetch)),
+            choice((None, Lookahead(after_number, 0, choice((False, True))))),
+            choice((None, None, None, Heartbeat([], []), Heartbeat(numbers[1:], numbers))),
         )
-        await self.send(self.commit_turn, turn)
+        await self.send(self.commit_exchange, exchange)
 
     def any_outcome(self, lease):
-        state, pause_ms = self.chance.choice([(HANDLED, 0)] * 5 + [(PAUSED, 0), (PAUSED, HOUR_MS // 2), (FAILED, 0)])
-        return TaskOutcome(lease, state, pause_ms, self.chance.choice(IDS))
+        ends = [(ACKNOWLEDGED, 0)] * 5 + [(PAUSED, 0), (PAUSED, HOUR_MS // 2), (FAILED, 0), (RELEASED, 0)]
+        state, backoff_ms = self.chance.choice(ends)
+        is_repeated = self.chance.random() < 0.3
+        return TaskOutcome(lease, state, backoff_ms, self.chance.choice(IDS), is_repeated=is_repeated)
 
-    async def end_leases(self, queue, holder):
-        beat = self.chance.choice([task.beat for task in queue.tasks.values() if task.beat] or [0])
-        leases = sorted(await leases_of(self.database, queue.definition.id, holder, beat))
-        assert leases == [each for each in self.model.leases(queue, holder) if queue.tasks[each.number].beat <= beat]
-        seen_beat = beat - self.chance.choice((0, 0, 1))  # as if the holder had renewed meanwhile
-        return [TaskOutcome(lease, PAUSED, 0, "silent", seen_beat) for lease in leases]
+    async def reclaim(self):
+        choice = self.chance.choice
+        queue = self.any_queue()
+        holder = choice(HOLDERS)
+        beat = choice([task.beat for task in queue.tasks.values() if task.beat] or [0])
+        leases = await leases_of(self.database, queue.definition.id, holder, beat)
+        tasks = {each: queue.tasks[each.number] for each in self.model.leases(queue, holder)}
+        assert leases == {each: task.error for each, task in tasks.items() if task.beat <= beat}
+        seen_beat = beat - choice((0, 0, 1))  # as if the holder had renewed meanwhile
+        outcomes = [TaskOutcome(lease, PAUSED, 0, "silent", choice((False, True)), seen_beat) for lease in leases]
+        await self.send(self.commit_exchange, Exchange(queue.definition.id, holder, 0, False, outcomes))
 
-    async def commit_turn(self, turn):
-        result = await run_turn(self.store.unsynced, turn)
-        leases = self.model.turn(turn)
-        known = self.leases[turn.queue, turn.holder]
-        taken = [(each.lease, each.value) for each in result.taken if each.lease not in known]
-        assert taken == [(each, self.model.messages[each.number].value) for each in leases if each not in known]
-        known += [lease for lease, _ in taken]
-        tasks = self.model.queues[turn.queue].tasks.values()
-        if turn.reads_paused:
-            is_later = min((task.due == LATER for task in tasks if task.state == PAUSED), default=None)
-            assert (result.next_paused and result.next_paused.due_in_ms > 0) == is_later
-        if turn.running is not None:
-            others = [task for task in tasks if task.state == "running" and task.holder != turn.holder]
-            assert result.poll.beats == dict(sorted((task.holder, task.beat) for task in others))
+    async def commit_exchange(self, exchange):
+        """The due times of a real store move on by milliseconds, so the order of the retries is left to it."""
+        result = await self.store.unsynced.run(ExchangeTransaction(exchange))
+        queue = self.model.queues[exchange.queue]
+        late = [each._replace(is_repeated=True) for each in exchange.outcomes if each.lease in result.unsaved]
+        for outcome in exchange.outcomes:
+            if outcome.lease not in result.unsaved:
+                self.model.save(queue, exchange.number, outcome)
+        if exchange.heartbeat is not None:
+            assert result.heartbeat.heartbeats == self.model.heartbeat(queue, exchange)
+        if exchange.fetch is not None:
+            self.check_fetch(queue, exchange, result)
+        if exchange.lookahead is not None:
+            now_ms, new_number, *due_ms, _ = result.outlook
+            are_due = [each if each is None else each <= now_ms for each in due_ms]
+            assert (new_number, *are_due) == self.model.outlook(queue, exchange.lookahead)
+        if late:
+            assert all(each.state == ACKNOWLEDGED for each in late)
+            request = Exchange(exchange.queue, exchange.holder, exchange.number, exchange.is_ordered, late)
+            assert not (await self.store.unsynced.run(ExchangeTransaction(request))).unsaved
+            for outcome in late:
+                self.model.save(queue, exchange.number, outcome)
+
+    def check_fetch(self, queue, exchange, result):
+        available = self.model.available(queue, exchange)
+        numbers = [each.lease.number for each in result.fetched]
+        assert len(numbers) == min(len(available), exchange.fetch.count_max)
+        assert result.is_full == (len(numbers) == exchange.fetch.count_max)
+        assert set(numbers) <= set(available)
+        assert exchange.fetch.source != "new" or numbers == available[: len(numbers)]
+        expected = [(self.model.lease(queue, each, exchange), self.model.messages[each].value) for each in numbers]
+        assert [(each.lease, each.value) for each in result.fetched] == expected
+        self.leases[exchange.queue, exchange.holder] += [each.lease for each in result.fetched]
 
 
 async def compare(store, seeds):

@@ -1,10 +1,11 @@
-"""A plain model of the tables of stored queues. Its clock counts hours, and each pause ends with the hour."""
+"""A plain model of the tables of stored queues. Its clock counts hours, and each backoff ends with the hour."""
 
 from dataclasses import dataclass, field
 
 from zmqcluster.stores.queues.records import QueueDefinition, TaskLease
 
-AT_ONCE, OVERDUE, LATER = range(3)  # when a paused task is due
+HOUR_MS = 3_600_000
+UNDELAYED, DUE, LATER = range(3)
 
 
 @dataclass
@@ -13,7 +14,8 @@ class Message:
     topic: str
     id: str
     value: bytes
-    stored_h: int
+    time_ms: int  # as the store has it
+    due_h: int
     keep_h: int
     is_matched: bool = False
 
@@ -27,7 +29,7 @@ class Task:
     failed_count: int = 0
     is_suspect: bool = False
     error: str = ""
-    due: int = AT_ONCE
+    due: int = UNDELAYED
 
 
 @dataclass
@@ -46,9 +48,11 @@ class QueueModel:
 
     def pass_hour(self):
         self.now_h += 1
+        for message in self.messages.values():
+            message.time_ms -= HOUR_MS
         for queue in self.queues.values():
             for task in queue.tasks.values():
-                task.due = min(task.due, OVERDUE)
+                task.due = min(task.due, DUE)
 
     def append(self, number, message):
         """Return whether it is new."""
@@ -64,8 +68,8 @@ class QueueModel:
     def _offer(self, queue, number):
         message = self.messages[number]
         matches = message.scope == queue.definition.scope and message.topic in queue.definition.topics
-        if matches and message.stored_h >= queue.since_h:
-            queue.tasks[number] = Task()
+        if matches and message.due_h >= queue.since_h:
+            queue.tasks[number] = Task(due=LATER if message.due_h > self.now_h else UNDELAYED)
             message.is_matched = True
 
     def create(self, wanted, past_h):
@@ -80,60 +84,88 @@ class QueueModel:
     def delete_expired(self):
         for number, message in list(self.messages.items()):
             is_needed = any(number in queue.tasks for queue in self.queues.values())
-            if message.is_matched and message.stored_h + message.keep_h <= self.now_h and not is_needed:
+            if message.is_matched and message.due_h + message.keep_h <= self.now_h and not is_needed:
                 del self.messages[number]
 
-    def turn(self, turn):
-        """Return the leases that it has taken."""
-        queue = self.queues[turn.queue]
-        for outcome in turn.outcomes:
-            self._save(queue, outcome)
-        if turn.running is not None:
-            for lease in self.leases(queue, turn.holder):
-                task = queue.tasks[lease.number]
-                if task.token < turn.number and lease.number not in turn.running:
-                    task.state = "paused"
-                task.beat = max(task.beat, turn.number)
-            for number, task in queue.tasks.items():
-                has_ended = task.state == "paused" and task.is_suspect and task.beat < turn.number
-                if has_ended and task.holder == turn.holder and number in turn.running:
-                    task.state = "running"
-                    task.beat = turn.number
-                    task.due = AT_ONCE
-        for task in self._available(queue, turn)[: turn.wanted_count]:
-            task.state = "running"
-            task.holder = turn.holder
-            task.token = task.beat = turn.number
-            task.due = AT_ONCE
-        return [each for each in self.leases(queue, turn.holder) if each.token == turn.number]
+    # --- the parts of an exchange
+
+    def save(self, queue, exchange_number, outcome):
+        lease = outcome.lease
+        task = queue.tasks.get(lease.number)
+        if task is None:
+            return
+        has_lease = (task.holder, task.token) == (lease.holder, lease.token)
+        is_renewed = outcome.last_heartbeat is not None and task.beat > outcome.last_heartbeat
+        if outcome.state == "acknowledged":
+            message = self.messages[lease.number]
+            is_same_message = (message.id, message.topic, message.time_ms) == (lease.id, lease.topic, lease.time_ms)
+            if has_lease or (is_same_message and not queue.definition.is_ordered):
+                del queue.tasks[lease.number]
+        elif has_lease and task.state == "running" and not is_renewed:
+            task.state = "failed" if outcome.state == "failed" else "paused"
+            task.due = LATER if outcome.backoff_ms else DUE
+            task.beat = max(task.beat, exchange_number)
+            if outcome.state != "released":
+                task.failed_count += 1
+                task.is_suspect = outcome.is_suspect
+                task.error = outcome.error
+
+    def heartbeat(self, queue, exchange):
+        """Return the heartbeats of the other holders."""
+        others = {}
+        for number, task in queue.tasks.items():
+            is_resumed = task.state == "paused" and number in exchange.heartbeat.running
+            if task.holder != exchange.holder:
+                if task.state == "running":
+                    others[task.holder] = max(task.beat, others.get(task.holder, 0))
+            elif task.state == "running" and number not in exchange.heartbeat.held:
+                if task.token < exchange.number:
+                    task.state, task.due, task.beat = "paused", DUE, exchange.number
+            elif task.beat < exchange.number and (task.state == "running" or is_resumed):
+                task.state, task.beat = "running", exchange.number
+        return others
+
+    def available(self, queue, exchange):
+        """Return the numbers among which its fetch chooses."""
+        fetch = exchange.fetch
+        state, due = {"new": ("waiting", UNDELAYED), "delayed": ("waiting", DUE), "retry": ("paused", DUE)}[
+            fetch.source
+        ]
+        is_blocked = exchange.is_ordered and any(each.state not in ("waiting", state) for each in queue.tasks.values())
+        if queue.unread or exchange.is_ordered != queue.definition.is_ordered or is_blocked:
+            return []
+        return [
+            number
+            for number, task in sorted(queue.tasks.items())
+            if (task.state, task.due) == (state, due)
+            and (fetch.allows_suspect or not task.is_suspect)
+            and (fetch.source != "new" or number > fetch.after_number)
+        ]
+
+    def lease(self, queue, number, exchange):
+        task = queue.tasks[number]
+        task.state, task.holder, task.token, task.beat = "running", exchange.holder, exchange.number, exchange.number
+        return self._lease_of(number, task)
+
+    def outlook(self, queue, lookahead):
+        """Return the first new number, and whether the first delayed task and retry are due. None if there is none."""
+        waiting = {number: task.due for number, task in queue.tasks.items() if task.state == "waiting"}
+        new = [number for number, due in waiting.items() if due == UNDELAYED and number > lookahead.after_number]
+        delayed = [due == DUE for due in waiting.values() if due != UNDELAYED]
+        retries = [
+            task.due == DUE
+            for task in queue.tasks.values()
+            if task.state == "paused" and (lookahead.allows_suspect or not task.is_suspect)
+        ]
+        return min(new, default=None), max(delayed, default=None), max(retries, default=None)
 
     def leases(self, queue, holder):
+        tasks = sorted(queue.tasks.items())
         return [
-            TaskLease(number, holder, task.token, task.failed_count, task.is_suspect, self.messages[number].id)
-            for number, task in sorted(queue.tasks.items())
-            if task.state == "running" and task.holder == holder
+            self._lease_of(number, task) for number, task in tasks if (task.state, task.holder) == ("running", holder)
         ]
 
-    def _save(self, queue, outcome):
-        task = queue.tasks.get(outcome.lease.number)
-        if task is None or (task.holder, task.token) != (outcome.lease.holder, outcome.lease.token):
-            return
-        if outcome.state == "handled":
-            del queue.tasks[outcome.lease.number]
-        elif task.state == "running" and (outcome.last_beat is None or task.beat <= outcome.last_beat):
-            task.state = outcome.state
-            task.failed_count += 1
-            task.is_suspect = outcome.last_beat is not None
-            task.error = outcome.error
-            task.due = LATER if outcome.pause_ms else AT_ONCE
-
-    def _available(self, queue, turn):
-        if queue.unread or turn.is_ordered != queue.definition.is_ordered:
-            return []
-        tasks = [task for _, task in sorted(queue.tasks.items())]
-        candidates = tasks[:1] if turn.is_ordered else sorted(tasks, key=lambda task: task.due)
-        return [
-            task
-            for task in candidates
-            if task.state == turn.wanted_state and task.due != LATER and (turn.is_alone or not task.is_suspect)
-        ]
+    def _lease_of(self, number, task):
+        message = self.messages[number]
+        identity = (message.id, message.topic, message.time_ms)
+        return TaskLease(number, task.holder, task.token, task.failed_count, task.is_suspect, *identity)

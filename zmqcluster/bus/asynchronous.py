@@ -304,6 +304,7 @@ class AsyncBus:
         ordered: bool = False,
         concurrency: int = 1,
         retries: int = 10,
+        retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Coroutine[Any, Any, AsyncHandler]: ...
@@ -318,6 +319,7 @@ class AsyncBus:
         ordered: bool = False,
         concurrency: int = 1,
         retries: int = 10,
+        retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Coroutine[Any, Any, AsyncHandler]: ...
@@ -332,19 +334,22 @@ class AsyncBus:
         ordered: bool = False,
         concurrency: int = 1,
         retries: int = 10,
+        retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Coroutine[Any, Any, AsyncHandler]:
         """As ``Bus.consume``. An async function runs on the caller's event loop."""
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
-            from zmqcluster.bus.stored_queues.plan import MemberPlan
+            from zmqcluster.bus.stored_queues.consumer import prepare_consumer  # slow to import
+            from zmqcluster.bus.stored_queues.options import ConsumerOptions
 
         require_await("bus.consume(topic, function, queue=...)")
         binding = HandlerBinding("consume", function)
         function = binding.for_consumer(self.scope, queue, timeout_s)
-        plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
-        start = binding.starting(prepare_member(plan))
+        options = ConsumerOptions(
+            self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
+        )
+        start = binding.starting(prepare_consumer(options))
         return MustAwait(self._start_handler(start), "bus.consume(topic, function, queue=...)")
 
     @mark_async

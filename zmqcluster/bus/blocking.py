@@ -467,6 +467,7 @@ class Bus(GuardedBlock):
         ordered: bool = False,
         concurrency: int = 1,
         retries: int = 10,
+        retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Handler: ...
@@ -481,6 +482,7 @@ class Bus(GuardedBlock):
         ordered: bool = False,
         concurrency: int = 1,
         retries: int = 10,
+        retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Handler: ...
@@ -494,6 +496,7 @@ class Bus(GuardedBlock):
         ordered: bool = False,
         concurrency: int = 1,
         retries: int = 10,
+        retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Handler:
@@ -526,6 +529,10 @@ class Bus(GuardedBlock):
                 be 1 for an ordered queue.
             retries: Number of attempts after the first. Defaults to 10. When all have failed, the message becomes a
                 dead letter (state ``failed``), which you can retry or drop with ``zmqcluster queues``.
+            retry_on: Which exceptions of the handler are retried: a class, a tuple of classes, or a function that gets
+                the exception. Any other exception makes the message a dead letter at once. Defaults to ``Exception``.
+                Lost leases, timeouts, values of the wrong type, a ``BrokenExecutor`` and failures to reach a server are
+                always retried.
             timeout_s: Time limit for one attempt, in seconds. The default, None, means no limit. At the limit, an async
                 handler is cancelled and the message is retried. A plain function cannot be cancelled, so its message
                 becomes a dead letter.
@@ -538,14 +545,16 @@ class Bus(GuardedBlock):
             NoConnectionError: The store was unreachable for 30 seconds.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.member import prepare_member  # slow to import
-            from zmqcluster.bus.stored_queues.plan import MemberPlan
+            from zmqcluster.bus.stored_queues.consumer import prepare_consumer  # slow to import
+            from zmqcluster.bus.stored_queues.options import ConsumerOptions
 
         refuse_await("bus.consume(topic, function, queue=...)")
         binding = HandlerBinding("consume", function)
         function = binding.for_consumer(self.scope, queue, timeout_s)
-        plan = MemberPlan(self.scope, topic, function, kind, queue, ordered, concurrency, retries, timeout_s, past_s)
-        start = binding.starting(prepare_member(plan))
+        options = ConsumerOptions(
+            self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
+        )
+        start = binding.starting(prepare_consumer(options))
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 

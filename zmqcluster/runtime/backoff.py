@@ -12,6 +12,7 @@ A header comes from outside, so a value that cannot be read asks for nothing, an
 
 from __future__ import annotations
 
+import inspect
 import math
 import re
 from collections.abc import Callable, Iterator
@@ -20,15 +21,53 @@ from datetime import UTC
 from numbers import Real
 from typing import Any
 
+from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 
-__all__ = ["BACKOFF_MS_MAX", "RETRY_AFTER_S_MAX", "Backoff", "backoff_ms", "chosen_delay_ms", "retry_after_ms"]
+__all__ = [
+    "BACKOFF_MS_MAX",
+    "RETRY_AFTER_S_MAX",
+    "Backoff",
+    "RetryOn",
+    "backoff_ms",
+    "check_retry_on",
+    "chosen_delay_ms",
+    "matches_retry_on",
+    "retry_after_ms",
+    "retry_pause_s",
+]
 
 Backoff = Callable[[Exception, int], float | None]  # gets the error, and the number of the failed try from 1
+RetryOn = type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object]
 
 BACKOFF_MS_MAX = 300_000
 RETRY_AFTER_S_MAX = 3_600.0
+RETRY_PAUSE_S_MIN = 0.02
+RETRY_PAUSE_S_MAX = 1.0
 SECONDS = re.compile(r"\s*([0-9]+(?:\.[0-9]+)?)\s*(?:,|$)")  # clients join a repeated header with commas
+
+
+def check_retry_on(retry_on: Any) -> None:
+    """Raise ConfigError unless it is a ``RetryOn``."""
+    if isinstance(retry_on, type | tuple):
+        classes = retry_on if isinstance(retry_on, tuple) else (retry_on,)
+        is_valid = all(isinstance(each, type) and issubclass(each, Exception) for each in classes)
+    else:
+        is_valid = callable(retry_on) and not inspect.iscoroutinefunction(retry_on)
+    if not is_valid:
+        raise ConfigError(f"retry_on= is a class of exceptions, a tuple of these, or a plain def, not {retry_on!r:.80}")
+
+
+def matches_retry_on(retry_on: Any, error: Exception) -> bool:
+    """The exceptions of a function pass through."""
+    if isinstance(retry_on, type | tuple):
+        return isinstance(error, retry_on)
+    return bool(retry_on(error))
+
+
+def retry_pause_s(failed_count: int) -> float:
+    """Return the short pause before a store or server is tried again, after so many failures in a row."""
+    return min(RETRY_PAUSE_S_MIN * (1 << min(failed_count - 1, 10)), RETRY_PAUSE_S_MAX)
 
 
 def backoff_ms(count: int) -> int:

@@ -55,6 +55,10 @@ class Isolation:
         self._has_had_peer = True
         self.set_searching(False)
 
+    def expect_no_peer(self) -> None:
+        """End the isolation permanently, because running alone is usual for this program."""
+        self.on_peer(None)
+
     def _warn(self) -> None:
         reasons = self._reasons()
         text = "%s has not found a peer in the %.0f s since it began to look, and runs alone%s"

@@ -255,6 +255,9 @@ class Node:
         """Seconds for which the topologies have looked for a first peer; 0 without topologies, or once it had one."""
         return self._isolation.duration_s
 
+    def _expect_no_peer(self) -> None:
+        self._isolation.expect_no_peer()
+
     # --- start and stop
 
     async def start(self) -> None:

@@ -1,8 +1,8 @@
 """The stored queues in a backup. stores/queues explains their tables.
 
 A backup has no leases: a task that was running is paused and due, with the tries that had failed before. So after a
-restore, the outcome of a member that still runs matches no task. The queues get a new version, so that running programs
-read them again before they store another message.
+restore, the failure of a consumer that still runs matches no task, and its success counts as a late acknowledgement.
+The queues get a new version, so that running programs read them again before they store another message.
 """
 
 from __future__ import annotations

@@ -26,13 +26,13 @@ from tests.support.bus.queue_scripts import await_value, query
 from tests.support.forked_program import ForkedProgram
 from tests.support.postgres_server import Server
 from tests.support.stores.faulty_proxy import faulty_proxy
-from zmqcluster.bus.stored_queues.leases import LEASE_S, POLL_S
+from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S, LEASE_S
 
 pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(900)]
 
 SEEDS = [int(seed) for seed in os.environ.get("QUEUE_SEEDS", "1").split()]
 SLOTS = "abc"  # each has one program at a time
-BEYOND_LEASE_S = LEASE_S + 2 * POLL_S
+BEYOND_LEASE_S = LEASE_S + 2 * HEARTBEAT_S
 WITHIN_S = 90
 DAY_S = 86_400
 
@@ -206,7 +206,7 @@ class SqliteCampaign(Campaign):
         for error_s in (2 * DAY_S, 0):
             self.clock_errors_s = dict.fromkeys(SLOTS, error_s)
             self.set_clocks(SLOTS)
-            time.sleep(POLL_S)
+            time.sleep(HEARTBEAT_S)
 
 
 class PostgresCampaign(Campaign):
@@ -279,7 +279,7 @@ class PostgresCampaign(Campaign):
         self.choose_holder()
         self.clock_errors_s = {slot: self.random.randint(-2 * DAY_S, 2 * DAY_S) for slot in SLOTS}
         self.set_clocks(SLOTS)
-        time.sleep(POLL_S)
+        time.sleep(HEARTBEAT_S)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -26,10 +26,10 @@ SUCCESSOR = """
 """
 # Each function returns only when the stop of its member has begun.
 FUNCTIONS = """
-    from zmqcluster.bus.stored_queues.planner import TurnPlanner
+    from zmqcluster.bus.stored_queues.planner import ExchangePlanner
     has_begun, is_stopping = threading.Event(), threading.Event()
-    stop_taking = TurnPlanner.stop_taking
-    TurnPlanner.stop_taking = lambda planner: (stop_taking(planner), is_stopping.set())
+    stop_fetching = ExchangePlanner.stop_fetching
+    ExchangePlanner.stop_fetching = lambda planner: (stop_fetching(planner), is_stopping.set())
     def in_thread(message):
         has_begun.set()
         is_stopping.wait()
@@ -156,11 +156,11 @@ def test_message_that_kills_its_program_fails_alone(queues):
     source = """
         all_have_begun = threading.Barrier(3)
         def work(message):
-            if message.tries == 1:
+            if message.tries <= 2:
                 all_have_begun.wait()
             if message.id == "poison":
                 os.kill(os.getpid(), signal.SIGKILL)
-            if message.tries == 1:
+            if message.tries <= 2:
                 time.sleep(600)
         bus = zc.Bus("f")
         for name in ("before", "poison", "after"):
@@ -168,7 +168,7 @@ def test_message_that_kills_its_program_fails_alone(queues):
         bus.consume("work", work, queue="q", concurrency=3, retries=1)
         bus.wait()
     """
-    for _ in range(2):
+    for _ in range(3):
         assert queues.start(source).wait() == -signal.SIGKILL
     queues.start(source)
-    await_value(queues.tasks, [("poison", "failed", 2)])
+    await_value(queues.tasks, [("poison", "failed", 3)])

@@ -39,3 +39,16 @@ def test_threads_that_consume_enqueue_and_stop_handle_each_message_once(tmp_path
     assert {message.id: message.value for message in messages} == sent
     assert {message.tries for message in messages} == {1}
     assert handled.empty()
+
+
+def test_batch_script_does_not_count_as_a_node_that_has_found_no_peer(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
+    alone_s = queue.SimpleQueue()
+
+    async def handle(_):
+        alone_s.put(zc.node().alone_s)
+
+    with zc.Bus("batch", store=str(tmp_path / "queues.db")) as bus:
+        bus.enqueue("files", 1)
+        bus.consume("files", handle, queue="converters")
+        assert alone_s.get(timeout=60) == 0

@@ -11,15 +11,16 @@ import pytest
 
 from tests.support.postgres_server import WITHIN_S, new_database, sql
 from tests.support.running import until
+from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import NotCommitted
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
-from zmqcluster.stores.queues.records import HANDLED, PAUSED, NewMessage, QueueDefinition, TaskOutcome
+from zmqcluster.stores.queues.exchange_records import Heartbeat
+from zmqcluster.stores.queues.records import ACKNOWLEDGED, PAUSED, NewMessage, QueueDefinition, TaskOutcome
 from zmqcluster.stores.queues.repairs import drop_failed
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
-from zmqcluster.stores.queues.turns import MemberTurn, run_turn
 
 PLAIN = QueueDefinition("s", "plain", ("t",), False)
 ORDERED = QueueDefinition("s", "ordered", ("t",), True)
@@ -138,10 +139,12 @@ def backfill(queue):
     return step
 
 
-def turn(queue, holder, *outcomes, number=1, count=0, **options):
+def turn(queue, holder, *outcomes, **options):
     async def step(database):
-        request = MemberTurn(queue.id, holder, number, queue.is_ordered, list(outcomes), count, **options)
-        return [each.lease for each in (await run_turn(database, request)).taken]
+        try:
+            return await exchange(database, queue, holder, *outcomes, **options)
+        except NotCommitted:  # it waits only briefly for the lock of an ordered queue
+            return await step(database)
 
     return step
 
@@ -151,7 +154,7 @@ def take(queue, holder="x"):
 
 
 def finish(queue, lease, count=0):
-    return turn(queue, lease.holder, TaskOutcome(lease, HANDLED), number=2, count=count)
+    return turn(queue, lease.holder, TaskOutcome(lease, ACKNOWLEDGED), number=2, count=count)
 
 
 # --- appends
@@ -211,20 +214,21 @@ async def test_take_passes_an_uncommitted_one_unless_ordered(race, queue, ids):
 @on_real_loop
 async def test_late_renewal_keeps_the_lease(race):
     [lease] = await race.prepare(create(PLAIN), append("m"), take(PLAIN))
-    end = turn(PLAIN, "y", TaskOutcome(lease, PAUSED, last_beat=1))
-    await race.run(turn(PLAIN, "x", number=2, running=[lease.number]), end)
+    end = turn(PLAIN, "y", TaskOutcome(lease, PAUSED, last_heartbeat=1))
+    await race.run(turn(PLAIN, "x", number=2, heartbeat=Heartbeat([lease.number], [lease.number])), end)
     assert race.column("SELECT state FROM zmqcluster_tasks") == ["running"]
 
 
 @either_is_late
 @on_real_loop
-async def test_either_the_stale_holder_finishes_or_its_successor_takes(race, is_swapped):
+async def test_late_acknowledgement_beside_a_fetch_completes_the_message(race, is_swapped):
     [lease] = await race.prepare(create(PLAIN), append("m"), take(PLAIN))
-    await race.prepare(turn(PLAIN, "y", TaskOutcome(lease, PAUSED, last_beat=1)))
-    take_over = turn(PLAIN, "y", number=2, count=1, wanted_state=PAUSED)
+    await race.prepare(turn(PLAIN, "y", TaskOutcome(lease, PAUSED, last_heartbeat=1)))
+    take_over = turn(PLAIN, "y", number=2, count=1, source="retry")
     _, taken = await race.run(finish(PLAIN, lease), take_over, is_swapped)
-    holders = race.column("SELECT holder FROM zmqcluster_tasks")
-    assert holders == [each.holder for each in taken] == (["y"] if is_swapped else [])
+    assert [each.holder for each in taken] == (["y"] if is_swapped else [])
+    await race.prepare(finish(PLAIN, lease))  # as its consumer does, if the task was locked
+    assert race.stored() == (["m"], [])
 
 
 # --- deletion
@@ -244,6 +248,8 @@ async def test_deletion_beside_a_backfill_leaves_no_task_without_its_message(rac
 async def test_message_that_expires_as_it_is_finished_is_deleted(race, is_swapped):
     [lease] = await race.prepare(create(PLAIN), append("m"), take(PLAIN))
     await race.run(finish(PLAIN, lease), delete_step, is_swapped)
+    if is_swapped:  # the task was locked, so its consumer sends the acknowledgement again
+        await race.prepare(finish(PLAIN, lease))
     await race.prepare(delete_step)
     assert race.stored() == ([], [])
 
@@ -270,10 +276,10 @@ async def test_id_that_is_enqueued_during_its_deletion_is_new(race):
 async def test_paused_task_is_either_taken_or_dropped(race, is_swapped):
     await race.prepare(create(PLAIN), append("m"))
     numbers = race.column("UPDATE zmqcluster_tasks SET state = 'paused' RETURNING number")
-    result, dropped = await race.run(
-        lambda database: run_turn(database, MemberTurn(PLAIN.id, "member", 1, False, [], 1, PAUSED)),
+    fetched, dropped = await race.run(
+        turn(PLAIN, "x", count=1, source="retry"),
         lambda database: drop_failed(database, PLAIN, numbers, fails_paused=True),
         is_swapped,
     )
-    assert (len(result.taken), len(dropped)) == ((0, 1) if is_swapped else (1, 0))
+    assert (len(fetched), len(dropped)) == ((0, 1) if is_swapped else (1, 0))
     assert race.stored() == (["m"], [] if is_swapped else ["m"])

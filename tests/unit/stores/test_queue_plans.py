@@ -9,9 +9,18 @@ import psycopg
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.postgres import queue_connection as postgres
 from zmqcluster.stores.postgres.migration_sql import create_store
-from zmqcluster.stores.queues import cancelling, definitions, progress, repairs, retention, summary, turns
+from zmqcluster.stores.queues import (
+    cancelling,
+    definitions,
+    exchange,
+    exchange_postgres,
+    exchange_sqlite,
+    progress,
+    repairs,
+    retention,
+    summary,
+)
 from zmqcluster.stores.queues.database import Sql
-from zmqcluster.stores.sqlite import queue_statements as sqlite
 from zmqcluster.stores.sqlite.queue_database import new_memory_connection
 
 # For each statement, how it finds tasks and messages. The table of the queues is small.
@@ -53,24 +62,28 @@ EXPECTED = {
     "IN_STATE": "messages.number tasks.number tasks.queue",
     "WITH_ID": "messages.id messages.number tasks.number",
     "CONTENT": "messages.number",
-    "FINISH": "tasks.number",
-    "FAIL": "tasks.number",
-    "RELEASE": "tasks.queue",
-    "RENEW": "tasks.queue",
-    "RESUME": "tasks.number",
-    "END_LONG_PAUSES": "tasks.queue",
-    "TAKE": "tasks.number tasks.queue",
-    "TAKE_IN_ORDER": "tasks.number tasks.queue",
-    "TAKEN": "messages.number tasks.queue",
-    "NEXT_PAUSED": "tasks.queue",
-    "BEATS": "tasks.queue",
+    "ACKNOWLEDGE": "tasks.number",
+    "ACKNOWLEDGE_LATE": "messages.number tasks.number",
+    "END_ATTEMPT": "tasks.number",
+    "RESUME": Sql(sqlite="tasks.number", postgres=""),
+    "RENEW": Sql(sqlite="tasks.queue", postgres="tasks.number"),
+    "RELEASE_UNKNOWN": Sql(sqlite="tasks.queue", postgres=""),
+    "HEARTBEATS": Sql(sqlite="tasks.queue", postgres=""),
+    "RELEASE_UNKNOWN_AND_READ_HEARTBEATS": Sql(sqlite="", postgres="tasks.number tasks.queue"),
+    "END_LONG_BACKOFFS": Sql(sqlite="tasks.queue", postgres="tasks.number tasks.queue"),
+    "BLOCKING_TASK": Sql(sqlite="tasks.queue", postgres=""),
+    "NEXT_TASKS": Sql(sqlite="messages.number tasks.queue", postgres=""),
+    "LEASE": Sql(sqlite="tasks.number", postgres=""),
+    "FETCH": Sql(sqlite="", postgres="messages.number tasks.number tasks.queue"),
+    "LARGE_VALUES": Sql(sqlite="", postgres="messages.number"),
+    "LOOKAHEAD": "tasks.queue",
     "LEASES": "messages.number tasks.queue",
 }
 FRAGMENTS = {"TASKS", "SQLITE_TASKS", "POSTGRES_TASKS", "OF_QUEUE", "ADD_TOMBSTONES"}
 TYPES = {
-    **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id"], "text"),
+    **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id", "topic"], "text"),
     **dict.fromkeys(["kept_state", "tombstone_scope"], "text"),
-    **dict.fromkeys(["numbers", "running"], "bigint[]"),
+    **dict.fromkeys(["numbers", "running", "held", "tokens"], "bigint[]"),
 }
 POSTGRES_INDEXES = {  # with their first columns
     "zmqcluster_tasks_pkey": "tasks.queue",
@@ -90,7 +103,8 @@ LAST_ROW = "messages.last"
 
 
 def statements(database):
-    for module in (cancelling, definitions, progress, repairs, retention, summary, turns):
+    own = {"sqlite": exchange_sqlite, "postgres": exchange_postgres}[database]
+    for module in (cancelling, definitions, exchange, own, progress, repairs, retention, summary):
         for name, value in vars(module).items():
             text = getattr(value, database) if isinstance(value, Sql) else value
             is_statement = isinstance(text, str) and re.match(r"\s*(SELECT|UPDATE|DELETE|INSERT|WITH)", text)
@@ -138,8 +152,8 @@ def test_plans_of_postgres():
 
 def test_plans_of_sqlite():
     def reads_of(text):
-        statement, _ = sqlite._translated(text)
-        for *_, step in connection.execute(f"EXPLAIN QUERY PLAN {statement}", defaultdict(int)):
+        values = [0] * text.count("?") or defaultdict(int)
+        for *_, step in connection.execute(f"EXPLAIN QUERY PLAN {text}", values):
             if re.fullmatch("SCAN (TABLE )?zmqcluster_messages", step) and "number DESC LIMIT 1" in text:
                 yield LAST_ROW
             elif re.match(r"(SEARCH|SCAN) (TABLE )?(zmqcluster_tasks|zmqcluster_messages|t|m)\b|USE .* ORDER BY", step):

@@ -1,21 +1,26 @@
 """Stored queues: ``enqueue`` and ``consume``. stores/queues has the tables and the transactions.
 
-    enqueue ── commit ──> the store <── one transaction: finish the last, take the next ── a free member
-        └── wakes, over the node's connections ──> the members
+    enqueue ── commit ──> the store <── one transaction: acknowledge, and fetch the next ── a free consumer
+        └── wakes, over the node's connections ──> one idle consumer
 
-Correctness depends on the store alone. Without a wake-up, a member finds its work at its next poll.
+Correctness depends on the store alone. Without a wake-up, a consumer finds its work at its next heartbeat.
 
     enqueue.py      the caller of ``enqueue``
     enqueue_many.py the caller of ``enqueue_many``, which commits in chunks
     appender.py     commits the messages of concurrent callers together
     group_commit.py one attempt at such a commit
-    plan.py         checks the arguments of ``consume``, and stores its queue
-    member.py       runs the turns of one member, and stops it
-    planner.py      decides what each turn does
-    tries.py        calls a member's function
-    failures.py     decides what follows a failed try
-    leases.py       decides when the lease of another member has ended
-    wakeups.py      tells the members on other nodes of new work
+    options.py      checks the arguments of ``consume``, and creates its queue
+    consumer.py     runs one consumer's transactions and attempts, and stops it
+    attempts.py     calls a consumer's handler
+    retries.py      decides between a retry and a dead letter
+    planner.py      decides what each transaction of a consumer does, with the next four files
+    fetching.py     alternates between new messages, delayed messages and retries
+    poison.py       isolates a message that may be killing its programs
+    throttle.py     holds back a consumer whose attempts all fail
+    saving.py       keeps outcomes until they are saved, and splits a transaction that fails
+    leases.py       decides when another consumer's leases have ended; reclaiming.py returns its messages
+    activity.py     counts the attempts of a consumer for the dashboard
+    wakeups.py      finds an idle consumer for new work
     handle.py       what ``bus.stored_queue`` returns
     control.py      counts, joins, cancels and retries for that handle
     node_queues.py  what the Buses of one node share

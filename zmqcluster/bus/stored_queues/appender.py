@@ -17,9 +17,10 @@ from collections.abc import Iterable
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit, PendingMessages, QueueMatcher
-from zmqcluster.bus.stored_queues.node_queues import acquire_queues, retry_pause_s
+from zmqcluster.bus.stored_queues.node_queues import acquire_queues
 from zmqcluster.core import Delivery
 from zmqcluster.errors import ConfigError
+from zmqcluster.runtime.backoff import retry_pause_s
 from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.appending import Appended
@@ -159,10 +160,12 @@ class Appender:
                     self._refuse(self._take_all(), error)
         return self.has_thread
 
-    def _announce(self, commit: GroupCommit, copies: list[Delivery], to_wake: list[PendingMessages]) -> None:
+    def _announce(
+        self, commit: GroupCommit, first_number: int, copies: list[Delivery], to_wake: list[PendingMessages]
+    ) -> None:
         self._is_announcing = False
         try:
-            self.queues.wakeups.wake({queue for matching in commit.queues.values() for queue in matching})
+            self.queues.wakeups.wake({queue for matching in commit.queues.values() for queue in matching}, first_number)
             self.queues.note_enqueued(self._scope, commit.queues)
             for copy in copies:
                 self._topics.publish_best_effort(copy)
@@ -214,12 +217,12 @@ class Appender:
         self._count_max = min(2 * self._count_max, BATCH_MAX)
         copies = commit.on_committed(appended)
         if not self.has_thread:
-            self._announce(commit, copies, commit.sent)
+            self._announce(commit, appended.first_number, copies, commit.sent)
             return
         # A caller need not wait for the loop, unless that lags behind, or the caller could see that its copy is late.
         must_wait = self._is_announcing or self._topics.has_local_subscribers or commit.has_async_caller
         self._is_announcing = True
-        self._portal.call_soon(self._announce, commit, copies, commit.sent if must_wait else [])
+        self._portal.call_soon(self._announce, commit, appended.first_number, copies, commit.sent if must_wait else [])
         if not must_wait:
             self._wake(commit.sent)
 

@@ -1,9 +1,10 @@
 """Failure detection for the holders of leases. It needs no common clock, and silence on the Bus proves nothing.
 
-A member ends the leases of another in two cases:
+A consumer holds a lease on each message that it runs, and renews its leases with a heartbeat, which is a rising number
+in the store. Another consumer reclaims those leases in two cases:
 
-- Their beat has not changed for LEASE_S of its own clock, in which its own polls have succeeded without a gap. So an
-  outage of the store ends no lease, and neither does a pause of the observer.
+- The heartbeat has not changed for LEASE_S of the observer's clock, while the observer's own heartbeats have succeeded
+  without a gap. So an outage of the store ends no lease, and neither does a pause of the observer.
 - The holder is proved dead: it had the lock of its name in a run directory of this node, and that lock is free.
 """
 
@@ -21,34 +22,34 @@ from zmqcluster.network.transport.name_lock import is_name_held
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.system.processes import BOOT_ID
 
-__all__ = ["LEASE_S", "POLL_S", "LeaseWatch", "is_proved_dead", "new_holder", "node_of_holder"]
+__all__ = ["HEARTBEAT_S", "LEASE_S", "LeaseWatch", "is_proved_dead", "new_holder", "node_of_holder"]
 
-POLL_S = 5.0
+HEARTBEAT_S = 5.0
 LEASE_S = 20.0
-GAP_S_MAX = 2 * POLL_S  # between two polls
-assert LEASE_S > GAP_S_MAX + POLL_S  # a holder that was held up together with the observer has time to renew
+GAP_S_MAX = 2 * HEARTBEAT_S  # between two heartbeats of the observer
+assert LEASE_S > GAP_S_MAX + HEARTBEAT_S  # a holder that was held up together with the observer has time to renew
 
 
 class LeaseWatch:
-    """The beats that one member has seen."""
+    """The heartbeats that one consumer has seen."""
 
     def __init__(self) -> None:
-        self._seen_s: dict[tuple[str, int], float] = {}  # by holder and beat, since when
-        self._polled_s = -inf
+        self._seen_s: dict[tuple[str, int], float] = {}  # by holder and heartbeat, since when
+        self._observed_s = -inf
 
     def on_failure(self) -> None:
         self._seen_s = {}
 
-    def on_poll(self, beats: dict[str, int], now_s: float) -> list[str]:
+    def on_heartbeats(self, heartbeats: dict[str, int], now_s: float) -> list[str]:
         """Return the holders whose leases have expired."""
-        before = self._seen_s if now_s - self._polled_s <= GAP_S_MAX else {}
-        self._seen_s = {each: before.get(each, now_s) for each in beats.items()}
-        self._polled_s = now_s
+        before = self._seen_s if now_s - self._observed_s <= GAP_S_MAX else {}
+        self._seen_s = {each: before.get(each, now_s) for each in heartbeats.items()}
+        self._observed_s = now_s
         return [holder for (holder, _), since_s in self._seen_s.items() if now_s - since_s >= LEASE_S]
 
 
 def new_holder(node: Node) -> str:
-    """Return the name of a new member: its node, that node's incarnation, a random number, and its run directories."""
+    """Return a new consumer's name: its node, that node's incarnation, a random number, and its run directories."""
     unique = f"{node.random.getrandbits(64):x}" if node.scheduler.virtual else os.urandom(8).hex()
     return " ".join([node.scheduler.node, str(node.incarnation), unique, *_run_directories(node)])
 
@@ -73,7 +74,7 @@ def is_proved_dead(holder: str, observer: Node) -> bool:
 def _run_directories(node: Node) -> dict[str, Path]:
     """Return them by a mark that no directory of another host or container has, though it may have the same path."""
     found = {}
-    with suppress(OSError, ConfigError):  # then only the beats count
+    with suppress(OSError, ConfigError):  # then only the heartbeats count
         for directory in node.run_directories():
             status = directory.stat()
             boot = BOOT_ID.read_text() if BOOT_ID.exists() else getattr(status, "st_birthtime", "")

@@ -6,6 +6,8 @@ import asyncio
 import logging
 from collections.abc import Iterable
 
+from zmqcluster.bus.lifecycle.own_node import has_addresses
+from zmqcluster.bus.stored_queues.throttle import QueuePause
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
@@ -14,7 +16,7 @@ from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 
-__all__ = ["NodeQueues", "acquire_queues", "retry_pause_s"]
+__all__ = ["NodeQueues", "acquire_queues"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -22,15 +24,8 @@ NODE_QUEUES: NodeKey[NodeQueues] = NodeKey("bus.stored_queues")
 # Scopes with topics, by which the tools tell ``enqueue`` from ``publish``; None once they were too many.
 ENQUEUED: NodeKey[set[tuple[str, str]] | None] = NodeKey("bus.enqueued_topics")
 ENQUEUED_MAX = 100
-RETRY_S_MIN = 0.02
-RETRY_S_MAX = 1.0
 REST_FACTOR = 4  # after each step of the deletion, the store is left to others for so much longer
 NOT_DELETED = "the expired messages of stored queues are not deleted, which is tried again later: %s"
-
-
-def retry_pause_s(failed_count: int) -> float:
-    """Return the pause after so many failed transactions in a row."""
-    return min(RETRY_S_MIN * (1 << min(failed_count - 1, 10)), RETRY_S_MAX)
 
 
 def acquire_queues() -> NodeQueues:
@@ -51,8 +46,11 @@ class NodeQueues:
         self.store = QueueStore(self.node.store)
         self.wakeups = Wakeups(self.node, self.store)
         self.users_count = 0
+        self._pauses: dict[int, QueuePause] = {}
         self._deleting: asyncio.Task[None] | None = None
         self._warnings = RateLimit()
+        if self.node.is_of_bus and not has_addresses(self.node):
+            self.node._expect_no_peer()  # programs that share a store need not run at the same time
 
     async def open(self, scope: str) -> None:
         """Idempotent. Raises OSError and ConfigError."""
@@ -68,6 +66,9 @@ class NodeQueues:
         if self._deleting is not None:
             self._deleting.cancel()
         await self.store.close()
+
+    def pause_of(self, queue: int) -> QueuePause:
+        return self._pauses.setdefault(queue, QueuePause())
 
     def note_enqueued(self, scope: str, topics: Iterable[str]) -> None:
         node_local = self.node.scheduler.node_local

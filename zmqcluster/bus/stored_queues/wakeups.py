@@ -1,17 +1,26 @@
-"""Wake-ups: hints that a stored queue has work. One that is lost costs at most the time until the next poll.
+"""Wake-ups: hints that a stored queue has work. A lost wake-up costs at most the time until the next heartbeat.
 
-Each node with stored queues has a process of one name, which takes two messages from those of its peers:
+A node *searches* for one idle consumer: it asks its own consumers, and then its peers one by one, until a consumer
+accepts. That consumer passes the wake-up on if it leaves work behind: see planner.py. If a peer does not answer
+promptly, all remaining peers are woken, so a frozen program delays nothing for long.
 
-    ("members", node, store, scopes, queues, is_first)    the queues that have a member there. The first is answered
-    ("work", queues)
+Each node with stored queues has a process of one name, which takes these messages from those of its peers:
 
-A node without that process, such as one of release 0.6, ignores them.
+    ("members", node, store, scopes, queues, is_first)    the queues that have a consumer there. The first is answered
+    ("answers", node)                                     that node understands the next two messages
+    ("wake", node, queue, first_number, serial)           messages from that number on may be new
+    ("woken", queue, serial, is_accepted)                 the answer
+    ("work", queues)                                      wakes all consumers of these queues
+
+Release 0.7 knows only "members" and "work", and ignores the other messages. Its nodes get "work" for each wake-up.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 from typing import Protocol
 
 from zmqcluster.exits import Shutdown
@@ -26,6 +35,8 @@ __all__ = ["Wakeups"]
 log = logging.getLogger("zmqcluster.bus")
 
 NAME = "zmqcluster.stored_queues"
+ANSWER_S = 0.05
+NO_ANSWER = 0  # as a serial
 OTHER_STORE = (
     "Bus(%r): %s uses another store than %r, so neither program can consume what the other enqueues. Give all "
     "programs the same store: a relative path depends on the working directory, and a file serves only one host"
@@ -33,13 +44,31 @@ OTHER_STORE = (
 
 
 class Wakeable(Protocol):
-    """A member."""
+    """A consumer."""
 
     definition: QueueDefinition
 
-    def wake(self) -> None: ...
+    def wake(self, first_number: int) -> bool:
+        """Return whether it is idle, and answers for the new work."""
+        ...
 
     def on_peer_down(self) -> None: ...
+
+
+@dataclass(slots=True)
+class ConsumerSearch:
+    """The search for an idle consumer of one queue.
+
+    Attributes:
+        peers: Those that have not declined. The first is being asked, with the number ``serial``.
+        next_number: The first message number of the wake-ups that have come meanwhile, and share the next search.
+    """
+
+    first_number: int
+    peers: list[str]
+    serial: int = NO_ANSWER
+    timer: asyncio.TimerHandle | None = None
+    next_number: int | None = None
 
 
 class Wakeups:
@@ -50,15 +79,22 @@ class Wakeups:
         self._scheduler = node.scheduler
         self._store = store
         self._scopes: set[str] = set()
-        self._members: dict[int, list[Wakeable]] = {}  # by queue
-        self._peers: dict[str, frozenset[int]] = {}  # with the queues of their members
+        self._consumers: dict[int, list[Wakeable]] = {}  # by queue
+        self._peers: dict[str, frozenset[int]] = {}  # with the queues of their consumers, in the order of asking
+        self._answering_peers: set[str] = set()
+        self._searches: dict[int, ConsumerSearch] = {}  # by queue
+        self._serial = NO_ANSWER
         self._woken: set[int] = set()  # the queues that it has ever woken
         self._warned_scopes: set[str] = set()
+        self._is_closed = False
         self._pid = self._scheduler.spawn(self._listen(), label="the wake-ups of stored queues")
         self._scheduler.register(NAME, self._pid)
         self._unwatch = node.watch(self._on_node_event)
 
     def close(self) -> None:
+        self._is_closed = True
+        for queue in list(self._searches):
+            self._wake_remaining(queue)
         self._unwatch()
         if self._scheduler.whereis(NAME) == self._pid:
             self._scheduler.unregister(NAME)
@@ -70,69 +106,144 @@ class Wakeups:
             self._scopes.add(scope)
             self._announce(self._node.nodes(), is_first=True)
 
-    def add_member(self, member: Wakeable) -> None:
-        members = self._members.setdefault(member.definition.id, [])
-        members.append(member)
-        if len(members) == 1:
+    def add_consumer(self, consumer: Wakeable) -> None:
+        consumers = self._consumers.setdefault(consumer.definition.id, [])
+        consumers.append(consumer)
+        if len(consumers) == 1:
             self._announce(self._node.nodes(), is_first=True)
 
-    def remove_member(self, member: Wakeable) -> None:
-        members = self._members[member.definition.id]
-        members.remove(member)
-        if not members:
-            del self._members[member.definition.id]
+    def remove_consumer(self, consumer: Wakeable) -> None:
+        consumers = self._consumers[consumer.definition.id]
+        consumers.remove(consumer)
+        if not consumers:
+            del self._consumers[consumer.definition.id]
             self._announce(list(self._peers), is_first=False)
 
-    def wake(self, queues: Collection[int]) -> None:
-        """Wake the members of these queues on all nodes."""
+    # --- waking
+
+    def wake(self, queues: Collection[int], first_number: int = 0) -> None:
+        """Wake a consumer of each queue. Messages from ``first_number`` on are new. 0 means any change."""
         self._woken.update(queues)
         for peer, wanted in list(self._peers.items()):
-            self._wake_peer(peer, wanted.intersection(queues))
-        self._wake_here(queues)
+            if peer not in self._answering_peers:
+                self._wake_all_of_peer(peer, wanted.intersection(queues))
+        for queue in queues:
+            if (search := self._searches.get(queue)) is None:
+                self._search(queue, first_number)
+            elif not self._wake_one_here(queue, first_number):
+                earlier = search.next_number
+                search.next_number = first_number if earlier is None else min(earlier, first_number)
 
-    def _wake_peer(self, peer: str, queues: Collection[int]) -> None:
+    def _search(self, queue: int, first_number: int) -> None:
+        if self._wake_one_here(queue, first_number):
+            return
+        if peers := self._peers_to_ask(queue):
+            self._searches[queue] = ConsumerSearch(first_number, peers)
+            if self._is_closed:
+                self._wake_remaining(queue)
+            else:
+                self._ask_next(queue)
+
+    def _peers_to_ask(self, queue: int) -> list[str]:
+        return [peer for peer, queues in self._peers.items() if queue in queues and peer in self._answering_peers]
+
+    def _ask_next(self, queue: int) -> None:
+        search = self._searches[queue]
+        self._serial += 1
+        search.serial = self._serial
+        self._ask(search.peers[0], queue, search.first_number, search.serial)
+        search.timer = self._scheduler.loop.call_later(ANSWER_S, self._wake_remaining, queue)
+
+    def _ask(self, peer: str, queue: int, first_number: int, serial: int) -> None:
+        self._scheduler.offer_internal((NAME, peer), ("wake", self._scheduler.node, queue, first_number, serial))
+
+    def _on_answer(self, queue: int, serial: int, is_accepted: bool) -> None:
+        search = self._searches.get(queue)
+        if search is None or search.serial != serial:
+            return
+        if search.timer is not None:
+            search.timer.cancel()
+        if not is_accepted:
+            self._ask_last(search.peers.pop(0))
+            if search.peers:
+                self._ask_next(queue)
+                return
+        del self._searches[queue]
+        if search.next_number is not None:
+            self._search(queue, search.next_number)
+
+    def _wake_remaining(self, queue: int) -> None:
+        """End a search without waiting for further answers."""
+        search = self._searches.pop(queue)
+        if search.timer is not None:
+            search.timer.cancel()
+        self._ask_last(search.peers[0])
+        first_number, peers = search.first_number, search.peers
+        if search.next_number is not None:
+            first_number, peers = min(first_number, search.next_number), self._peers_to_ask(queue)
+        for peer in peers:
+            self._ask(peer, queue, first_number, NO_ANSWER)
+
+    def _ask_last(self, peer: str) -> None:
+        if peer in self._peers:
+            self._peers[peer] = self._peers.pop(peer)
+
+    def _wake_one_here(self, queue: int, first_number: int) -> bool:
+        return any(consumer.wake(first_number) for consumer in self._consumers.get(queue, ()))
+
+    def _wake_all_here(self, queues: Iterable[int]) -> None:
+        for queue in queues:
+            for consumer in self._consumers.get(queue, ()):
+                consumer.wake(0)
+
+    def _wake_all_of_peer(self, peer: str, queues: Collection[int]) -> None:
         if queues:
             self._scheduler.offer_internal((NAME, peer), ("work", sorted(queues)))
 
-    def _wake_here(self, queues: Iterable[int]) -> None:
-        for queue in queues:
-            for member in self._members.get(queue, ()):
-                member.wake()
-
-    def _announce(self, peers: Iterable[str], *, is_first: bool) -> None:
-        own = (self._scheduler.node, self._store.identity, sorted(self._scopes), sorted(self._members))
-        for peer in peers:
-            if self._scopes and self._node.state(peer) != "down":
-                self._scheduler.deliver_internal(self._pid, (NAME, peer), ("members", *own, is_first))
-
-    def _all_members(self) -> list[Wakeable]:
-        return [member for members in self._members.values() for member in members]
-
-    def _on_node_event(self, event: NodeUp | NodeDown) -> None:
-        if isinstance(event, NodeUp):
-            self._announce([event.node], is_first=True)
-        elif self._peers.pop(event.node, None) is not None:
-            for member in self._all_members():
-                member.on_peer_down()
+    # --- peers
 
     async def _listen(self) -> None:
         while True:
             match await receive():
+                case ("wake", str(peer), int(queue), int(first_number), int(serial)):
+                    is_accepted = self._wake_one_here(queue, first_number)
+                    if serial != NO_ANSWER and self._node.state(peer) != "down":
+                        self._scheduler.offer_internal((NAME, peer), ("woken", queue, serial, is_accepted))
+                case ("woken", int(queue), int(serial), bool(is_accepted)):
+                    self._on_answer(queue, serial, is_accepted)
                 case ("work", list(queues)):
-                    self._wake_here(queues)
+                    self._wake_all_here(queues)
+                case ("answers", str(peer)) if self._node.state(peer) != "down":
+                    self._answering_peers.add(peer)
                 case ("members", str(peer), str(store), list(scopes), list(queues), bool(is_first)):
                     if is_first:
                         self._announce([peer], is_first=False)
                     self._compare_store(peer, store, scopes)
-                    self._on_members(peer, frozenset(queues))
+                    self._on_consumers(peer, frozenset(queues) if store == self._store.identity else frozenset())
 
-    def _on_members(self, peer: str, queues: frozenset[int]) -> None:
+    def _announce(self, peers: Iterable[str], *, is_first: bool) -> None:
+        own = (self._scheduler.node, self._store.identity, sorted(self._scopes), sorted(self._consumers))
+        for peer in peers:
+            if self._scopes and self._node.state(peer) != "down":
+                self._scheduler.deliver_internal(self._pid, (NAME, peer), ("answers", self._scheduler.node))
+                self._scheduler.deliver_internal(self._pid, (NAME, peer), ("members", *own, is_first))
+
+    def _on_node_event(self, event: NodeUp | NodeDown) -> None:
+        if isinstance(event, NodeUp):
+            self._announce([event.node], is_first=True)
+            return
+        self._answering_peers.discard(event.node)
+        if self._peers.pop(event.node, None) is not None:
+            for consumer in [each for consumers in self._consumers.values() for each in consumers]:
+                consumer.on_peer_down()
+
+    def _on_consumers(self, peer: str, queues: frozenset[int]) -> None:
         if self._node.state(peer) == "down":  # a short script
-            self._wake_here(self._members)
+            self._wake_all_here(self._consumers)
             return
         new = queues.difference(self._peers.get(peer, ()))
         self._peers[peer] = queues
-        self._wake_peer(peer, new & self._woken)
+        self._wake_all_of_peer(peer, new & self._woken)
 
     def _compare_store(self, peer: str, store: str, scopes: list[str]) -> None:
         if store == self._store.identity:

@@ -27,7 +27,7 @@ from zmqcluster.durable.jobs.row_format import encode_bounded
 from zmqcluster.durable.jobs.runner import JobRunner
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.steps import STEPS, Steps
-from zmqcluster.durable.jobs.tries import STEP, RetryOn, StepFunction
+from zmqcluster.durable.jobs.tries import STEP, StepFunction
 from zmqcluster.durable.mail.inbox import Inbox
 from zmqcluster.durable.state.agenda import misfit
 from zmqcluster.errors import ConfigError, UsageError
@@ -35,12 +35,20 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.runtime.backoff import Backoff
+from zmqcluster.runtime.backoff import Backoff, RetryOn, check_retry_on
 from zmqcluster.runtime.process import is_duration
 
 __all__ = [
-    "CurrentJob", "JobMethod",
-    "check_tries", "current_job", "current_steps", "job", "sleep", "step", "step_key", "wait",
+    "CurrentJob",
+    "JobMethod",
+    "check_tries",
+    "current_job",
+    "current_steps",
+    "job",
+    "sleep",
+    "step",
+    "step_key",
+    "wait",
 ]
 
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
@@ -302,7 +310,7 @@ async def step(
     if retries or type(retries) is not int or timeout_s is not None or backoff is not None:
         check_tries(retries, timeout_s, backoff)
     if retry_on is not Exception:
-        _check_retry_on(retry_on)
+        check_retry_on(retry_on)
     terms = None if limit is None else terms_of(limit)
     call = new_tuple(StepFunction, function, arguments, retries, retry_on, timeout_s, terms, backoff)
     return await steps.run(name, call)
@@ -316,16 +324,6 @@ def check_tries(retries: int, timeout_s: float | None, backoff: Backoff | None) 
         raise ConfigError(f"timeout_s= is None or a number of seconds, not {timeout_s!r}")
     if backoff is not None and (not callable(backoff) or inspect.iscoroutinefunction(backoff)):
         raise ConfigError(f"backoff= is a plain def of the error and the number of the try, not {backoff!r:.80}")
-
-
-def _check_retry_on(retry_on: Any) -> None:
-    if isinstance(retry_on, type | tuple):
-        classes = retry_on if isinstance(retry_on, tuple) else (retry_on,)
-        is_valid = all(isinstance(each, type) and issubclass(each, Exception) for each in classes)
-    else:
-        is_valid = callable(retry_on) and not inspect.iscoroutinefunction(retry_on)
-    if not is_valid:
-        raise ConfigError(f"retry_on= is a class of exceptions, a tuple of these, or a plain def, not {retry_on!r:.80}")
 
 
 async def sleep(name: str, delay_s: float | None = None, /) -> None:

@@ -32,13 +32,12 @@ from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.errors import UsageError
 from zmqcluster.integrations.django.detection import ready_django
-from zmqcluster.runtime.backoff import Backoff
+from zmqcluster.runtime.backoff import Backoff, RetryOn, matches_retry_on
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.store import Key
 
-__all__ = ["STEP", "RetryOn", "RunningStep", "StepFunction", "run_in_thread"]
+__all__ = ["STEP", "RunningStep", "StepFunction", "run_in_thread"]
 
-RetryOn = type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object]
 
 STEP: ContextVar[RunningStep | None] = ContextVar("zmqcluster.step", default=None)  # the running task's try
 # A task that is only a message, as in ``gather(worker.add(1), worker.add(2))``, sends it in the order of its creation.
@@ -155,12 +154,7 @@ class StepFunction(NamedTuple):
         return self._call(has_permit)
 
     def is_retried(self, error: Exception, tries_count: int) -> bool:
-        if tries_count > self.retries:
-            return False
-        retry_on: Any = self.retry_on
-        if isinstance(retry_on, type | tuple):
-            return isinstance(error, retry_on)
-        return bool(retry_on(error))
+        return tries_count <= self.retries and matches_retry_on(self.retry_on, error)
 
     async def _call_within(self, name: str, has_permit: bool) -> Any:
         timeout = asyncio.timeout(self.timeout_s)

@@ -4,12 +4,13 @@
     zmqcluster_messages   a row for each message, with its value
     zmqcluster_tasks      a row for each message that a queue has yet to handle. It is written with the message
 
-    records.py      what is stored, and what a member asks for
+    records.py      what is stored, and a consumer's leases and outcomes
     database.py     the interface of a connection, and of its transactions
     store.py        ``QueueStore``: migrates the store, and has the connections
     definitions.py  creates a queue, and gives it the messages that are kept
     appending.py    the transaction of a producer: stores messages with their tasks
-    turns.py        the transaction of a member: finish, renew and take
+    exchange.py     the transaction of a consumer: saves outcomes, renews leases and fetches. Its request and answer are
+                    in exchange_records.py, and its statements in exchange_sqlite.py and exchange_postgres.py
     retention.py    deletes the messages that have expired
     summary.py      counts the messages, and reads those with errors
     progress.py     exact counts of a queue, the status of one message, and whether the queue is finished

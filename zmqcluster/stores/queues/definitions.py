@@ -1,7 +1,11 @@
-"""The definitions of stored queues: reads and creates them, and *backfills* a new one with the messages that are kept.
+"""The definitions of stored queues: reads and creates them, and *backfills* a new queue with the retained messages.
 
-A new queue notes the last message of the store. Each later one gets its task from ``enqueue``, and the earlier ones
-from the backfill, in short steps that any member can continue. Until that has ended, nobody takes a task of the queue.
+A new queue notes the last message of the store. Each later message gets its task (its entry in that queue) from
+``enqueue``. The earlier messages get theirs from the backfill, in short steps that any consumer can continue. Until the
+backfill has ended, nobody fetches from the queue.
+
+The queues of a scope share a random *version*, which changes with each change of a queue. By it, ``enqueue`` detects
+that its copy of the definitions is stale.
 """
 
 from __future__ import annotations
@@ -14,8 +18,10 @@ from zmqcluster.stores.queues.database import (
     LAST_NUMBER,
     LOCK,
     MAINTENANCE,
+    NOW_MS,
     Query,
     QueueDatabase,
+    Sql,
     scope_lock_key,
     within_step,
 )
@@ -26,15 +32,22 @@ __all__ = ["backfill_step", "change_scope", "create_queue", "read_scope", "waiti
 PAGE_ROWS = 2_000
 
 OF_SCOPE = "SELECT name, topics, is_ordered, version FROM zmqcluster_queues WHERE scope = :scope"
-SHORT_WAIT = "SELECT set_config('lock_timeout', '1s', true)"  # all appends of the scope wait behind this one
+# All appends of the scope wait behind a change that waits for its lock.
+SHORT_WAIT = Sql(sqlite="", postgres="SELECT set_config('lock_timeout', '1s', true)")
 NEW_VERSION = "UPDATE zmqcluster_queues SET version = :version WHERE scope = :scope"
-CREATE = f"""
-INSERT INTO zmqcluster_queues (id, scope, name, topics, is_ordered, version, since_ms, backfilled, backfill_end)
-VALUES (
-    :queue, :scope, :name, :topics, :is_ordered, 0, :now_ms - :past_ms,
-    0, ({LAST_NUMBER})
-) ON CONFLICT DO NOTHING
-"""
+INTO_QUEUES = "zmqcluster_queues (id, scope, name, topics, is_ordered, version, since_ms, backfilled, backfill_end)"
+CREATE = Sql(
+    sqlite=f"""
+    INSERT INTO {INTO_QUEUES}
+    VALUES (:queue, :scope, :name, :topics, :is_ordered, 0, :now_ms - :past_ms, 0, ({LAST_NUMBER}))
+    ON CONFLICT DO NOTHING
+    """,
+    postgres=f"""
+    INSERT INTO {INTO_QUEUES}
+    VALUES (:queue, :scope, :name, :topics, :is_ordered, 0, {NOW_MS} - :past_ms, 0, ({LAST_NUMBER}))
+    ON CONFLICT DO NOTHING
+    """,
+)
 PROGRESS = """
 SELECT since_ms, backfilled, backfill_end FROM zmqcluster_queues WHERE id = :queue AND backfilled < backfill_end
 """
@@ -43,12 +56,25 @@ SELECT number, scope, topic, time_ms, length(value) FROM zmqcluster_messages
 WHERE number > :after AND number <= :end ORDER BY number LIMIT {PAGE_ROWS}
 """
 IS_NEXT_STEP = "id = :queue AND backfilled = :after AND since_ms = :since_ms"
-CHOSEN = f"number = ANY(:numbers) AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE {IS_NEXT_STEP})"
-ADD_TASKS = (
-    f"INSERT INTO zmqcluster_tasks (number, queue) SELECT number, :queue FROM zmqcluster_messages WHERE {CHOSEN}"
+STILL_NEXT_STEP = f"EXISTS (SELECT 1 FROM zmqcluster_queues WHERE {IS_NEXT_STEP})"
+SQLITE_CHOSEN = f"number IN (SELECT value FROM json_each(:numbers)) AND {STILL_NEXT_STEP}"
+POSTGRES_CHOSEN = f"number = ANY(:numbers) AND {STILL_NEXT_STEP}"
+# The time of a delayed message is its due time.
+ADD_TASKS = Sql(
+    sqlite=f"""
+    INSERT INTO zmqcluster_tasks (number, queue, due_ms)
+    SELECT number, :queue, CASE WHEN time_ms > :now_ms THEN time_ms ELSE 0 END
+    FROM zmqcluster_messages WHERE {SQLITE_CHOSEN}
+    """,
+    postgres=f"""
+    INSERT INTO zmqcluster_tasks (number, queue, due_ms)
+    SELECT number, :queue, CASE WHEN time_ms > {NOW_MS} THEN time_ms ELSE 0 END
+    FROM zmqcluster_messages WHERE {POSTGRES_CHOSEN}
+    """,
 )
-SET_MATCHED = (
-    f"UPDATE zmqcluster_messages SET status = 'matched' WHERE status NOT IN ('matched', 'expired') AND {CHOSEN}"
+MATCH_UNMATCHED = "zmqcluster_messages SET status = 'matched' WHERE status NOT IN ('matched', 'expired')"
+SET_MATCHED = Sql(
+    sqlite=f"UPDATE {MATCH_UNMATCHED} AND {SQLITE_CHOSEN}", postgres=f"UPDATE {MATCH_UNMATCHED} AND {POSTGRES_CHOSEN}"
 )
 ADVANCE = f"UPDATE zmqcluster_queues SET backfilled = :last WHERE {IS_NEXT_STEP}"
 WAITING_COUNT = "SELECT count(*) FROM zmqcluster_tasks WHERE queue = :queue AND state = 'waiting'"

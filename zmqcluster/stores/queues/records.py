@@ -1,11 +1,13 @@
-"""The records of stored queues. A *task* is one message in one queue. It is deleted when it is handled.
+"""The records of stored queues. A *task* is one message in one queue. It is deleted when it is acknowledged.
 
-    waiting ──> running ──> handled
+    waiting ──> running ──> acknowledged
                  ^   ├────> failed ──> an operator retries or drops it
                  │   v
                  paused
 
-A task that has begun is never waiting again, so an ordered queue knows which one nothing may pass.
+A *paused* task waits for a retry, and a *failed* task is a dead letter. A task that has begun is never waiting again,
+so an ordered queue knows which task nothing may pass. ``due_ms`` is the earliest time of the next attempt, or 0. While
+a task is running, that column holds the token of its lease, which consumers of release 0.7 rely on.
 """
 
 from __future__ import annotations
@@ -14,26 +16,29 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 __all__ = [
+    "ACKNOWLEDGED",
     "FAILED",
-    "HANDLED",
     "PAUSED",
+    "RELEASED",
     "RUNNING",
     "WAITING",
+    "FetchedMessage",
     "NewMessage",
     "QueueDefinition",
-    "TakenMessage",
     "TaskLease",
     "TaskOutcome",
     "cancelled_scope",
     "queue_id",
 ]
 
-# The states of a task. Statements rely on WAITING being the last in the alphabet.
+# The states of a task.
 FAILED = "failed"
 PAUSED = "paused"
 RUNNING = "running"
 WAITING = "waiting"
-HANDLED = "handled"  # only of an outcome
+# These are only outcomes of an attempt.
+ACKNOWLEDGED = "acknowledged"
+RELEASED = "released"  # the task is paused and due, and the attempt does not count
 
 
 def queue_id(scope: str, name: str) -> int:
@@ -74,14 +79,14 @@ class NewMessage(NamedTuple):
 
 
 class TaskLease(NamedTuple):
-    """A member's right to finish a task.
+    """A consumer's right to finish a task.
 
     Attributes:
-        number: that of the message, which rises in the order of the commits.
-        holder: names the member. No other has that text, even after a restart.
-        token: the number of the turn in which the member has taken it.
-        failed_count: of the tries before this one.
-        is_suspect: its last lease has ended, so it may be what has killed that program.
+        number: The number of the message. SQLite reuses numbers, so only ``id``, ``topic`` and ``time_ms`` identify it.
+        holder: Names the consumer. No other consumer has that text, even after a restart.
+        token: The number of the exchange in which the consumer fetched the task.
+        failed_count: How many earlier attempts have failed.
+        is_suspect: 1 for a suspected poison message, which runs alone in its consumer, otherwise 0.
     """
 
     number: int
@@ -90,26 +95,31 @@ class TaskLease(NamedTuple):
     failed_count: int
     is_suspect: int
     id: str
-
-
-class TakenMessage(NamedTuple):
-    lease: TaskLease
     topic: str
-    publisher: str
     time_ms: int
+
+
+class FetchedMessage(NamedTuple):
+    lease: TaskLease
+    publisher: str
     headers: str
     value: bytes
 
 
 class TaskOutcome(NamedTuple):
-    """The end of a try: HANDLED, PAUSED or FAILED.
+    """The end of an attempt.
 
     Attributes:
-        last_beat: set if another member ends the lease. That has no effect if the holder has renewed it since.
+        state: ACKNOWLEDGED, RELEASED, PAUSED or FAILED.
+        is_suspect: Whether a PAUSED or FAILED task becomes a suspected poison message.
+        last_heartbeat: Set if another consumer reclaims the lease. That has no effect after a later heartbeat.
+        is_repeated: Whether an earlier exchange has left this outcome unsaved.
     """
 
     lease: TaskLease
     state: str
-    pause_ms: int = 0
+    backoff_ms: int = 0
     error: str = ""
-    last_beat: int | None = None
+    is_suspect: bool = False
+    last_heartbeat: int | None = None
+    is_repeated: bool = False

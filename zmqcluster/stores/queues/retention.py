@@ -4,31 +4,53 @@
                                          ^                        └── it has one ──> expired
                                          └────────────── a task of it is deleted ───────┘
 
-Only messages with the status "matched" are examined, so the cost does not grow with an old backlog.
+Only messages with the status "matched" are examined, so the cost does not grow with an old backlog. Whoever deletes a
+task must therefore, in a later statement of that transaction, change an "expired" message back to "matched".
 """
 
 from __future__ import annotations
 
-from zmqcluster.stores.queues.database import MAINTENANCE, QueueDatabase, within_step
+from zmqcluster.stores.queues.database import MAINTENANCE, NOW_MS, QueueDatabase, Sql, within_step
 
-__all__ = ["EXAMINE_AGAIN", "HAS_DUE", "delete_step"]
+__all__ = ["HAS_DUE", "delete_step"]
 
 STEP_ROWS = 500
 
+SQLITE_DUE = "FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= :now_ms ORDER BY expires_ms"
+POSTGRES_DUE = f"FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= {NOW_MS} ORDER BY expires_ms"
+HAS_DUE = Sql(sqlite=f"SELECT 1 {SQLITE_DUE} LIMIT 1", postgres=f"SELECT 1 {POSTGRES_DUE} LIMIT 1")
+NEXT_DUE = Sql(
+    sqlite=f"SELECT number, length(value) {SQLITE_DUE} LIMIT {STEP_ROWS}",
+    postgres=f"SELECT number, length(value) {POSTGRES_DUE} LIMIT {STEP_ROWS}",
+)
+# The deletion can be done later, so it never keeps the other users of its connection waiting for long.
+BRIEF_WAIT = Sql(sqlite="", postgres="SELECT set_config('lock_timeout', '500ms', true)")
+
 # Where the numbers are known, a status is compared with NOT IN, so that no planner prefers the index of the statuses.
-DUE = "FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= :now_ms ORDER BY expires_ms"
-HAS_DUE = f"SELECT 1 {DUE} LIMIT 1"
-NEXT_DUE = f"SELECT number, length(value) {DUE} LIMIT {STEP_ROWS}"
-STILL_DUE = "number = ANY(:numbers) AND status NOT IN ('unmatched', 'expired') AND +expires_ms <= :now_ms"
-TASKS = "SELECT 1 FROM zmqcluster_tasks WHERE +number = zmqcluster_messages.number"
-# With the lock, whoever deletes that task sees the new status in its next statement, which is EXAMINE_AGAIN.
-SET_EXPIRED = f"""
-UPDATE zmqcluster_messages SET status = 'expired' WHERE {STILL_DUE} AND EXISTS ({TASKS} FOR KEY SHARE SKIP LOCKED)
-"""
-DELETE = f"DELETE FROM zmqcluster_messages WHERE {STILL_DUE} AND NOT EXISTS ({TASKS} LIMIT 1 OFFSET 0)"
-EXAMINE_AGAIN = """
-UPDATE zmqcluster_messages SET status = 'matched' WHERE number = :number AND status NOT IN ('unmatched', 'matched')
-"""
+IS_MATCHED = "status NOT IN ('unmatched', 'expired')"
+SQLITE_STILL_DUE = f"number IN (SELECT value FROM json_each(:numbers)) AND {IS_MATCHED} AND expires_ms <= :now_ms"
+POSTGRES_STILL_DUE = f"number = ANY(:numbers) AND {IS_MATCHED} AND +expires_ms <= {NOW_MS}"
+SET_EXPIRED = Sql(
+    sqlite=f"""
+    UPDATE zmqcluster_messages SET status = 'expired'
+    WHERE {SQLITE_STILL_DUE} AND EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE number = zmqcluster_messages.number)
+    """,
+    # With the lock on the task, whoever deletes that task sees the new status in its next statement.
+    postgres=f"""
+    UPDATE zmqcluster_messages SET status = 'expired' WHERE {POSTGRES_STILL_DUE}
+        AND EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE +number = zmqcluster_messages.number FOR KEY SHARE SKIP LOCKED)
+    """,
+)
+DELETE = Sql(
+    sqlite=f"""
+    DELETE FROM zmqcluster_messages
+    WHERE {SQLITE_STILL_DUE} AND NOT EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE number = zmqcluster_messages.number)
+    """,
+    postgres=f"""
+    DELETE FROM zmqcluster_messages WHERE {POSTGRES_STILL_DUE}
+        AND NOT EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE +number = zmqcluster_messages.number LIMIT 1 OFFSET 0)
+    """,
+)
 
 
 async def delete_step(database: QueueDatabase) -> bool:
@@ -36,5 +58,6 @@ async def delete_step(database: QueueDatabase) -> bool:
     [due] = await database.read((NEXT_DUE, {}))
     numbers = [number for number, _ in within_step(due)]
     if numbers:
-        await database.write(MAINTENANCE, (SET_EXPIRED, {"numbers": numbers}), (DELETE, {"numbers": numbers}))
+        chosen = {"numbers": numbers}
+        await database.write((BRIEF_WAIT, {}), MAINTENANCE, (SET_EXPIRED, chosen), (DELETE, chosen))
     return len(numbers) < len(due) or len(due) == STEP_ROWS

@@ -151,6 +151,7 @@ def _flows(summary: Summary) -> Iterator[FlowRow]:
     """Yield the topics, the services, and a flow without senders for each subscription that matches nothing."""
     outside_queues = [each for each in summary.subscriptions if each.now.queue is None]
     heard = {(each.node, each.scope, topic) for each in outside_queues for topic in each.topics}
+    consumed = _consumed(summary)
     for topic in summary.topics:
         senders = _rates(topic.publishers, topic.sent_per_s)
         members = [node for nodes in topic.stored_queues.values() for node in nodes]
@@ -158,7 +159,12 @@ def _flows(summary: Summary) -> Iterator[FlowRow]:
         for node, per_s in senders.items():
             if (node, topic.scope, topic.name) in heard:  # its own messages, which it does not count as received
                 receivers[node] += per_s
-        yield FlowRow("topic", topic.scope, topic.name, topic.per_s, topic.bytes_per_s, senders, receivers)
+        flow = FlowRow("topic", topic.scope, topic.name, topic.per_s, topic.bytes_per_s, senders, receivers)
+        if (work := consumed.pop((topic.scope, topic.name), None)) is not None:
+            receivers.update({node: receivers.get(node, 0.0) + per_s for node, per_s in work.receivers.items()})
+            flow = replace(flow, per_s=topic.per_s or work.per_s, running=work.running)
+        yield flow
+    yield from consumed.values()  # backlogs whose producers have ended
     for service in summary.services:
         senders = _rates(service.callers, service.sent_per_s)
         receivers = _rates(service.servers, service.received_per_s)
@@ -171,6 +177,19 @@ def _flows(summary: Summary) -> Iterator[FlowRow]:
                 unmatched.setdefault((each.scope, wanted.topic), []).append(each.node)
     for (scope, name), nodes in unmatched.items():
         yield FlowRow("topic", scope, name, 0.0, 0.0, {}, _rates(nodes, {}))
+
+
+def _consumed(summary: Summary) -> dict[tuple[str, str], FlowRow]:
+    """Return the work of the consumers of stored queues, by scope and topic. It does not arrive over the Bus."""
+    flows: dict[tuple[str, str], FlowRow] = {}
+    for node, consumers in summary.stored_queues.consumers.items():
+        for consumer in consumers:
+            for topic, per_s, running_count in consumer.topics:
+                key = (consumer.scope, topic)
+                flow = flows.get(key) or FlowRow("topic", *key, 0.0, 0.0, {}, {})
+                flow.receivers[node] = flow.receivers.get(node, 0.0) + per_s
+                flows[key] = replace(flow, per_s=flow.per_s + per_s, running=flow.running + running_count)
+    return flows
 
 
 def _rates(nodes: Iterable[str], per_s: Mapping[str, float]) -> dict[str, float]:

@@ -24,7 +24,15 @@ from zmqcluster.tools.monitoring.worker_counts import directories
 if TYPE_CHECKING:
     from zmqcluster.stores.queues.store import QueueStore
 
-__all__ = ["QueueReadings", "enqueued_topics", "may_have_queues", "members_of", "queue_readings", "surveys_any_kind"]
+__all__ = [
+    "QueueReadings",
+    "consumer_reports",
+    "enqueued_topics",
+    "may_have_queues",
+    "members_of",
+    "queue_readings",
+    "surveys_any_kind",
+]
 
 CACHED_S = 10.0
 LATE_S = 10.0  # a count that takes longer is reported as a problem
@@ -59,8 +67,22 @@ def enqueued_topics(node: Node) -> list[tuple[str, str]] | None:
 
 def members_of(node: Node) -> Counter[tuple[str, str]]:
     """Return the number of this node's members, by scope and queue."""
+    return Counter((each.definition.scope, each.definition.name) for each in _consumers(node))
+
+
+def consumer_reports(node: Node) -> list[tuple[Any, ...]]:
+    """Return the fields of a ``ConsumerReport`` for each consumer. Plain tuples are readable by every release."""
+    reports = []
+    for consumer in _consumers(node)[:ROWS_MAX]:
+        is_failing, rates, running = consumer.activity()
+        topics = [(brief(each), rates.get(each, 0.0), running.get(each, 0)) for each in rates.keys() | running.keys()]
+        reports.append((consumer.definition.scope, consumer.definition.name, is_failing, sorted(topics)[:ROWS_MAX]))
+    return reports
+
+
+def _consumers(node: Node) -> list[Any]:
     handlers = [each for scope in scopes_of(node, ROWS_MAX) for each in scope.background_calls()]
-    return Counter((each.definition.scope, each.definition.name) for each in handlers if hasattr(each, "definition"))
+    return [each for each in handlers if hasattr(each, "definition")]
 
 
 class QueueReadings:

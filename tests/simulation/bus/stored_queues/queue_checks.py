@@ -77,8 +77,17 @@ class QueueChecks:
         self._kept = kept
         for each in self.world.tries if ended else ():
             is_robbed = each.ended_s == inf and each.node != node and (each.queue, each.message.id) in ended
-            if is_robbed and not self._has_fault(each):
+            if is_robbed and not (self._has_fault(each) or self._is_acknowledged_late(each, node)):
                 self._problems.append(f"a healthy holder has lost its lease: {each} at {now_s:.3f}")
+
+    def _is_acknowledged_late(self, attempt, node):
+        """Whether ``node`` has completed the message of another node's attempt, as an unordered queue allows."""
+        key = (attempt.queue, attempt.message.id)
+        if attempt.queue == AUDIT or any((each.queue, each.id) == key for each in self.tasks):
+            return False
+        return any(
+            each.has_returned and each.node == node for each in self.world.tries if (each.queue, each.message.id) == key
+        )
 
     def check_moment(self, members, has_wakeups):
         """``members`` has the concurrency of those that can reach the store, by node and queue."""

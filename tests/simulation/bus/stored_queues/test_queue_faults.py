@@ -4,17 +4,18 @@ import pytest
 
 from tests.simulation.bus.stored_queues.queue_faults import LONG_KEEP_S, run_seed
 from tests.simulation.planted_bugs import search_from
-from zmqcluster.bus.stored_queues import enqueue, member
+from zmqcluster.bus.stored_queues import enqueue, reclaiming
 from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
-from zmqcluster.stores.queues import retention, turns
+from zmqcluster.stores.queues import exchange_sqlite, retention
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.testing.virtual_loop import CELL
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
-CURRENT_LEASE = "SELECT holder, token FROM zmqcluster_tasks WHERE queue = :queue AND number = :number"
+ENDS_ANY_LEASE = exchange_sqlite.END_ATTEMPT.replace("AND holder = :holder AND token = :token", "")
+DELETES_WITH_TASKS = "DELETE FROM zmqcluster_messages WHERE number IN (SELECT value FROM json_each(:numbers))"
 
 
 @pytest.mark.seeds(range(20))
@@ -31,23 +32,13 @@ def skips_a_late_commit(batch, *arguments, append=MessageBatch.run_on_sqlite):
     return append(batch, *arguments)
 
 
-async def releases_the_lease_of_a_successor(database, turn):
-    for index, outcome in enumerate(turn.outcomes):
-        if outcome.state == "paused" and outcome.lease.is_suspect == 0 and outcome.last_beat is None:
-            values = {"queue": turn.queue, "number": outcome.lease.number}
-            [rows] = await database.read((f"{CURRENT_LEASE} AND is_suspect = 1", values))
-            for holder, token in rows:
-                turn.outcomes[index] = outcome._replace(lease=outcome.lease._replace(holder=holder, token=token))
-    return await turns.run_turn(database, turn)
-
-
 class CountsOutages(LeaseWatch):
     def on_failure(self):
         pass
 
-    def on_poll(self, beats, now_s):
-        self._polled_s = now_s
-        return super().on_poll(beats, now_s)
+    def on_heartbeats(self, heartbeats, now_s):
+        self._observed_s = now_s
+        return super().on_heartbeats(heartbeats, now_s)
 
 
 def denies_each_commit(message_id, _, cause):
@@ -56,11 +47,11 @@ def denies_each_commit(message_id, _, cause):
 
 BUGS = {
     "skipped late commit": (MessageBatch, "run_on_sqlite", skips_a_late_commit, "^lost", 5),
-    "stale release": (member, "run_turn", releases_the_lease_of_a_successor, "lost its lease", 26),
-    "early deletion": (retention, "DELETE", "DELETE FROM zmqcluster_messages WHERE number = ANY(:numbers)", "early", 1),
-    "outage ends leases": (member, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 57),
+    "stale failure": (exchange_sqlite, "END_ATTEMPT", ENDS_ANY_LEASE, "lost its lease", 26),
+    "early deletion": (retention, "DELETE", DELETES_WITH_TASKS, "early", 1),
+    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 57),
     "no wake-ups": (Wakeups, "wake", lambda *_: None, "waits beside a free member", 3),
-    "no order": (turns, "TAKE_IN_ORDER", turns.TAKE, "out of order", 1),
+    "no order": (exchange_sqlite, "BLOCKING_TASK", "SELECT ?, ? WHERE 0", "out of order", 1),
     "false certainty": (enqueue, "EnqueueError", denies_each_commit, "stored after all", 1),
 }
 

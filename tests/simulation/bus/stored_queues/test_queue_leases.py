@@ -84,12 +84,10 @@ def test_lost_answer_and_a_cut_do_not_fail_a_message_that_never_ran(world):
 
 
 def test_holder_whose_token_is_still_stored_finishes_however_late(world):
-    world.consume("a", takes(100))
     world.enqueue("bad")
-    world.pass_s(0.1)
-    world.cluster.crash("a")  # only the second lost lease fails it
     world.consume("b", takes(10), retries=0)
-    world.pass_s(26)
+    world.pass_s(1)
+    world.store.select("UPDATE zmqcluster_tasks SET is_suspect = 1")  # only a suspect can fail by a lost lease
     world.consume("c", retries=0)
     world.cluster.stall("b")
     world.pass_s(40)
@@ -101,7 +99,7 @@ def test_holder_whose_token_is_still_stored_finishes_however_late(world):
 
 
 @pytest.mark.parametrize("work", [takes(1), fails(after_s=1), takes(1_000)], ids=["returns", "raises", "is returned"])
-def test_store_ignores_the_outcome_of_a_stale_holder(world, work):
+def test_ordered_queue_ignores_the_outcome_of_a_stale_holder(world, work):
     hold(world, work, takes(1_000), ordered=True)
     world.enqueue("next")
     world.cluster.stall("b")
@@ -111,3 +109,41 @@ def test_store_ignores_the_outcome_of_a_stale_holder(world, work):
     world.cluster.stop("b")
     assert world.begun() == [("b", "bad", 1), ("c", "bad", 2)]
     assert world.store.tasks() == {"bad": "running", "next": "waiting"}
+
+
+@pytest.mark.parametrize(("work", "tasks"), [(takes(1), {}), (fails(after_s=1), {"bad": "running"})])
+def test_in_an_unordered_queue_only_the_success_of_a_stale_holder_counts(world, work, tasks):
+    hold(world, work, takes(1_000))
+    world.cluster.stall("b")
+    world.pass_s(30)
+    world.cluster.resume("b")
+    world.pass_s(6)
+    assert world.begun() == [("b", "bad", 1), ("c", "bad", 2)]
+    assert world.store.tasks() == tasks
+
+
+def test_late_success_does_not_complete_a_later_message_with_the_same_number_and_id(world):
+    world.consume("b", takes(1))
+    world.enqueue("m", keep_s=1, timeout_s=1)
+    world.pass_s(0.1)
+    number = world.store.tasks("number")
+    world.cluster.stall("b")
+    successor = world.consume("c")
+    world.pass_s(40)
+    assert world.store.ids() == []
+    world.run("c", successor.stop)
+    world.enqueue("m")
+    assert world.store.tasks("number") == number
+    world.cluster.resume("b")
+    world.pass_s(8)
+    assert world.begun() == [("b", "m", 1), ("c", "m", 2), ("b", "m", 1)]
+
+
+def test_after_one_kill_the_messages_run_together_again(world):
+    world.consume("b", takes(1_000), concurrency=50)
+    world.enqueue(*map(str, range(50)))
+    world.pass_s(1)
+    world.consume("c", takes(2), concurrency=50, retries=0)
+    world.cluster.crash("b")
+    world.pass_s(28)
+    assert len(world.handled()) == 50

@@ -16,6 +16,7 @@ def _kill_holder_beside(world, work, *ids):
     for each in ids:
         world.enqueue(each)
         world.pass_s(7)
+    world.store.select("UPDATE zmqcluster_tasks SET is_suspect = 1 WHERE number = 1")  # as after an earlier kill
     world.cluster.crash("b")
 
 
@@ -97,13 +98,13 @@ def test_exception_that_cannot_be_formatted_fails_its_try(world):
     assert "ApiError" in world.store.tasks("error")["1"]
 
 
-def test_task_behind_the_last_taken_is_found_before_the_member_rests(world):
+def test_task_behind_the_cursor_is_found_by_the_next_heartbeat(world):
     world.enqueue(*map(str, range(60)))
     world.consume("b", takes(0.01))
     while len(world.handled()) < 40:
         world.pass_s(0.01)
     world.store.select("INSERT INTO zmqcluster_tasks (number, queue) SELECT 1, id FROM zmqcluster_queues")
-    world.pass_s(1)
+    world.pass_s(5.1)
     assert world.handled() == [*map(str, range(60)), "0"]
 
 

@@ -14,6 +14,7 @@ import pytest
 from tests.support.postgres_server import WITHIN_S, new_database, new_role, sql
 from tests.support.running import until
 from tests.support.stores.either_store import execute, remove_stored_queues
+from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.__main__ import main as command
 from zmqcluster.stores.backup_rows import BackupItem
 from zmqcluster.stores.open_store import open_store
@@ -22,9 +23,8 @@ from zmqcluster.stores.postgres.migration_sql import GRANTS
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
-from zmqcluster.stores.queues.records import FAILED, HANDLED, NewMessage, QueueDefinition, TaskLease, TaskOutcome
+from zmqcluster.stores.queues.records import ACKNOWLEDGED, FAILED, NewMessage, QueueDefinition, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.store import QueueStore
-from zmqcluster.stores.queues.turns import MemberTurn, run_turn
 
 WORKERS = QueueDefinition("docs", "workers", ("new",), False)
 AUDIT = WORKERS._replace(name="audit")
@@ -61,11 +61,6 @@ async def batch_of(database: QueueDatabase, ids: str, size: int = 1) -> MessageB
     return MessageBatch("docs", "front", version, messages, {"new": [queue.id for queue in queues.values()]})
 
 
-async def turn(database: QueueDatabase, count: int, *outcomes: TaskOutcome) -> list[TaskLease]:
-    result = await run_turn(database, MemberTurn(WORKERS.id, "member", 1, False, list(outcomes), count))
-    return [message.lease for message in result.taken]
-
-
 async def enqueue(store: str, ids: str, size: int = 1) -> None:
     """Store a message for each character of ``ids``."""
     async with opened(store) as database:
@@ -79,8 +74,9 @@ async def fill(store: str) -> TaskLease:
         await create_queue(database, WORKERS, DAY_MS)
         await database.run(await batch_of(database, "1z2yxw3"))
         await create_queue(database, AUDIT, DAY_MS)
-        _, handled, _, failed, running = await turn(database, 5)
-        await turn(database, 0, TaskOutcome(handled, HANDLED), TaskOutcome(failed, FAILED, error="no paper"))
+        _, handled, _, failed, running = await exchange(database, WORKERS, "consumer", count=5)
+        outcomes = TaskOutcome(handled, ACKNOWLEDGED), TaskOutcome(failed, FAILED, error="no paper")
+        await exchange(database, WORKERS, "consumer", *outcomes)
     execute(store, "DELETE FROM zmqcluster_messages WHERE id IN ('1', '2', '3')")  # for gaps in the numbers
     return running
 
@@ -126,7 +122,7 @@ def test_a_restore_voids_leases_and_cached_definitions(store: str) -> None:
             await enqueue(store, "u")
             assert await asyncio.to_thread(command, ["restore", "monday.db", "--store", store, "--replace"]) == 0
             assert await database.run(stale) is None
-            await turn(database, 0, TaskOutcome(lease, HANDLED))
+            await exchange(database, WORKERS, "consumer", TaskOutcome(lease, FAILED, error="too late"))
 
     asyncio.run(main())
     assert tasks_of(store, WORKERS) == RESTORED

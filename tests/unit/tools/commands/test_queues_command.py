@@ -15,6 +15,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.postgres_server import new_database, sql
+from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.__main__ import main
 from zmqcluster.bus.stored_queues.group_commit import QueueMatcher
 from zmqcluster.stores.open_store import open_store
@@ -25,7 +26,6 @@ from zmqcluster.stores.queues.definitions import backfill_step, create_queue, re
 from zmqcluster.stores.queues.records import FAILED, PAUSED, WAITING, NewMessage, QueueDefinition, TaskOutcome
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
-from zmqcluster.stores.queues.turns import MemberTurn, run_turn
 
 WORKERS = QueueDefinition("docs", "workers", ("new.*",), False)
 AUDIT = QueueDefinition("docs", "audit", ("new.pdf",), False)
@@ -43,10 +43,10 @@ async def append(database: QueueDatabase, topic: str, ids: str, scope: str = "do
 
 async def fail(database: QueueDatabase, queue: QueueDefinition, count: int, state: str, end: str = FAILED) -> list[int]:
     """Take messages and fail them. Return their earlier tries."""
-    taken = (await run_turn(database, MemberTurn(queue.id, "member", 1, False, [], count, state))).taken
-    outcomes = [TaskOutcome(each.lease, end, HOUR_MS if end == PAUSED else 0, ERROR) for each in taken]
-    await run_turn(database, MemberTurn(queue.id, "member", 2, False, outcomes, 0))
-    return [each.lease.failed_count for each in taken]
+    leases = await exchange(database, queue, "member", count=count, source="new" if state == WAITING else "retry")
+    outcomes = [TaskOutcome(each, end, HOUR_MS if end == PAUSED else 0, ERROR) for each in leases]
+    await exchange(database, queue, "member", *outcomes, number=2)
+    return [each.failed_count for each in leases]
 
 
 async def fill(database: QueueDatabase) -> None:
@@ -58,7 +58,7 @@ async def fill(database: QueueDatabase) -> None:
     await fail(database, AUDIT, 1, WAITING)
     await fail(database, WORKERS, 3, WAITING)
     await fail(database, WORKERS, 1, WAITING, PAUSED)
-    await run_turn(database, MemberTurn(WORKERS.id, "other", 1, False, [], 1))
+    await exchange(database, WORKERS, "other", number=1, count=1)
 
 
 async def kept_ids(database: QueueDatabase) -> str:

@@ -190,3 +190,40 @@ def test_watching_a_bus_starts_no_state_writer_and_creates_no_store(tmp_path: Pa
 
     zc.run(main, store=tmp_path / "docs.db")
     assert not list(tmp_path.glob("docs.db*"))
+
+
+def test_consumer_that_fails_everything_is_a_finding(cluster: Simulation) -> None:
+    async def fail_a_backlog() -> None:
+        async with zc.AsyncBus("docs") as bus:
+            await bus.consume("scans", refuse, queue="scanners")
+            for _ in range(20):
+                await bus.enqueue("scans", "private")
+            await zc.forever()
+
+    assert "failing_consumer" not in problems(cluster)
+    cluster.spawn("a", fail_a_backlog)
+    cluster.run_ms(1_000)
+    assert "fails every message of the stored queue 'scanners'" in problems(cluster)["failing_consumer"]
+
+
+def test_dashboard_draws_the_work_of_a_consumer(cluster: Simulation) -> None:
+    history = ClusterHistory("default")
+
+    async def work_off_a_backlog() -> None:
+        async with zc.AsyncBus("docs") as bus:
+            await bus.consume("scans", lambda _: asyncio.sleep(0.5), queue="scanners", concurrency=2)
+            await asyncio.gather(*[bus.enqueue("scans", 1) for _ in range(100)])
+            await zc.forever()
+
+    async def poll() -> None:
+        snapshot = await collect([cluster.full_name("b")])
+        await add_queues(snapshot, {name: await store_at(name, 3.0) for name in snapshot.reports}, 3.0)
+        history.add_traffic(snapshot)
+
+    cluster.spawn("a", work_off_a_backlog)
+    for _ in range(2):
+        cluster.run_ms(5_000)
+        cluster.run_on("b", poll)
+    [flow] = [each for each in history.bus.view().flows if each.name == "scans"]
+    assert flow.receivers == {cluster.full_name("a"): pytest.approx(4, abs=0.5)}
+    assert flow.running == 2

@@ -57,8 +57,8 @@ export function drawFlows(target, flows, { hasScopes, nameOf, onProgram }) {
       addBox(element("button", { class: `program ${side} ${flowsOf(name).some(isTroubled) ? "look" : ""}`, title: nameOf(name), onclick: () => onProgram(name) }, ...ends(nameOf(name))), program, side, y)
       for (const flow of flowsOf(name)) {
         const share = { per_s: flow[side][name], bytes_per_s: flow.per_s && flow.bytes_per_s * flow[side][name] / flow.per_s }
-        const path = element("path", { class: `${isTroubled(flow) ? "look" : "good"} ${share.per_s ? "" : "idle"}`, "stroke-width": widthOf(share),
-          d: `M${from} ${y} C${bend} ${y} ${bend} ${middle(flow)} ${to} ${middle(flow)}` }, element("title", {}, `${nameOf(name)}: ${flow.running && !share.per_s ? "no new requests" : amount({ per_s: share.per_s })}`))
+        const path = element("path", { class: `${isTroubled(flow) ? "look" : "good"} ${share.per_s || flow.running ? "" : "idle"}`, "stroke-width": widthOf(share),
+          d: `M${from} ${y} C${bend} ${y} ${bend} ${middle(flow)} ${to} ${middle(flow)}` }, element("title", {}, `${nameOf(name)}: ${flow.running && !share.per_s ? `no new ${flow.kind === "service" ? "requests" : "messages"}` : amount({ per_s: share.per_s })}`))
         lines.push({ path, side, program, flow: keyOf(flow) })
       }
     }

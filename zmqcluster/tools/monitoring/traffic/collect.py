@@ -18,7 +18,7 @@ from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.traffic.stored_queues import QueueReport
+from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 
 __all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "collect", "measure", "store_at", "traffic_at"]
@@ -54,6 +54,7 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
             snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
 
     for name, store in stores.items():
+        snapshot.consumers[name] = [ConsumerReport(*each) for each in store.get("consumers", ())]
         topics = store.get("enqueued")
         if topics is not None:
             snapshot.enqueued[name] = set(topics)

@@ -18,6 +18,7 @@ CHECKS = (
     links.unreached_nodes,
     queues.uncounted_queues,
     queues.failed_messages,
+    queues.failing_consumers,
     queues.backlogs_without_members,
     queues.unmatched_messages,
     queues.bypassed_queues,

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
-from zmqcluster.tools.monitoring.traffic.stored_queues import QueueReport
+from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
 
 __all__ = ["Snapshot"]
 
@@ -20,4 +20,5 @@ class Snapshot:
     details: dict[str, Details] = field(default_factory=dict)
     unreached: dict[str, str] = field(default_factory=dict)
     queues: dict[str, QueueReport] = field(default_factory=dict)
+    consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)
     enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known

@@ -12,7 +12,15 @@ from dataclasses import dataclass, field
 from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["CountedQueue", "QueueOverview", "QueueReport", "StoreCounts", "StoredQueueRow", "queue_overview"]
+__all__ = [
+    "ConsumerReport",
+    "CountedQueue",
+    "QueueOverview",
+    "QueueReport",
+    "StoreCounts",
+    "StoredQueueRow",
+    "queue_overview",
+]
 
 
 @message(tag="traffic.counted_queue")
@@ -55,6 +63,21 @@ class QueueReport:
 
 
 @dataclass(frozen=True, slots=True)
+class ConsumerReport:
+    """One consumer. Nodes of release 0.7 report none.
+
+    Attributes:
+        is_failing: Whether its last attempts have all failed, so that it takes few retries.
+        topics: Each topic with the attempts that it starts per second, and the number of its running attempts.
+    """
+
+    scope: str
+    queue: str
+    is_failing: bool
+    topics: list[tuple[str, float, int]]
+
+
+@dataclass(frozen=True, slots=True)
 class StoredQueueRow:
     """``members`` are the nodes that have any."""
 
@@ -70,10 +93,11 @@ class QueueOverview:
     unmatched: int = 0
     unmatched_topics: list[tuple[str, str]] = field(default_factory=list)
     uncounted: dict[str, str] = field(default_factory=dict)
+    consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)  # by node
 
 
-def queue_overview(reports: Mapping[str, QueueReport]) -> QueueOverview:
-    """``reports`` are by node. Queues with failed messages come first, and then those without a member."""
+def queue_overview(reports: Mapping[str, QueueReport], consumers: dict[str, list[ConsumerReport]]) -> QueueOverview:
+    """Both arguments are by node. Queues with failed messages come first, and then those without a member."""
     members: dict[tuple[str, str, str], list[str]] = {}
     for node, report in sorted(reports.items()):
         for scope, name in report.members:
@@ -90,4 +114,5 @@ def queue_overview(reports: Mapping[str, QueueReport]) -> QueueOverview:
         sum(each.unmatched for each in stores.values()),
         sorted(topic for each in stores.values() for topic in each.unmatched_topics),
         {node: each.problem for node, each in sorted(reports.items()) if each.counts is None},
+        consumers,
     )

@@ -39,6 +39,7 @@ Kind = Literal[
     "no_publisher",
     "no_subscriber",
     "failed_messages",
+    "failing_consumer",
     "no_member",
     "unmatched_messages",
     "bypassed_queue",

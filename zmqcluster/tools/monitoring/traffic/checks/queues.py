@@ -10,7 +10,14 @@ from zmqcluster.tools.monitoring.text_table import capped_count, duration, liste
 from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Finding, caveat, names_of
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
-__all__ = ["backlogs_without_members", "bypassed_queues", "failed_messages", "uncounted_queues", "unmatched_messages"]
+__all__ = [
+    "backlogs_without_members",
+    "bypassed_queues",
+    "failed_messages",
+    "failing_consumers",
+    "uncounted_queues",
+    "unmatched_messages",
+]
 
 
 def failed_messages(summary: Summary) -> Iterator[Finding]:
@@ -26,6 +33,16 @@ def failed_messages(summary: Summary) -> Iterator[Finding]:
         text += f". `{own_command('queues')}` shows, retries and drops failed messages"
         nodes = tuple(row.members)
         yield Finding("failed_messages", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=nodes)
+
+
+def failing_consumers(summary: Summary) -> Iterator[Finding]:
+    for node, consumers in summary.stored_queues.consumers.items():
+        for scope, queue in sorted({(each.scope, each.queue) for each in consumers if each.is_failing}):
+            text = (
+                f"{summary.programs.get(node, node)} fails every message of the stored queue {queue!r} in {scope!r}, "
+                "so it takes at most one retry a second. See its log, and restart it if the cause is in that program"
+            )
+            yield Finding("failing_consumer", text, is_problem=True, scope=scope, name=queue, nodes=(node,))
 
 
 def backlogs_without_members(summary: Summary) -> Iterator[Finding]:

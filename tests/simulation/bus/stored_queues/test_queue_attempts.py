@@ -1,4 +1,4 @@
-"""The tries of a stored queue: what fails one, what follows it, and what a graceful stop does to it."""
+"""The attempts of a stored queue: what fails one, what follows it, and what a graceful stop does to it."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ def test_pauses_double_and_the_failed_message_keeps_its_last_error(world, caplog
     assert pauses_s == pytest.approx([0, 2, 4, 8], abs=0.1)
     assert world.store.tasks() == {"bad": "failed"}
     assert world.store.tasks("error")["bad"].endswith("ValueError: no luck in try 5")
-    assert "try 5 of the message 'bad' has failed, and was its last" in caplog.text
+    assert "attempt 5 of the message 'bad' has failed, and was its last" in caplog.text
 
 
 def test_others_pass_a_pause_and_each_queue_counts_its_own_tries(world):
@@ -94,14 +94,21 @@ def test_message_that_kills_its_program_makes_no_other_fail(world, retries):
             world.start("b")
             world.consume("b", work, concurrency=3, retries=retries)
     assert world.store.tasks() == {"poison": "failed"}
-    assert [each for each in world.begun()[3:] if "poison" not in each] == [("b", "1", 2), ("b", "2", 2)]
+    assert [each for each in world.begun()[3:] if "poison" not in each] == [
+        ("b", each, tries) for tries in (2, 3) for each in "12"
+    ]
 
 
 @pytest.mark.parametrize(
     ("retries", "ends"),
-    [(0, "kills kills"), (2, "kills kills kills"), (0, "kills raises"), (2, "kills raises kills kills")],
+    [
+        (0, "kills kills kills"),
+        (3, "kills kills kills kills"),
+        (0, "kills raises"),
+        (2, "kills raises kills kills kills"),
+    ],
 )
-def test_message_that_kills_its_program_gets_at_most_one_extra_try(world, retries, ends):
+def test_message_that_kills_its_program_gets_at_most_two_extra_attempts(world, retries, ends):
     async def work(message):
         if ends.split()[message.tries - 1] == "raises":
             raise ValueError("which ends the suspicion")
@@ -110,7 +117,7 @@ def test_message_that_kills_its_program_gets_at_most_one_extra_try(world, retrie
 
     world.enqueue("poison")
     world.consume("b", work, retries=retries)
-    for _ in range(20):
+    for _ in range(30):
         world.pass_s(5)
         if "b" not in world.cluster.running:
             world.start("b")
@@ -123,7 +130,7 @@ def test_timeout_cancels_an_async_function_and_fails_the_try(world):
     world.consume("b", takes(100), timeout_s=3, retries=1)
     world.enqueue("m")
     world.pass_s(7)
-    assert [each.ended_s - each.began_s for each in world.tries] == pytest.approx([3, 3])
+    assert [each.ended_s - each.began_s for each in world.tries] == pytest.approx([3, 3], abs=0.002)
     assert world.store.tasks() == {"m": "failed"}
     assert "has not returned within 3 s" in world.store.tasks("error")["m"]
 

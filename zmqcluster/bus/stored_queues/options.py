@@ -1,8 +1,9 @@
-"""``MemberPlan``: the checked arguments of ``consume``. It stores the queue that they describe."""
+"""``ConsumerOptions``: the checked arguments of ``consume``, and the creation of the queue that they describe."""
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from functools import lru_cache
@@ -12,16 +13,17 @@ from zmqcluster.bus.checks import check_callback, check_flag, checked_filters, c
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.stored_queues.enqueue import check_storable, storable_ms
 from zmqcluster.bus.stored_queues.group_commit import QueueMatcher
-from zmqcluster.bus.stored_queues.node_queues import NodeQueues, retry_pause_s
+from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError, NoConnectionError
+from zmqcluster.runtime.backoff import RetryOn, check_retry_on, retry_pause_s
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope, waiting_count
 from zmqcluster.stores.queues.records import QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
 
-__all__ = ["MemberPlan", "continue_backfill"]
+__all__ = ["ConsumerOptions", "continue_backfill"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -30,7 +32,7 @@ T = TypeVar("T")
 BACKFILLED = "Bus(%r): the new queue %r begins with the messages that were enqueued earlier: %d"
 
 
-class MemberPlan:
+class ConsumerOptions:
     """Raises ConfigError for a bad argument."""
 
     def __init__(
@@ -43,6 +45,7 @@ class MemberPlan:
         ordered: bool,
         concurrency: int,
         retries: int,
+        retry_on: RetryOn,
         timeout_s: object,
         past_s: object,
     ) -> None:
@@ -56,15 +59,18 @@ class MemberPlan:
         if ordered and concurrency > 1:
             raise ConfigError("an ordered queue runs one message at a time: leave out ordered or concurrency")
         if type(retries) is not int or retries < 0:
-            raise ConfigError(f"retries is the number of tries after the first, at least 0, not {retries!r:.100}")
+            raise ConfigError(f"retries is the number of attempts after the first, at least 0, not {retries!r:.100}")
+        check_retry_on(retry_on)
         self.timeout_s = checked_timeout(timeout_s)
         if not self.timeout_s:
             raise ConfigError("timeout_s=0 would fail each message: give some seconds, or None for no limit")
         self.definition = QueueDefinition(scope, queue, tuple(topics), ordered)
         self.function = function
+        self.is_async = inspect.iscoroutinefunction(function)
         self.decoder = Decoder(kind)
         self.concurrency = concurrency
         self.retries = retries
+        self.retry_on = retry_on
         self._past_ms = storable_ms(checked_timeout(past_s, "past_s"))
 
     async def store_queue(self, queues: NodeQueues) -> None:
@@ -110,7 +116,7 @@ async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
                 failed_count += 1
                 await asyncio.sleep(retry_pause_s(failed_count))
     except TimeoutError:
-        raise NoConnectionError(repr(queues.store), f"{cause}. No member was started") from None
+        raise NoConnectionError(repr(queues.store), f"{cause}. No consumer was started") from None
 
 
 def _difference(stored: QueueDefinition, wanted: QueueDefinition, store: QueueStore) -> str:

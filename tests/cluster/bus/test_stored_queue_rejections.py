@@ -1,0 +1,104 @@
+"""A consumer on PostgreSQL keeps working when the database rejects a transaction, or another client holds a lock."""
+
+import queue
+import threading
+
+import psycopg
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.queue_scripts import await_value
+from tests.support.postgres_server import new_database, sql
+
+pytestmark = pytest.mark.cluster
+
+WITHIN_S = 60
+TASKS = "SELECT id, state FROM zmqcluster_tasks JOIN zmqcluster_messages USING (number) ORDER BY id"
+# As a statement_timeout does to a large batch.
+REFUSE_BATCHES = """
+CREATE FUNCTION refuse_batches() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    IF (SELECT count(*) FROM changed) > 3 THEN RAISE EXCEPTION 'too many' USING ERRCODE = '{}'; END IF;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER fetches AFTER UPDATE ON zmqcluster_tasks REFERENCING OLD TABLE AS changed
+FOR EACH STATEMENT EXECUTE FUNCTION refuse_batches();
+CREATE TRIGGER acknowledgements AFTER DELETE ON zmqcluster_tasks REFERENCING OLD TABLE AS changed
+FOR EACH STATEMENT EXECUTE FUNCTION refuse_batches()
+"""
+
+
+@pytest.fixture(autouse=True)
+def own_run_directory(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
+
+
+def test_error_that_the_database_cannot_encode_is_stored_with_escapes():
+    def check_price(message):
+        if not message.value.isdigit():
+            raise ValueError(f"not a price: {message.value}")
+
+    url = new_database()
+    [(name,)] = sql(url, "SELECT current_database()")
+    sql(url, f"CREATE DATABASE {name}_latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    url = url.replace(name, f"{name}_latin")
+    with zc.Bus("prices", store=url) as bus:
+        bus.enqueue("t", "12 €", id="bad")
+        bus.enqueue("t", "12", id="good")
+        bus.consume("t", check_price, queue="q", retries=1)
+        await_value(lambda: sql(url, TASKS), [("bad", "failed")])
+    [(failed_count, error)] = sql(url, "SELECT failed_count, error FROM zmqcluster_tasks")
+    assert failed_count == 2
+    assert error.endswith(r"not a price: 12 \u20ac")
+
+
+@pytest.mark.parametrize("sqlstate", ["57014", "54000"], ids=["timeout", "rejection"])
+def test_batch_that_the_database_refuses_is_split(sqlstate):
+    url = new_database()
+    handled = []
+
+    async def handle(message):
+        handled.append((message.value, message.tries))
+
+    with zc.Bus("batches", store=url) as bus:
+        bus.consume("t", handle, queue="q").stop()
+        sql(url, REFUSE_BATCHES.format(sqlstate))
+        for number in range(30):
+            bus.enqueue("t", number)
+        bus.consume("t", handle, queue="q", concurrency=30)
+        await_value(lambda: sql(url, TASKS), [])
+    assert sorted(handled) == [(number, 1) for number in range(30)]
+
+
+def test_locked_task_delays_only_its_own_acknowledgement():
+    url = new_database()
+    begun = queue.SimpleQueue()
+    is_locked = threading.Event()
+
+    def handle(message):
+        begun.put(message.id)
+        is_locked.wait(WITHIN_S)
+
+    with zc.Bus("locks", store=url) as bus:
+        bus.enqueue("t", 1, id="locked")
+        bus.consume("t", handle, queue="q")
+        assert begun.get(timeout=WITHIN_S) == "locked"
+        with psycopg.connect(url) as silent_client:
+            silent_client.execute("SELECT FROM zmqcluster_tasks FOR UPDATE")
+            is_locked.set()
+            for each in "abc":
+                bus.enqueue("t", 1, id=each)
+            await_value(lambda: sql(url, TASKS), [("locked", "running")])
+        await_value(lambda: sql(url, TASKS), [])
+    assert [begun.get() for _ in range(begun.qsize())] == list("abc")
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_large_and_small_values_arrive_whole_in_several_fetches(database, tmp_path):
+    values = {str(number): bytes([number]) * size for number, size in enumerate([10, 3_000_000, 20_000, 0] * 3)}
+    handled = queue.SimpleQueue()
+    with zc.Bus("large", store=new_database() if database == "postgres" else str(tmp_path / "q.db")) as bus:
+        for key, value in values.items():
+            bus.enqueue("t", value, {"key": key}, id=key)
+        bus.consume("t", handled.put, queue="q", concurrency=20)
+        messages = [handled.get(timeout=WITHIN_S) for _ in values]
+    assert {each.headers["key"]: each.value for each in messages} == values

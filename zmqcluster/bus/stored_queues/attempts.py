@@ -1,0 +1,158 @@
+"""``Attempt``: one call of a consumer's handler with one message.
+
+As with ``on``, a plain function runs in a thread. An async function runs in a task, and so does an awaitable that a
+plain function returns.
+
+Invariant: an attempt succeeds only if the handler has returned. Whatever else ends it, also SystemExit, is its error.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, NamedTuple
+
+from zmqcluster.bus.handlers.runner import HandlerRunner, finished
+from zmqcluster.bus.message import Message
+from zmqcluster.bus.stored_queues.options import ConsumerOptions
+from zmqcluster.core import current_tracer
+from zmqcluster.runtime.forked_child import call_or_end_child
+from zmqcluster.stores.queues.records import FetchedMessage
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
+
+__all__ = ["CURRENT_ATTEMPT", "Attempt", "ConsumerHandler"]
+
+CURRENT_ATTEMPT: ContextVar[Attempt | None] = ContextVar("zmqcluster.attempt", default=None)
+
+
+class ConsumerHandler(NamedTuple):
+    """A consumer's handler, and where it runs. ``on_ended`` gets the error or None, in the attempt's thread or loop."""
+
+    options: ConsumerOptions
+    runner: HandlerRunner
+    on_ended: Callable[[Attempt, BaseException | None], None]
+
+
+class Attempt:
+    """Its methods are for any thread, unless they say otherwise.
+
+    Attributes:
+        is_in_thread: Whether a plain function is running or about to run, which cannot be cancelled.
+    """
+
+    __slots__ = ("_fetched", "_handler", "_task", "_thread_id", "began_s", "is_cancelled", "is_in_thread", "lease")
+
+    def __init__(self, handler: ConsumerHandler, fetched: FetchedMessage, began_s: float) -> None:
+        self.lease = fetched.lease
+        self.began_s = began_s
+        self.is_in_thread = not handler.options.is_async
+        self.is_cancelled = False
+        self._handler = handler
+        self._fetched = fetched
+        self._task: asyncio.Task[BaseException | None] | None = None
+        self._thread_id: int | None = None
+
+    @property
+    def thread_or_task(self) -> int | asyncio.Task[Any] | None:
+        return self._thread_id if self.is_in_thread else self._task
+
+    def start_task(self) -> None:
+        """Start an async handler."""
+        self._on_handler_loop(self._create_task, self._call)
+
+    def run_in_thread(self) -> None:
+        """Run a plain handler in the calling thread, which is one of the runner's."""
+        self.on_returned(*self.call_in_thread())
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        self._on_handler_loop(self._cancel_task)
+
+    def _call(self) -> object:
+        options = self._handler.options
+        lease, publisher, headers, encoded = self._fetched
+        message = Message(lease.topic, options.decoder.decode(encoded), publisher)
+        message._set_stored(
+            lease.id, lease.failed_count + 1, lease.time_ms / 1000, json.loads(headers) if headers else {}
+        )
+        tracer = current_tracer()
+        if tracer is None:
+            return options.function(message)
+        span = tracer.start_process(lease.topic, options.definition.topics, message.headers, options.definition.name)
+        return span.call(options.function, message)
+
+    def _as_current(self, context: Context) -> Context:
+        context.run(CURRENT_ATTEMPT.set, self)
+        return context
+
+    # --- a plain function
+
+    def call_in_thread(self) -> tuple[object, BaseException | None]:
+        """The first half of ``run_in_thread``. Return the arguments of ``on_returned``."""
+        self._thread_id = threading.get_ident()
+        runner = self._handler.runner
+        context = self._as_current(runner.context.copy())
+        try:
+            result = call_or_end_child(partial(runner.call_in_thread, context, self._call))
+            if isinstance(result, Future):  # as of ``lambda message: executor.submit(...)``: the work is not done yet
+                result = result.result()
+            return result, None
+        except BaseException as error:
+            return None, error
+
+    def on_returned(self, result: object, error: BaseException | None) -> None:
+        if result is not None and inspect.isawaitable(result):
+            self.is_in_thread = False
+            self._on_handler_loop(self._create_task, lambda: result)
+        else:
+            self._handler.on_ended(self, _error_of_result(result) if error is None else error)
+
+    # --- a task
+
+    def _on_handler_loop(self, step: Callable[..., None], *arguments: Any) -> None:
+        loop = self._handler.runner.loop
+        if asyncio._get_running_loop() is loop:
+            step(*arguments)
+            return
+        with suppress(RuntimeError):  # the loop is closed. The consumer notices that, and releases the message
+            loop.call_soon_threadsafe(step, *arguments, context=Context())
+
+    def _create_task(self, call: Callable[[], Any]) -> None:
+        runner = self._handler.runner
+        self._task = runner.loop.create_task(self._await(call), context=self._as_current(runner.task_context()))
+        self._task.add_done_callback(self._on_task_done)
+        if not getattr(runner.loop, "is_virtual", False):
+            outlast_end_of_loop(self._task)
+        if self.is_cancelled:
+            self._task.cancel()
+
+    def _cancel_task(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _await(self, call: Callable[[], Any]) -> BaseException | None:
+        try:
+            result = await finished(call())
+        except (GeneratorExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:
+            return error
+        return _error_of_result(result)
+
+    def _on_task_done(self, task: asyncio.Task[BaseException | None]) -> None:
+        self._task = None
+        error = asyncio.CancelledError() if task.cancelled() else task.exception() or task.result()
+        self._handler.on_ended(self, error)
+
+
+def _error_of_result(result: object) -> TypeError | None:
+    if result is not None and (inspect.isgenerator(result) or inspect.isasyncgen(result)):
+        return TypeError("the handler has returned a generator, whose body has not run: remove its `yield`")
+    return None

@@ -1,0 +1,127 @@
+"""``RetryPolicy``: decides whether a failed attempt is retried or leaves a dead letter, and logs that.
+
+The rate of the log is bounded. poison.py makes the same decision for an attempt that has lost its lease.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import traceback
+from concurrent.futures import BrokenExecutor
+
+from zmqcluster.bus.failure_log import FailureLimit
+from zmqcluster.bus.handlers.server_errors import ServerFailure
+from zmqcluster.errors import (
+    CallTimeout,
+    DecodeError,
+    LinkBusy,
+    MailboxFull,
+    NoConnectionError,
+    NoProcessError,
+    NotSaved,
+    ServerExited,
+)
+from zmqcluster.runtime.backoff import RetryOn, backoff_ms, matches_retry_on, retry_after_ms
+from zmqcluster.runtime.wall_clock import wall_clock
+from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
+from zmqcluster.support.secret_text import masked_text
+
+__all__ = ["RetryPolicy"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+REPEATS_MAX = 3  # the failures of one kind that are logged in a minute
+ERROR_LENGTH_MAX = 8_000
+# These say nothing against the message, because another consumer or a later attempt may not meet them.
+UNREACHED = (
+    ServerFailure,
+    ServerExited,
+    NoProcessError,
+    NoConnectionError,
+    CallTimeout,
+    LinkBusy,
+    MailboxFull,
+    NotSaved,
+)
+ALWAYS_RETRIED = (DecodeError, BrokenExecutor, *UNREACHED)
+
+RETRIED = "%s: attempt %d of the message %r has failed, and the next begins in %g s"
+DEAD_LETTER = "%s: attempt %d of the message %r has failed, and was its last. `%s` shows it, and can retry it"
+BAD_RETRY_ON = "%s: its retry_on function has raised an exception, so the message is retried\n%s"
+
+
+class RetryPolicy:
+    """Create and close it on the node's loop. Its other methods are for any thread.
+
+    Args:
+        subject: The consumer's name in the log.
+        command: Lists the errors of its queue.
+    """
+
+    def __init__(self, subject: str, retries: int, retry_on: RetryOn, command: str) -> None:
+        self._subject = subject
+        self._retries = retries
+        self._retry_on = retry_on
+        self._command = command
+        self._clock = wall_clock()
+        self._limit = FailureLimit(subject, REPEATS_MAX, asyncio.get_running_loop())
+
+    def close(self) -> None:
+        self._limit.report_left_out()
+
+    def after_error(self, lease: TaskLease, error: BaseException) -> TaskOutcome:
+        return self._outcome(lease, error, lease.failed_count < self._retries and self._is_retried(error))
+
+    def after_timeout(self, lease: TaskLease, error: BaseException, *, still_runs: bool) -> TaskOutcome:
+        """A retry must not start beside a thread that still runs the message."""
+        return self._outcome(lease, error, lease.failed_count < self._retries and not still_runs)
+
+    def log_lost_lease(self, outcome: TaskOutcome) -> None:
+        self._log(outcome, "lease", None)
+
+    def _is_retried(self, error: BaseException) -> bool:
+        if not isinstance(error, Exception) or isinstance(error, ALWAYS_RETRIED):
+            return True
+        try:
+            return matches_retry_on(self._retry_on, error)
+        except BaseException:  # also SystemExit, as in the handler: the message must get an outcome
+            if self._limit.allows("retry_on"):
+                log.error(BAD_RETRY_ON, self._subject, masked_text(traceback.format_exc(chain=False)))
+            return True
+
+    def _outcome(self, lease: TaskLease, error: BaseException, is_retried: bool) -> TaskOutcome:
+        try:
+            trace = "".join(traceback.format_exception(error)).rstrip()
+        except Exception:  # its ``__getattr__`` raises something other than AttributeError
+            plain = RuntimeError(f"the handler has raised {type(error).__qualname__}, which cannot be shown")
+            return self._outcome(lease, plain.with_traceback(error.__traceback__), is_retried)
+        masked = masked_text(trace)
+        outcome = TaskOutcome(lease, FAILED, 0, _storable(masked))
+        if is_retried:
+            asked_ms = retry_after_ms(error, self._clock.unix_ms(), is_unrelated=lambda _: False)
+            outcome = outcome._replace(state=PAUSED, backoff_ms=max(backoff_ms(lease.failed_count + 1), asked_ms))
+        self._log(outcome, type(error).__qualname__, error if masked == trace else None)
+        return outcome
+
+    def _log(self, outcome: TaskOutcome, kind: str, error: BaseException | None) -> None:
+        """``error`` has no secret, so tools such as Sentry may have it."""
+        if not self._limit.allows((kind, outcome.state)):
+            return
+        arguments: list[object] = [self._subject, outcome.lease.failed_count + 1, outcome.lease.id]
+        if outcome.state == FAILED:
+            level, text = logging.ERROR, DEAD_LETTER
+            arguments.append(self._command)
+        else:
+            level, text = logging.WARNING, RETRIED
+            arguments.append(outcome.backoff_ms / 1000)
+        if error is None:
+            text += "\n%s"
+            arguments.append(outcome.error)
+        log.log(level, text, *arguments, exc_info=error)
+
+
+def _storable(text: str) -> str:
+    if len(text) > ERROR_LENGTH_MAX:
+        text = f"{text[: ERROR_LENGTH_MAX // 2]}\n...\n{text[-ERROR_LENGTH_MAX // 2 :]}"
+    return text.replace("\0", "\\x00").encode(errors="backslashreplace").decode()

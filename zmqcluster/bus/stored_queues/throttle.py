@@ -1,0 +1,76 @@
+"""``FetchThrottle``: holds back a consumer whose own attempts go wrong. It has no I/O and no clock.
+
+    every attempt fails           it takes at most one retry a second, and so leaves the retries to healthy consumers
+    its server is not running     it fetches nothing for a time that doubles
+    a message crashed its server  its program fetches nothing from that queue for a time
+
+A consumer that fails at once is always free, as with a broken process pool. Without the first rule it would use up the
+attempts of the whole backlog. It still takes first attempts, because the fault may lie in the messages.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from zmqcluster.runtime.backoff import retry_pause_s
+from zmqcluster.stores.queues.records import TaskLease
+
+__all__ = ["FAILURES_MIN", "FetchThrottle", "QueuePause"]
+
+FAILURES_MIN = 20  # of different messages, without a success between them
+RETRY_INTERVAL_S = 1.0
+
+
+class QueuePause:
+    """The consumers of one queue on one node share it, so it also holds for the consumer of a restarted server."""
+
+    def __init__(self) -> None:
+        self.until_s = -inf
+
+    def extend(self, until_s: float) -> None:
+        self.until_s = max(self.until_s, until_s)
+
+
+class FetchThrottle:
+    """The limits of one consumer.
+
+    Attributes:
+        not_started_count: How many backoffs have passed since the handler last started.
+    """
+
+    def __init__(self, pause: QueuePause) -> None:
+        self.not_started_count = 0
+        self._pause = pause
+        self._backoff_until_s = -inf
+        self._failed_messages: set[tuple[str, str]] = set()
+        self._last_retry_s = -inf
+
+    @property
+    def is_failing(self) -> bool:
+        return len(self._failed_messages) >= FAILURES_MIN
+
+    @property
+    def fetches_from_s(self) -> float:
+        return max(self._pause.until_s, self._backoff_until_s)
+
+    @property
+    def retries_from_s(self) -> float:
+        return self._last_retry_s + RETRY_INTERVAL_S if self.is_failing else -inf
+
+    def on_retry_fetched(self, now_s: float) -> None:
+        self._last_retry_s = now_s
+
+    def on_success(self) -> None:
+        self.not_started_count = 0
+        self._failed_messages.clear()
+
+    def on_failure(self, lease: TaskLease, paused_until_s: float) -> None:
+        self.not_started_count = 0
+        self._pause.extend(paused_until_s)
+        if not self.is_failing:
+            self._failed_messages.add((lease.id, lease.topic))
+
+    def on_not_started(self, now_s: float) -> None:
+        if now_s >= self._backoff_until_s:  # the messages of one fetch count once
+            self.not_started_count += 1
+            self._backoff_until_s = now_s + retry_pause_s(self.not_started_count)

@@ -1,0 +1,158 @@
+"""A consumer's exchange on SQLite: see exchange.py. The caller has begun a transaction, and is the only writer.
+
+The statements that run for every message have positional parameters, which are faster.
+"""
+
+from __future__ import annotations
+
+import json
+from sqlite3 import Connection
+
+from zmqcluster.stores.queues.exchange_records import (
+    BACKOFF_MS_MAX,
+    FETCH_BYTES_MAX,
+    Exchange,
+    ExchangeResult,
+    Fetch,
+    Heartbeat,
+    HeartbeatResult,
+    Outlook,
+    outcome_values,
+)
+from zmqcluster.stores.queues.records import ACKNOWLEDGED, FetchedMessage, TaskLease, TaskOutcome
+from zmqcluster.stores.queues.retention import HAS_DUE
+
+__all__ = ["exchange_on_sqlite"]
+
+# --- outcomes
+
+ACKNOWLEDGE = "DELETE FROM zmqcluster_tasks WHERE number = ? AND queue = ? AND holder = ? AND token = ?"
+ACKNOWLEDGE_LATE = """
+DELETE FROM zmqcluster_tasks WHERE number = :number AND queue = :queue
+    AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE id = :queue AND NOT is_ordered)
+    AND (SELECT id, topic, time_ms FROM zmqcluster_messages WHERE number = :number) = (:id, :topic, :time_ms)
+"""
+EXAMINE_AGAIN = "UPDATE zmqcluster_messages SET status = 'matched' WHERE number = ? AND status = 'expired'"
+END_ATTEMPT = """
+UPDATE zmqcluster_tasks
+SET state = :state, due_ms = CASE WHEN :state = 'paused' THEN :now_ms + :backoff_ms ELSE 0 END,
+    failed_count = failed_count + :failures, error = CASE WHEN :failures > 0 THEN :error ELSE error END,
+    is_suspect = :is_suspect, beat = max(beat, :heartbeat)
+WHERE number = :number AND queue = :queue AND holder = :holder AND token = :token
+    AND state = 'running' AND beat <= :last_heartbeat
+"""
+
+# --- the heartbeat
+
+RESUME = """
+UPDATE zmqcluster_tasks SET state = 'running', due_ms = token
+WHERE number = ? AND queue = ? AND holder = ? AND beat < ? AND state = 'paused'
+"""
+RELEASE_UNKNOWN = """
+UPDATE zmqcluster_tasks SET state = 'paused', due_ms = :now_ms, beat = :heartbeat
+WHERE queue = :queue AND state = 'running' AND holder = :holder AND token < :heartbeat
+    AND number NOT IN (SELECT value FROM json_each(:held))
+"""
+RENEW = """
+UPDATE zmqcluster_tasks SET beat = :heartbeat
+WHERE queue = :queue AND state = 'running' AND holder = :holder AND beat < :heartbeat
+"""
+END_LONG_BACKOFFS = f"""
+UPDATE zmqcluster_tasks SET due_ms = 0 WHERE queue = :queue AND state = 'paused' AND due_ms > :now_ms + {BACKOFF_MS_MAX}
+"""
+HEARTBEATS = """
+SELECT holder, max(beat) FROM zmqcluster_tasks
+WHERE queue = :queue AND state = 'running' AND holder <> :holder GROUP BY holder
+"""
+ORDERING = "SELECT is_ordered FROM zmqcluster_queues WHERE id = :queue AND backfilled >= backfill_end"
+
+# --- the fetch
+
+BLOCKING_TASK = """
+SELECT 1 FROM zmqcluster_tasks WHERE queue = ? AND state IN ('failed', 'paused', 'running') AND state <> ? LIMIT 1
+"""
+NEXT_TASKS = """
+SELECT t.number, failed_count, is_suspect, id, topic, time_ms, publisher, headers, value
+FROM zmqcluster_tasks t CROSS JOIN zmqcluster_messages m ON m.number = t.number
+WHERE queue = ? AND state = ? AND (due_ms, t.number) > (?, ?) AND due_ms <= ? AND is_suspect <= ?
+    AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE id = ? AND backfilled >= backfill_end AND is_ordered = ?)
+ORDER BY due_ms, t.number LIMIT ?
+"""
+LEASE = """
+UPDATE zmqcluster_tasks SET state = 'running', holder = ?, token = ?, beat = ?, due_ms = ?
+WHERE number = ? AND queue = ?
+"""
+LOOKAHEAD = """
+SELECT :now_ms,
+    (
+        SELECT number FROM zmqcluster_tasks
+        WHERE queue = :queue AND state = 'waiting' AND due_ms = 0 AND number > :after_number ORDER BY number LIMIT 1
+    ), (
+        SELECT due_ms FROM zmqcluster_tasks
+        WHERE queue = :queue AND state = 'waiting' AND due_ms >= max(1, :from_due_ms) ORDER BY due_ms LIMIT 1
+    ), retry.due_ms, retry.is_suspect
+FROM (SELECT 1) LEFT JOIN (
+    SELECT due_ms, is_suspect FROM zmqcluster_tasks
+    WHERE queue = :queue AND state = 'paused' AND due_ms >= :from_due_ms AND is_suspect <= :allows_suspect
+    ORDER BY due_ms, number LIMIT 1
+) AS retry
+"""
+
+
+def exchange_on_sqlite(exchange: Exchange, connection: Connection, now_ms: int) -> ExchangeResult:
+    for outcome in exchange.outcomes:
+        _save(exchange, outcome, connection, now_ms)
+    heartbeat = None
+    if exchange.heartbeat is not None:
+        heartbeat = _renew(exchange, exchange.heartbeat, connection, now_ms)
+    fetched, is_full = ([], False) if exchange.fetch is None else _fetch(exchange, exchange.fetch, connection, now_ms)
+    outlook = None
+    if exchange.lookahead is not None:
+        values = exchange.lookahead._asdict() | {"queue": exchange.queue, "now_ms": now_ms}
+        [row] = connection.execute(LOOKAHEAD, values)
+        outlook = Outlook._make(row)
+    return ExchangeResult(fetched, is_full, (), outlook, heartbeat)
+
+
+def _save(exchange: Exchange, outcome: TaskOutcome, connection: Connection, now_ms: int) -> None:
+    if outcome.state != ACKNOWLEDGED:
+        connection.execute(END_ATTEMPT, outcome_values(exchange, outcome) | {"now_ms": now_ms})
+        return
+    lease = outcome.lease
+    if not connection.execute(ACKNOWLEDGE, (lease.number, exchange.queue, lease.holder, lease.token)).rowcount:
+        connection.execute(ACKNOWLEDGE_LATE, outcome_values(exchange, outcome))
+    connection.execute(EXAMINE_AGAIN, (lease.number,))  # see retention.py
+
+
+def _renew(exchange: Exchange, heartbeat: Heartbeat, connection: Connection, now_ms: int) -> HeartbeatResult:
+    queue, holder, number = exchange.queue, exchange.holder, exchange.number
+    connection.executemany(RESUME, [(each, queue, holder, number) for each in heartbeat.running])
+    held = json.dumps(heartbeat.held)
+    values = {"queue": queue, "holder": holder, "heartbeat": number, "held": held, "now_ms": now_ms}
+    *_, heartbeats, ordering, expired = (
+        connection.execute(statement, values).fetchall()
+        for statement in (RELEASE_UNKNOWN, RENEW, END_LONG_BACKOFFS, HEARTBEATS, ORDERING, HAS_DUE.sqlite)
+    )
+    return HeartbeatResult(dict(heartbeats), bool(ordering[0][0]) if ordering else None, bool(expired))
+
+
+def _fetch(exchange: Exchange, fetch: Fetch, connection: Connection, now_ms: int) -> tuple[list[FetchedMessage], bool]:
+    """Return the messages, and whether they reach a limit of the fetch."""
+    queue, holder, token = exchange.queue, exchange.holder, exchange.number
+    state, due_ms, after_number, last_due_ms = fetch.index_range
+    if exchange.is_ordered and connection.execute(BLOCKING_TASK, (queue, state)).fetchall():
+        return [], False
+    index_range = (queue, state, due_ms, after_number, min(last_due_ms, now_ms), int(fetch.allows_suspect))
+    rows = connection.execute(NEXT_TASKS, (*index_range, queue, int(exchange.is_ordered), fetch.count_max))
+    fetched = []
+    size_bytes = 0
+    for number, failed_count, is_suspect, message_id, topic, time_ms, publisher, headers, value in rows:
+        lease = TaskLease(number, holder, token, failed_count, is_suspect, message_id, topic, time_ms)
+        fetched.append(FetchedMessage(lease, publisher, headers, value))
+        size_bytes += len(headers) + len(value)
+        if size_bytes >= FETCH_BYTES_MAX:
+            rows.close()
+            break
+    for message in fetched:
+        connection.execute(LEASE, (holder, token, token, token, message.lease.number, queue))
+    return fetched, len(fetched) == fetch.count_max or size_bytes >= FETCH_BYTES_MAX
