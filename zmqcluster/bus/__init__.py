@@ -2,6 +2,7 @@
 
     blocking.py       ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
     checks.py         errors for bad arguments; awaits.py has those for a missing or surplus ``await``
+    shared_docstrings.py  completes the docstrings of ``AsyncBus`` from those of ``Bus``
 
     lifecycle/        when a Bus starts and closes, and which node it uses
     portal.py         connects callers in any thread with the node's loop, through outbox.py

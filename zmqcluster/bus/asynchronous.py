@@ -15,6 +15,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, require_await
+from zmqcluster.bus.blocking import Bus
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
@@ -34,6 +35,7 @@ from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import AsyncServiceStream
+from zmqcluster.bus.shared_docstrings import documented_like
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
@@ -78,10 +80,20 @@ class AsyncService:
         await self._portal.outcome(self._portal.clean_up(stop))
 
 
+@documented_like(Bus)
 class AsyncBus:
-    """``Bus`` for async code: ``async with zc.AsyncBus("factory") as bus:``, or ``FastAPI(lifespan=bus)``.
+    """A brokerless message bus with publish/subscribe, request/reply and stored queues, for asyncio code. In code
+    without an event loop, use ``Bus``.
 
-    It has the arguments and methods of ``Bus``.
+    An ``AsyncBus`` is also an ASGI lifespan, as in ``FastAPI(lifespan=bus)``, and can be the child of a supervisor.
+
+    Example::
+
+        async with zc.AsyncBus("factory") as bus, bus.subscribe("sensor.*") as readings:
+            await bus.publish("sensor.oslo", 4.5)
+            assert (await readings.get(timeout_s=5)).value == 4.5
+
+    See ``Bus``.
     """
 
     def __init__(
@@ -134,12 +146,18 @@ class AsyncBus:
         return child_spec_of(self._lifetime)
 
     def wrap(self, application: AsgiApplication) -> AsgiApplication:
-        """As ``Bus.wrap``."""
+        """Add a lifespan to an ASGI application, so that the bus closes when the web server shuts down gracefully.
+
+        See ``Bus.wrap``.
+        """
         return with_lifespan(application, self._lifetime.closing)
 
     @mark_async
     def close(self) -> Coroutine[Any, Any, None]:
-        """As ``Bus.close``."""
+        """Shut the bus down gracefully, within ``shutdown_s``.
+
+        See ``Bus.close``.
+        """
         require_await("bus.close()")
         return self._lifetime.until_closed(self._lifetime.begin_close(), may_raise=True)
 
@@ -147,11 +165,23 @@ class AsyncBus:
     def publish(
         self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
     ) -> Coroutine[Any, Any, None]:
-        """As ``Bus.publish``."""
+        """Send a message to the subscribers of a topic.
+
+        Example::
+
+            await bus.publish("orders.new", {"item": "bolt", "count": 3}, headers={"tenant": "acme"})
+
+        See ``Bus.publish``.
+        """
         return self._publisher.prepare(topic, value, retain, headers)
 
     def unretain(self, topic: str) -> Done:
-        """As ``Bus.unretain``. It never waits, and needs no ``await``."""
+        """Drop a retained value, so that later subscribers no longer receive it.
+
+        This call never waits, so ``await`` is optional.
+
+        See ``Bus.unretain``.
+        """
         topic = checked_topic(topic)
         attachment = self._lifetime.running()
         if attachment is not None and attachment.is_open:
@@ -199,7 +229,18 @@ class AsyncBus:
         past_s: float = 0.0,
         copy: bool = True,
     ) -> AsyncSubscription[Any]:
-        """As ``Bus.subscribe``, for ``async with``. ``on_lagged`` may be an async function."""
+        """Subscribe to one or more topics for the duration of an ``async with`` block.
+
+        Do not await this call. ``on_lagged`` may be an async function.
+
+        Example::
+
+            async with bus.subscribe("sensor.>", float) as readings:
+                await bus.publish("sensor.oslo", 4.5)
+                message = await readings.get(timeout_s=5)  # or: async for message in readings:
+
+        See ``Bus.subscribe``.
+        """
         plan = SubscriptionPlan(
             self.scope,
             topic,
@@ -238,7 +279,15 @@ class AsyncBus:
         kind: Any = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Coroutine[Any, Any, AsyncHandler]:
-        """As ``Bus.on``. An async function runs on the caller's event loop."""
+        """Call a handler in the background for each message of a topic, one message at a time.
+
+        Example::
+
+            handler = await bus.on("orders.*", lambda message: print(message.value), queue="packers")
+            await handler.stop()
+
+        See ``Bus.on``.
+        """
         require_await("bus.on(topic, function)")
         return MustAwait(self._on(topic, HandlerBinding("on", function), kind, options), "bus.on(topic, function)")
 
@@ -264,7 +313,14 @@ class AsyncBus:
         keep_s: float = ENQUEUE_KEEP_S,
         timeout_s: float | None = ENQUEUE_TIMEOUT_S,
     ) -> Coroutine[Any, Any, str]:
-        """As ``Bus.enqueue``."""
+        """Store a message durably, for at-least-once delivery to every stored queue that matches its topic.
+
+        Example::
+
+            await bus.enqueue("documents.new", "invoice.pdf", id="invoice-17")
+
+        See ``Bus.enqueue``.
+        """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.enqueue import EnqueueCall, EnqueueOptions  # slow to import
 
@@ -272,6 +328,7 @@ class AsyncBus:
         options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
         return MustAwait(EnqueueCall(self._lifetime, options, value, id).outcome(), "bus.enqueue(topic, value)")
 
+    @mark_async
     def enqueue_many(
         self,
         topic: str,
@@ -283,7 +340,17 @@ class AsyncBus:
         keep_s: float = ENQUEUE_KEEP_S,
         timeout_s: float | None = ENQUEUE_TIMEOUT_S,
     ) -> Coroutine[Any, Any, list[str]]:
-        """As ``Bus.enqueue_many``. ``values`` is an ordinary iterable, which is read on the event loop."""
+        """Store one message for each of ``values``, in their order. This is much faster than a loop of ``enqueue``.
+
+        ``values`` is an ordinary iterable, not an async one, and is read on the event loop.
+
+        Example::
+
+            paths = ["a.pdf", "b.pdf", "c.pdf"]
+            await bus.enqueue_many("documents.new", paths, ids=paths)
+
+        See ``Bus.enqueue_many``.
+        """
         with fork_lock:
             from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions
             from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall
@@ -338,7 +405,17 @@ class AsyncBus:
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Coroutine[Any, Any, AsyncHandler]:
-        """As ``Bus.consume``. An async function runs on the caller's event loop."""
+        """Start a consumer of a stored queue in the background, and create the queue if it does not exist.
+
+        Example::
+
+            async def process(message: zc.Message[str]) -> None:
+                print("processed", message.value)
+
+            await bus.consume("documents.*", process, str, queue="workers", concurrency=4)
+
+        See ``Bus.consume``.
+        """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.consumer import prepare_consumer  # slow to import
             from zmqcluster.bus.stored_queues.options import ConsumerOptions
@@ -352,18 +429,34 @@ class AsyncBus:
         start = binding.starting(prepare_consumer(options))
         return MustAwait(self._start_handler(start), "bus.consume(topic, function, queue=...)")
 
-    @mark_async
     def stored_queue(self, name: str) -> AsyncStoredQueue:
-        """As ``Bus.stored_queue``. Do not await this call, but await the methods of its result."""
+        """Return an object that counts, waits for, cancels and retries the messages of a stored queue.
+
+        Do not await this call, but await the methods of its result.
+
+        See ``Bus.stored_queue``.
+        """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue  # slow to import
 
         return AsyncStoredQueue(self._lifetime, name)
 
+    @mark_async
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
     ) -> Coroutine[Any, Any, AsyncService]:
-        """As ``Bus.serve``. An async function runs on the caller's event loop."""
+        """Start a service instance, which answers requests in the background.
+
+        Example::
+
+            async def add(a: int, b: int) -> int:
+                return a + b
+
+            await bus.serve("add", add, concurrency=4)
+            assert await bus.request("add", 1, 2) == 3
+
+        See ``Bus.serve``.
+        """
         require_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
         start = prepare_service(self.scope, name, HandlerBinding("serve", function), concurrency, cancellable)
@@ -391,18 +484,42 @@ class AsyncBus:
     def request(
         self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S
     ) -> Coroutine[Any, Any, Any]:
-        """As ``Bus.request``."""
+        """Send a request to one instance of a service, and wait for the reply.
+
+        Example::
+
+            await bus.serve("price", lambda item, count: 12 * count)
+            assert await bus.request("price", "bolt", 3, timeout_s=2) == 36
+
+        See ``Bus.request``.
+        """
         return REQUESTER.prepare(self._lifetime, name, arguments, timeout_s)
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> AsyncServiceStream:
-        """As ``Bus.stream``, for ``async with`` and ``async for``."""
+        """Call a service that is a generator, and iterate over the items with ``async for`` as it yields them.
+
+        Example::
+
+            async def scan(count: int):
+                for position in range(count):
+                    yield position
+
+            await bus.serve("scan", scan)
+            async with bus.stream("scan", 3) as positions:
+                assert [each async for each in positions] == [0, 1, 2]
+
+        See ``Bus.stream``.
+        """
         return AsyncServiceStream(self._lifetime, REQUESTER.new_request(name, arguments, timeout_s))
 
     @mark_async
     def subscribers(
         self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0
     ) -> Coroutine[Any, Any, list[str]]:
-        """As ``Bus.subscribers``."""
+        """List the programs that subscribe to a topic, optionally waiting until there are enough subscriptions.
+
+        See ``Bus.subscribers``.
+        """
         require_await("bus.subscribers(topic)")
         finding = self._subscribers(checked_subscribers(topic, min_count, timeout_s))
         return MustAwait(finding, "bus.subscribers(topic)")
@@ -414,7 +531,10 @@ class AsyncBus:
 
     @mark_async
     def watch_programs(self, function: Callable[[str, bool], object]) -> Coroutine[Any, Any, AsyncHandler]:
-        """As ``Bus.watch_programs``. An async function runs on the caller's event loop."""
+        """Call a function in the background whenever a program with a Bus in this scope starts or stops.
+
+        See ``Bus.watch_programs``.
+        """
         require_await("bus.watch_programs(function)")
         return MustAwait(
             self._watch_programs(HandlerBinding("watch_programs", function)), "bus.watch_programs(function)"
@@ -425,7 +545,10 @@ class AsyncBus:
 
     @mark_async
     def wait(self) -> Coroutine[Any, Any, None]:
-        """As ``Bus.wait``."""
+        """Wait until the bus is closed, so that its handlers and services keep running.
+
+        See ``Bus.wait``.
+        """
         require_await("bus.wait()")
         return self._wait()
 

@@ -68,14 +68,14 @@ class Service:
 
 
 class Bus(GuardedBlock):
-    """A brokerless message bus with publish/subscribe, request/reply and stored queues.
+    """A brokerless message bus with publish/subscribe, request/reply and stored queues. A ``Bus`` is thread-safe, and
+    its methods block. In async code, use ``AsyncBus``.
 
     Programs that use the same scope share its topics and services. On one host they find each other without any
-    configuration. A Bus is thread-safe. In async code, use ``AsyncBus``.
+    configuration.
 
-    The bus starts when it is first used, and starts again in a forked child. Leaving its ``with`` block calls
-    ``close``. Without a block, the bus closes when the program exits, and logs a failure to close instead of raising
-    it.
+    The bus starts when it is first used, and starts again in a forked child. Leaving its block calls ``close``. Without
+    a block, the bus closes when the program exits, and logs a failure to close instead of raising it.
 
     Example::
 
@@ -172,7 +172,7 @@ class Bus(GuardedBlock):
         The topic need not have subscribers, and nothing is written to disk; use ``enqueue`` for messages that must
         survive a crash. The call does not wait for delivery, but it does wait while the outgoing buffers are full.
 
-        In a logging handler or on the node's event loop, ``publish`` never blocks. There it drops the messages that
+        In a logging handler or on the node's event loop, ``Bus.publish`` never blocks. There it drops the messages that
         exceed a reserve buffer, and subscribers are notified of the gap.
 
         Example::
@@ -327,9 +327,11 @@ class Bus(GuardedBlock):
     ) -> Handler:
         """Call a handler in the background for each message of a topic, one message at a time.
 
-        A plain function runs in a thread, and an async function on the node's event loop. If the handler raises an
-        exception, the traceback is logged and the message is not retried. In a notebook, running the cell again
-        replaces the earlier handler.
+        If the handler raises an exception, the traceback is logged and the message is not retried. In a notebook,
+        running the cell again replaces the earlier handler.
+
+        A plain function runs in a thread. An async function runs on the caller's event loop with an ``AsyncBus``, and
+        on the node's event loop with a ``Bus``.
 
         Example::
 
@@ -506,7 +508,8 @@ class Bus(GuardedBlock):
         returns, and retried with exponential backoff if the handler raises an exception. Delivery is at-least-once, so
         make the handler idempotent, with ``message.id`` as the key.
 
-        A plain function runs in a thread, and an async function on the node's event loop.
+        A plain function runs in a thread. An async function runs on the caller's event loop with an ``AsyncBus``, and
+        on the node's event loop with a ``Bus``.
 
         Example::
 
@@ -579,9 +582,11 @@ class Bus(GuardedBlock):
     ) -> Service:
         """Start a service instance, which answers requests in the background.
 
-        Requests are balanced across all instances with the same name. A plain function runs in a thread, and an async
-        function on the node's event loop. In a notebook, running the cell again replaces the earlier instance, provided
-        that the function has kept its name.
+        Requests are balanced across all instances with the same name. In a notebook, running the cell again replaces
+        the earlier instance, provided that the function has kept its name.
+
+        A plain function runs in a thread. An async function runs on the caller's event loop with an ``AsyncBus``, and
+        on the node's event loop with a ``Bus``.
 
         Example::
 
@@ -637,7 +642,7 @@ class Bus(GuardedBlock):
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> ServiceStream:
         """Call a service that is a generator, and iterate over the items as it yields them.
 
-        Leaving the ``with`` block closes the remote generator. Entering the block and reading an item raise the same
+        Leaving the stream's block closes the remote generator. Entering the block and reading an item raise the same
         errors as ``request``.
 
         Example::
@@ -685,8 +690,10 @@ class Bus(GuardedBlock):
         """Call a function in the background whenever a program with a Bus in this scope starts or stops.
 
         The function is first called for each program that is already running, including this one. Programs with the
-        same name count as one. A program that is suspended or unreachable counts as stopped until it returns. A plain
-        function runs in a thread, and an async function on the node's event loop.
+        same name count as one. A program that is suspended or unreachable counts as stopped until it returns.
+
+        A plain function runs in a thread. An async function runs on the caller's event loop with an ``AsyncBus``, and
+        on the node's event loop with a ``Bus``.
 
         Args:
             function: Called as ``function(name, is_running)``, with the program's name and a bool. It can be a

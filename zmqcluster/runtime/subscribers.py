@@ -80,17 +80,22 @@ def _explain(lagged: ExplainedGap, gap: Gap | None) -> None:
 
 @frozen
 class Lagged(ExplainedGap):
-    """Stands in for lost messages of one subscription: a mailbox or a connection was full, or a node was lost.
+    """Reports a gap: messages of one subscription were lost, because a buffer was full or a node was lost.
+
+    A Bus passes it to ``on_lagged``. A process that subscribes through ``PubSub``, ``Groups`` or a registry receives it
+    in its mailbox, in place of the lost messages.
 
     Attributes:
-        kind: who published them. The diffs of a Presence come from its PubSub.
-        scope: the scope of the PubSub, the Groups or the registry; empty for node events and gossip.
-        topic: the topic or pattern, the group, or the ref of a monitor of groups; else None.
-        count: how many were lost. It is a lower bound, and may be 0, if the node of the publisher was not connected.
-        cause: "slow" if the reader or its connection had no room; "invalid" if a value did not fit; "lost" if the
-            publisher could not send them again; "unreachable" if it has not returned; "crashed" if it was seen to die.
-            Adjacent gaps are one, with the cause that is last in this list. None in a Lagged that a program has made.
-        publisher: the name of the publisher's node. None if that is not known, or if there are several.
+        kind: The feature that published the messages. The diffs of a ``Presence`` come from its ``PubSub``.
+        scope: The scope of the Bus, ``PubSub``, ``Groups`` or registry. Empty for node events and gossip.
+        topic: The topic or pattern, the group, or the ref of a group monitor. Otherwise None.
+        count: The number of lost messages. If the publisher's node was disconnected, this is a lower bound, and may be
+            0.
+        cause: ``"slow"`` if the reader or its connection had no room, ``"invalid"`` if a value did not match the type,
+            ``"lost"`` if the publisher could not send the messages again, ``"unreachable"`` if the publisher has not
+            returned, or ``"crashed"`` if it was seen to die. Adjacent gaps are merged, and get the cause that is last
+            in this list. None in a ``Lagged`` that your own code has created.
+        publisher: The name of the publisher's node. None if it is unknown, or if there are several.
     """
 
     kind: Kind

@@ -14,6 +14,7 @@ from zmqcluster.bus.checks import checked_name, checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.portal import PortalCall
+from zmqcluster.bus.shared_docstrings import documented_like
 from zmqcluster.bus.stored_queues.control import QueueControl
 from zmqcluster.bus.stored_queues.enqueue import check_storable
 from zmqcluster.errors import UsageError
@@ -141,39 +142,58 @@ class StoredQueue(StoredQueueHandle):
         return self._new_call(self._lifetime.attachment(), method, *arguments).result()
 
 
+@documented_like(StoredQueue)
 class AsyncStoredQueue(StoredQueueHandle):
-    """Inspects and controls one stored queue. ``AsyncBus.stored_queue`` returns it.
+    """Inspects and controls one stored queue. ``AsyncBus.stored_queue`` returns it, and its methods must be awaited.
 
-    Await its methods. Their arguments, results and errors are those of ``StoredQueue``.
+    See ``StoredQueue``.
     """
 
     def counts(self) -> Coroutine[Any, Any, QueueCounts]:
-        """Count the waiting, delayed, running and failed messages of this queue. See ``StoredQueue.counts``."""
+        """Count the waiting, delayed, running and failed messages of this queue.
+
+        See ``StoredQueue.counts``.
+        """
         require_await("queue.counts()")
         return MustAwait(self._call(QueueControl.counts), "queue.counts()")
 
     def join(self, timeout_s: float | None = None) -> Coroutine[Any, Any, QueueCounts]:
-        """Wait until no message of this queue is waiting, delayed or running. See ``StoredQueue.join``."""
+        """Wait until no message of this queue is waiting, delayed or running.
+
+        See ``StoredQueue.join``.
+        """
         require_await("queue.join()")
         return MustAwait(self._call(QueueControl.join, checked_timeout(timeout_s)), "queue.join()")
 
     def status(self, id: str) -> Coroutine[Any, Any, MessageStatus | None]:
-        """Look up the state of one message in this queue. See ``StoredQueue.status``."""
+        """Look up the state of one message in this queue.
+
+        See ``StoredQueue.status``.
+        """
         require_await("queue.status(id)")
         return MustAwait(self._call(QueueControl.status, _checked_id(id)), "queue.status(id)")
 
     def cancel(self, id: str) -> Coroutine[Any, Any, bool]:
-        """Remove a waiting, delayed or failed message from this queue. See ``StoredQueue.cancel``."""
+        """Remove a waiting, delayed or failed message from this queue. Other queues still get the message.
+
+        See ``StoredQueue.cancel``.
+        """
         require_await("queue.cancel(id)")
         return MustAwait(self._call(QueueControl.cancel, _checked_id(id)), "queue.cancel(id)")
 
     def retry(self, id: str) -> Coroutine[Any, Any, bool]:
-        """Run a failed message again, with all its attempts. See ``StoredQueue.retry``."""
+        """Run a failed message again, with all its attempts. A message that waits for a retry also starts over now.
+
+        See ``StoredQueue.retry``.
+        """
         require_await("queue.retry(id)")
         return MustAwait(self._call(QueueControl.retry, _checked_id(id)), "queue.retry(id)")
 
     def purge(self) -> Coroutine[Any, Any, int]:
-        """Remove all waiting and delayed messages from this queue. See ``StoredQueue.purge``."""
+        """Remove all waiting and delayed messages from this queue, as ``cancel`` does for one.
+
+        See ``StoredQueue.purge``.
+        """
         require_await("queue.purge()")
         return MustAwait(self._call(QueueControl.purge), "queue.purge()")
 
