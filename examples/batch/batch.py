@@ -1,0 +1,77 @@
+"""Convert each JSON file of a folder to compressed JSON, on all cores: python batch.py SOURCE TARGET
+
+Run it again after Ctrl-C or kill -9, and it continues with the files that are left.
+"""
+
+import gzip
+import json
+import multiprocessing
+import os
+import signal
+import sys
+import threading
+from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from pathlib import Path
+
+from tqdm import tqdm
+
+import zmqcluster as zc
+
+MONTH_S = 30 * 86_400
+this_thread = threading.local()
+
+
+def convert(source: Path, target: Path) -> None:
+    """The work, which runs in a child process. After a kill it may run again for a file, which does no harm."""
+    document = json.loads(source.read_bytes())
+    target.parent.mkdir(parents=True, exist_ok=True)
+    target.write_bytes(gzip.compress(json.dumps(document, separators=(",", ":")).encode()))
+
+
+def start_child() -> None:
+    """On Ctrl-C, a child finishes its file. If the script is killed, the child exits too."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    parent = multiprocessing.parent_process()
+    threading.Thread(target=lambda: (parent.join(), os._exit(1)), daemon=True).start()
+
+
+def convert_in_child(source: Path, target: Path) -> None:
+    """Each of the consumer's threads has a pool of one child, so a child that dies fails only its own file."""
+    if not hasattr(this_thread, "pool"):
+        this_thread.pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), start_child)
+    try:
+        this_thread.pool.submit(convert, source, target).result()
+    except BrokenExecutor:
+        del this_thread.pool  # a broken pool never recovers
+        raise
+
+
+def main(source: Path, target: Path) -> int:
+    def handle(message: zc.Message[str]) -> None:
+        convert_in_child(source / message.value, target / f"{message.value}.gz")
+
+    names = sorted(str(path.relative_to(source)) for path in source.rglob("*.json"))
+    target.mkdir(parents=True, exist_ok=True)
+    with zc.Bus("batch", store=str(target / "batch.db")) as bus, tqdm(total=len(names), unit="file") as bar:
+        bus.consume("files", handle, queue="converters", concurrency=os.cpu_count() or 1, retries=2, retry_on=OSError)
+        bus.enqueue_many("files", names, ids=names, keep_s=MONTH_S)  # it skips the ids of earlier runs
+        queue = bus.stored_queue("converters")
+        while True:
+            try:
+                failed_count = queue.join(timeout_s=0.5).failed
+                break
+            except TimeoutError:
+                counts = queue.counts()
+                bar.update(len(names) - counts.waiting - counts.delayed - counts.running - bar.n)
+        bar.update(len(names) - bar.n)
+    print(f"{len(names)} files, {failed_count} failed")
+    return 1 if failed_count else 0
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3 or not Path(sys.argv[1]).is_dir():
+        sys.exit(__doc__)
+    try:
+        sys.exit(main(Path(sys.argv[1]), Path(sys.argv[2])))
+    except KeyboardInterrupt:
+        sys.exit("interrupted: run the same command to continue")
