@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -142,3 +143,36 @@ def test_missing_file_is_not_created(tmp_path: Path, monkeypatch: pytest.MonkeyP
     with zc.Bus("docs", store=str(tmp_path / "typo.db")) as bus, pytest.raises(zc.ConfigError, match="It has none"):
         bus.stored_queue("q").counts()
     assert not (tmp_path / "typo.db").exists()
+
+
+def test_delayed_messages_are_counted_apart_and_can_be_removed(
+    bus: zc.Bus, store: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    queue = bus.stored_queue("q")
+    enqueue(bus, "abc", delay_s=3600)
+    assert (queue.counts(), queue.status("a"), queue.retry("a")) == ((0, 3, 0, 0), "delayed", False)
+    assert command(["queues", "--store", store, "--json"]) == 0
+    listed = json.loads(capsys.readouterr().out)
+    assert (listed["waiting"], listed["oldest_s"], listed["delayed"]) == (0, None, 3)
+    with pytest.raises(TimeoutError):
+        queue.join(0)
+    assert (queue.cancel("a"), queue.purge(), queue.join(0)) == (True, 2, (0, 0, 0, 0))
+
+
+@pytest.mark.parametrize("target_kind", ["sqlite", "postgres"])
+def test_backup_keeps_delays_and_cancellations(
+    bus: zc.Bus, store: str, target_kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    enqueue(bus, "d", delay_s=3600)
+    enqueue(bus, "cw")
+    assert bus.stored_queue("q").cancel("c")
+    bus.close()
+    target = new_database() if target_kind == "postgres" else str(tmp_path / "target.db")
+    assert command(["backup", str(tmp_path / "backup.db"), "--store", store]) == 0
+    assert command(["restore", str(tmp_path / "backup.db"), "--store", target]) == 0
+    with zc.Bus("docs", store=target) as restored:
+        enqueue(restored, "c")
+        assert "cancelled" in caplog.text
+        assert [restored.stored_queue("q").status(each) for each in "dcw"] == ["delayed", "done", "waiting"]
+        restored.consume(">", print, queue="later").stop()
+        assert restored.stored_queue("later").status("d") == "delayed"

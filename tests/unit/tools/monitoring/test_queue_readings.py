@@ -227,3 +227,19 @@ def test_dashboard_draws_the_work_of_a_consumer(cluster: Simulation) -> None:
     [flow] = [each for each in history.bus.view().flows if each.name == "scans"]
     assert flow.receivers == {cluster.full_name("a"): pytest.approx(4, abs=0.5)}
     assert flow.running == 2
+
+
+def test_a_delayed_message_is_a_backlog_only_from_its_due_time() -> None:
+    async def schedule() -> None:
+        await inspect.serve()
+        async with zc.AsyncBus("docs") as bus:
+            await (await bus.consume("new.*", refuse, queue="workers")).stop()
+            await bus.enqueue("new.pdf", "private", delay_s=600)
+            await zc.forever()
+
+    with Simulation(seed=1, nodes=2, store=MemoryStore()) as cluster:
+        cluster.start("b", schedule)
+        cluster.run_ms(570_000)
+        assert "no_member" not in problems(cluster)
+        cluster.run_ms(60_000)
+        assert "It has 1 message, and the oldest has waited for 0m 3" in problems(cluster)["no_member"]
