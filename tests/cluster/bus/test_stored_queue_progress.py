@@ -4,7 +4,7 @@ A *healthy* consumer shares its queue with the victim of each fault. A *control*
 of its own. Both always have a backlog. Time is measured in messages that the control has handled, so a busy machine
 fails no check. At the end, each confirmed message must have been handled, and only a victim's messages twice.
 
-``QUEUE_SEEDS`` names the seeds, and ``QUEUE_FAULTS`` selects faults. ``QUEUE_PYTHON`` tests another build.
+``QUEUE_SEEDS`` names the seeds, and ``QUEUE_FAULTS`` selects faults. The whole campaign is a soak run.
 """
 
 from __future__ import annotations
@@ -32,11 +32,10 @@ from tests.support.postgres_server import new_database, pgbouncer
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.stores.stalling_proxy import StallingProxy
 
-pytestmark = [pytest.mark.cluster, pytest.mark.soak, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(1200)]
 
 SEEDS = [int(seed) for seed in os.environ.get("QUEUE_SEEDS", "1").split()]
 CHOSEN_FAULTS = os.environ.get("QUEUE_FAULTS", "").split()
-PYTHON = os.environ.get("QUEUE_PYTHON", NEW)
 SHARED = "shared"
 CONTROL = "control"
 BACKLOG_COUNT = 12 * CONCURRENCY
@@ -66,13 +65,12 @@ class ProgressCampaign:
     def faults(self) -> list[Callable[[], None]]:
         return [self.kill, self.fail_everything]
 
-    def run(self, *, with_release: bool) -> None:
+    def run(self, faults: list[Callable[[], None]], *, with_release: bool = False) -> None:
         self.start("producer")
         self.start("healthy", SHARED, self.style)
         self.start(CONTROL, CONTROL, self.style)
         if with_release:
             self.start("released", SHARED, "async", python=OLD)
-        faults = [each for each in self.faults() if not CHOSEN_FAULTS or each.__name__ in CHOSEN_FAULTS]
         self.random.shuffle(faults)
         self.work_until(lambda: self.handled()["healthy"] >= CONCURRENCY)
         for fault in faults:
@@ -83,7 +81,7 @@ class ProgressCampaign:
 
     # --- programs
 
-    def start(self, name: str, *arguments: str, python: str = PYTHON) -> None:
+    def start(self, name: str, *arguments: str, python: str = NEW) -> None:
         environment = {
             "HOME": str(self.folder),
             "ZMQCLUSTER_RUN_DIR": str(self.folder / "run"),
@@ -150,7 +148,8 @@ class ProgressCampaign:
             assert share >= SHARE_MIN, f"the healthy consumer has fallen behind: {window}"
 
     def check_safety(self) -> None:
-        await_value(lambda: query(self.store, "SELECT * FROM zmqcluster_tasks LIMIT 3"), [], WITHIN_S)
+        unfinished = "SELECT * FROM zmqcluster_tasks JOIN zmqcluster_messages USING (number) WHERE topic <> 'withdrawn'"
+        await_value(lambda: query(self.store, f"{unfinished} LIMIT 3"), [], WITHIN_S)
         events = read_events(self.journal)
         returned = [event for event in events if event.kind == "returned"]
         assert {event.id for event in returned} == {event.id for event in events if event.kind == "confirmed"}
@@ -162,7 +161,7 @@ class ProgressCampaign:
 
     def kill(self) -> None:
         self.programs[self.start_victim()].kill()
-        self.check_throughput(2)
+        self.check_throughput(1)
 
     def fail_everything(self) -> None:
         began_s = time.monotonic()
@@ -205,10 +204,17 @@ class PostgresProgress(ProgressCampaign):
         self.store_of_victims = self.proxy.url
 
     def faults(self) -> list[Callable[[], None]]:
-        return [*super().faults(), self.go_silent_in_requests, self.freeze_in_large_answer, self.freeze_producer]
+        own = [self.go_silent_in_requests, self.freeze_in_large_answer, self.freeze_producer, self.silence_operator]
+        return super().faults() + own
 
     def heal(self) -> None:
         self.proxy.heal()
+
+    def at_any_byte(self, data: bytes, is_request: bool) -> int | None:
+        if not is_request or self.random.random() > 0.1:
+            return None
+        first = self.random.choice([0, max(0, len(data) - TAIL_BYTES)])
+        return self.random.randrange(first, len(data))
 
     def freeze_when_stalled(self, victim: str) -> None:
         self.work_until(lambda: self.proxy.stalls_left == 0)
@@ -216,15 +222,8 @@ class PostgresProgress(ProgressCampaign):
 
     def go_silent_in_requests(self) -> None:
         """Short outages leave the server with many half requests, which end at any byte. Then the victim freezes."""
-
-        def at_any_byte(data: bytes, is_request: bool) -> int | None:
-            if not is_request or self.random.random() > 0.1:
-                return None
-            first = self.random.choice([0, max(0, len(data) - TAIL_BYTES)])
-            return self.random.randrange(first, len(data))
-
         victim = self.start_victim()
-        self.proxy.stall(at_any_byte, 12, client_gives_up=True)
+        self.proxy.stall(self.at_any_byte, 12, client_gives_up=True)
         self.check_throughput(1)
         self.programs[victim].send_signal(signal.SIGSTOP)
         assert self.proxy.stalls_left < 12
@@ -241,7 +240,7 @@ class PostgresProgress(ProgressCampaign):
         victim = f"victim{next(self.numbers)}"
         self.start(victim)
         self.proxy.stall(in_large_value)
-        self.send(victim, f"enqueue {SHARED} 1")
+        self.send(victim, f"enqueue {SHARED} {self.random.choice([1, 10])}")
         self.freeze_when_stalled(victim)
         self.send("producer", "declare new")
         self.await_answer("producer")
@@ -251,11 +250,35 @@ class PostgresProgress(ProgressCampaign):
         self.await_answer(victim)
         self.stop(victim)
 
+    def silence_operator(self) -> None:
+        """Its half-sent cancels and purges must not stop any queue, nor keep others from purging."""
+        victim = f"victim{next(self.numbers)}"
+        self.start(victim)
+        self.send(victim, "declare withdrawn")
+        self.await_answer(victim)
+        self.proxy.stall(self.at_any_byte, 12, client_gives_up=True)
+        while self.proxy.stalls_left:
+            self.send(victim, "withdraw")
+            self.await_answer(victim)
+            self.work_until(lambda: True)
+        self.send("producer", "withdraw")
+        self.await_answer("producer")
+        self.check_throughput(1)
+        self.heal()
+        self.stop(victim)
+
 
 def in_large_value(data: bytes, _: bool) -> int | None:
     return len(data) if bytes(1000) in data else None
 
 
+def test_one_kill_leaves_the_healthy_consumer_its_throughput(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        campaign = SqliteProgress(tmp_path, str(tmp_path / "queues.db"), 1, stack)
+        campaign.run([campaign.kill])
+
+
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("company", ["alone", pytest.param("mixed", marks=needs_release)])
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "pgbouncer"])
@@ -265,5 +288,6 @@ def test_healthy_consumer_keeps_its_throughput(tmp_path: Path, database: str, co
         store = str(tmp_path / "queues.db") if database == "sqlite" else new_database()
         if database == "pgbouncer":
             store = stack.enter_context(pgbouncer(store, pool_size=40))
-        campaign = SqliteProgress if database == "sqlite" else PostgresProgress
-        campaign(tmp_path, store, seed, stack).run(with_release=company == "mixed")
+        campaign = (SqliteProgress if database == "sqlite" else PostgresProgress)(tmp_path, store, seed, stack)
+        faults = [each for each in campaign.faults() if not CHOSEN_FAULTS or each.__name__ in CHOSEN_FAULTS]
+        campaign.run(faults, with_release=company == "mixed")

@@ -4,8 +4,9 @@
 
 With a queue, it consumes the topic of that name. In any case it obeys the lines of its input:
 
-    enqueue QUEUE COUNT    the first message of every hundred is large
+    enqueue QUEUE COUNT    half of them in bulk, and half with a short delay. The first of every hundred is large
     declare QUEUE          create a queue
+    withdraw               enqueue, cancel and purge in the queue "withdrawn"
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import os
 import random
 import sys
 import time
+from contextlib import suppress
 from itertools import count
 
 import zmqcluster as zc
@@ -41,16 +43,29 @@ class BusyProgram:
             while line := await asyncio.to_thread(sys.stdin.readline):
                 match line.split():
                     case ["enqueue", topic, total]:
-                        sizes = [200 if number % 100 else LARGE_BYTES for number in range(int(total))]
-                        await asyncio.gather(*[self._enqueue(bus, topic, size) for size in sizes])
+                        await self._enqueue(bus, topic, int(total))
+                    case ["withdraw"]:
+                        await self._withdraw(bus)
                     case ["declare", name]:
                         await (await bus.consume(name, self._work_async, queue=name)).stop()
                 print("done", flush=True)
 
-    async def _enqueue(self, bus: zc.AsyncBus, topic: str, size_bytes: int) -> None:
-        message_id = f"{self._name}-{next(self._numbers)}"
-        await bus.enqueue(topic, bytes(size_bytes), id=message_id, timeout_s=None)
-        self._note("confirmed", message_id, topic)
+    async def _enqueue(self, bus: zc.AsyncBus, topic: str, total: int) -> None:
+        ids = [f"{self._name}-{next(self._numbers)}" for _ in range(total)]
+        values = [bytes(200 if number % 100 else LARGE_BYTES) for number in range(total)]
+        half = total // 2
+        await bus.enqueue_many(topic, values[:half], ids=ids[:half], timeout_s=None)
+        singles = zip(ids[half:], values[half:], strict=True)
+        await asyncio.gather(*[bus.enqueue(topic, value, id=id, delay_s=0.1, timeout_s=None) for id, value in singles])
+        for each in ids:
+            self._note("confirmed", each, topic)
+
+    async def _withdraw(self, bus: zc.AsyncBus) -> None:
+        queue = bus.stored_queue("withdrawn")
+        [first, *_] = await bus.enqueue_many("withdrawn", range(5))
+        with suppress(zc.NoConnectionError if self._name.startswith("victim") else ()):
+            await queue.cancel(first)
+            await queue.purge()
 
     async def _work_async(self, message: zc.Message[bytes]) -> None:
         await asyncio.sleep(random.uniform(*WORK_S))
