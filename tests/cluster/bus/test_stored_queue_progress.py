@@ -148,6 +148,8 @@ class ProgressCampaign:
             assert share >= SHARE_MIN, f"the healthy consumer has fallen behind: {window}"
 
     def check_safety(self) -> None:
+        for name in ("healthy", CONTROL):
+            self.send(name, "hurry")
         unfinished = "SELECT * FROM zmqcluster_tasks JOIN zmqcluster_messages USING (number) WHERE topic <> 'withdrawn'"
         await_value(lambda: query(self.store, f"{unfinished} LIMIT 3"), [], WITHIN_S)
         events = read_events(self.journal)

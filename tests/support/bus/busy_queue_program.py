@@ -6,6 +6,7 @@ With a queue, it consumes the topic of that name. In any case it obeys the lines
 
     enqueue QUEUE COUNT    half of them in bulk, and half with a short delay. The first of every hundred is large
     declare QUEUE          create a queue
+    hurry                  from now on, its handler returns at once
     withdraw               enqueue, cancel and purge in the queue "withdrawn"
 """
 
@@ -33,6 +34,7 @@ class BusyProgram:
         self._name = name
         self._journal = os.open(journal, os.O_WRONLY | os.O_APPEND)
         self._numbers = count()
+        self._work_s = WORK_S
 
     async def run(self, queue: str = "", style: str = "") -> None:
         async with zc.AsyncBus("campaign") as bus:
@@ -44,6 +46,8 @@ class BusyProgram:
                 match line.split():
                     case ["enqueue", topic, total]:
                         await self._enqueue(bus, topic, int(total))
+                    case ["hurry"]:
+                        self._work_s = (0, 0)
                     case ["withdraw"]:
                         await self._withdraw(bus)
                     case ["declare", name]:
@@ -68,11 +72,11 @@ class BusyProgram:
             await queue.purge()
 
     async def _work_async(self, message: zc.Message[bytes]) -> None:
-        await asyncio.sleep(random.uniform(*WORK_S))
+        await asyncio.sleep(random.uniform(*self._work_s))
         self._note("returned", message.id, message.topic, message.tries)
 
     def _work(self, message: zc.Message[bytes]) -> None:
-        time.sleep(random.uniform(*WORK_S))
+        time.sleep(random.uniform(*self._work_s))
         self._note("returned", message.id, message.topic, message.tries)
 
     async def _fail(self, message: zc.Message[bytes]) -> None:
