@@ -207,6 +207,22 @@ def test_line_is_bounded(shop, monkeypatch):
     assert shop.outcomes_after(1_000, numbers) == ["done"] * 4 + ["Overloaded"]
 
 
+def test_line_is_bounded_in_bytes_and_has_room_again_once_it_is_empty(shop, monkeypatch):
+    monkeypatch.setattr(waiting_line, "BYTES_PER_MEMBER_MAX", 1_500)
+    shop.serve("ab")
+
+    async def ask_with_large_arguments():
+        asked = [ask(shop.pool.services["x"], f"{shop.asked_count} {each}" + "." * 1_000, 0, 0) for each in range(5)]
+        return await asyncio.gather(*asked, return_exceptions=True)
+
+    for _ in range(2):
+        shop.ask("c", 1, then_ms=100)
+        shop.ask("c", 1, then_ms=100)
+        outcomes = shop.cluster.run_on("x", ask_with_large_arguments)
+        assert [each if each == "done" else type(each) for each in outcomes] == ["done"] * 3 + [zc.Overloaded] * 2
+        shop.cluster.run_ms(1_000)
+
+
 def test_burst_of_quick_requests_may_exceed_the_queues_of_all_servers(shop):
     for name in "ab":
         shop.pool.serve(name, work_s=0)
