@@ -553,7 +553,11 @@ class BaseCallback:
     ) -> None: ...
     async def await_call(self, function: Callable[..., object], *arguments: object) -> None: ...
     async def await_for_each(
-        self, reader: TaskReader, function: Callable[[Any], object], traced: Callable[[Any], object]
+        self,
+        reader: TaskReader,
+        function: Callable[[Any], object],
+        traced: Callable[[Any], object],
+        send: Callable[[tuple[Any, ...]], object] | None,
     ) -> bool: ...
 
 @final

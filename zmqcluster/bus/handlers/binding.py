@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from types import MethodType
@@ -155,16 +155,18 @@ class HandlerBinding:
         return on_lagged if method is None else self._notifier(method)
 
     def _notifier(self, method: ServerMethod) -> Callable[..., Any]:
-        async def notify(*arguments: object) -> None:
+        async def notify(*arguments: object, sent: Awaitable[Any] | None = None) -> None:
+            """``sent`` is the first call, if a chain has made that already: see native/bus/call_chain.pxi."""
             pause_s = RETRY_S_MIN
             while True:
-                sent = None
                 try:
-                    sent = method.send_notice(arguments)
+                    if sent is None:
+                        sent = method.send_notice(arguments)
                     await sent
                     return
                 except CALL_ERRORS as error:
                     problem = method.explained(error, sent)
+                sent = None
                 if not self._should_retry(method, problem, is_lasting=pause_s == RETRY_S_MAX):
                     return
                 await asyncio.sleep(pause_s)

@@ -17,6 +17,7 @@ from typing import Any
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.binding import HandlerBinding
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -47,11 +48,10 @@ def prepare_handler(
     plan = SubscriptionPlan(scope, topic, kind, **options)
     check_callback(function, "on", ("message",))
     origin = origin_of(scope, "on", (plan.filters, plan.queue), function, warns_of_doubt=True)
-    is_of_worker = binding.method is not None and binding.method.is_worker
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        handler = MessageHandler(attachment, plan, function, loop, is_of_worker)
+        handler = MessageHandler(attachment, plan, function, loop, binding.method)
         await handlers.start(handler, origin)
         return handler
 
@@ -70,7 +70,7 @@ class MessageHandler(BackgroundCalls):
         plan: SubscriptionPlan,
         function: Callable[[Message[Any]], Any],
         loop: asyncio.AbstractEventLoop | None,
-        is_of_worker: bool,
+        method: ServerMethod | None,
     ) -> None:
         name = f"the handler of {plan.topic!r}"
         super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
@@ -80,7 +80,9 @@ class MessageHandler(BackgroundCalls):
         self._topics = tuple(each.text for each in plan.filters)
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)
-        self._is_of_worker = is_of_worker
+        self._is_of_worker = method is not None and method.is_worker
+        is_chained = method is not None and not method.is_worker and self._callback.runner.is_on_node_loop
+        self._send = method.send_notice if method is not None and is_chained else None
         self._backlog = plan.new_backlog(self._callback)
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
@@ -157,7 +159,7 @@ class MessageHandler(BackgroundCalls):
     async def _read_until_changed(self, reader: TaskReader) -> bool:
         """Return whether further messages may follow."""
         if self._is_async:
-            return await self._callback.await_for_each(reader, self._function, self._call_traced)
+            return await self._callback.await_for_each(reader, self._function, self._call_traced, self._send)
         async for message in reader:  # in virtual time, no thread can wait for messages
             await self._callback.run(self._call_traced, message)
             del message

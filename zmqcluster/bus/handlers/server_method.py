@@ -5,6 +5,7 @@
     the server exited, or was unreachable  ──> ServerFailure
 
 The server's side is in otp/server/handler_calls.py. A request is an ordinary call, which every release understands.
+For ``on`` and ``serve``, native/bus/call_chain.pxi sends most calls, and passes only those that fail to this module.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from zmqcluster.core import (
     BoundCast,
     Call,
     CallMethod,
+    QueuedRequest,
     Scheduler,
     current_scheduler,
 )
@@ -127,7 +129,9 @@ class ServerMethod:
         if is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
             self.send_notice = self._plain_call._send_for_bus
         if self.kind == "stream" and self.owner is not None:
-            self._bound = self._bound._with_opener(call._with(dest, call.name, call.timeout_s, None))
+            self._bound = self._bound._with_opener(self._call)
+        elif self.kind == "stream" and not self._has_own_timeout:  # the stream ends when its reader gives up
+            self._bound = self._bound.within(None)
 
     def _pid_of_owner(self, scheduler: Scheduler, registering_pid: Pid | None) -> Pid:
         if registering_pid is not None and scheduler.server_of(registering_pid) is self.owner:
@@ -177,15 +181,24 @@ class ServerMethod:
             return self._send(self._hidden_call, (packed_gap(arguments[0]),))
         return self._send(self._plain_call, arguments)
 
-    async def answer(self, request: Any, arguments: tuple[Any, ...]) -> Any:
-        """Return the method's result for a service's QueuedRequest, within the time that the request has left."""
+    def chained(self) -> tuple[BoundCall[..., Any], bool] | None:
+        """Return the arguments of a RequestChain. A worker has none, because a call may first have to start it."""
+        return None if self.is_worker else (self._call, self._has_own_timeout)
+
+    async def answer(self, request: QueuedRequest, arguments: tuple[Any, ...]) -> Any:
+        """Call the method for a service's request, within the time that the request has left."""
         call = self._call if self._has_own_timeout else self._call.within(request.time_left_s)
-        sent = None
         try:
             sent = self._send(call, arguments)
+        except CALL_ERRORS as error:
+            raise self.explained(error, None)  # noqa: B904 - the result has its cause
+        return await self.reply_of(request, sent)
+
+    async def reply_of(self, request: QueuedRequest, sent: Awaitable[Any]) -> Any:
+        try:
             return await sent
         except CALL_ERRORS as error:
-            if type(error) is CallTimeout and not self._has_own_timeout and error.timeout_s == call.timeout_s:
+            if type(error) is CallTimeout and not self._has_own_timeout and error.timeout_s == request.time_left_s:
                 raise RequestExpired from error
             raise self.explained(error, sent)  # noqa: B904 - the result has its cause
 

@@ -98,6 +98,7 @@ class ServiceFunction:
 
     takes_streams = False
     passes_request = False  # the function takes the request and a tuple of the arguments
+    chained: tuple[object, bool] | None = None  # see method.py
 
     def __init__(
         self,
@@ -121,13 +122,13 @@ class ServiceFunction:
         self.runner.set_variable(RUNNING_FUNCTION, self)
         self.context = self.runner.context  # each request begins with these variables
         self._errors = CallErrors(name, _signature_of(function), self.takes_streams)
-        self._encoded = EncodedFunction(
+        self.encoded = EncodedFunction(
             name, function, *self._decoders(), self.failure, self._errors.misfit, self.passes_request
         )
         self.runners: dict[object, object] = {}
         self.run: Run = self._run_indirectly
         if self.is_async and self.runner.is_on_node_loop:
-            self.run = self._encoded.await_call
+            self.run = self.encoded.await_call
         self.cancellable_tasks: dict[QueuedRequest, asyncio.Task[Any] | None] = {}
         if is_cancellable:
             self.run = partial(self._run_cancellable, self.run)
@@ -147,7 +148,7 @@ class ServiceFunction:
     def _run_indirectly(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
         if not self.is_async and begun is None:
             return self._run_in_thread(request)
-        calling = self._encoded.await_call(request, begun)
+        calling = self.encoded.await_call(request, begun)
         if self.runner.is_on_node_loop:
             return calling
         coroutine = _awaited(calling)
@@ -177,7 +178,7 @@ class ServiceFunction:
     def call_in_thread(self, request: QueuedRequest) -> Outcome | Awaitable[Any]:
         """Call a plain function, in one of the runner's threads."""
         try:
-            return self.runner.call_in_thread(self.context.copy(), self._encoded.call, request)
+            return self.runner.call_in_thread(self.context.copy(), self.encoded.call, request)
         except BaseException as error:
             return self.failure(error)
 

@@ -98,7 +98,7 @@ class ServiceGenerator(ServiceFunction):
         """In a thread, because a decorator may block. No code of a generator runs yet."""
         request.begin_in_thread()
         try:
-            result = self._encoded.begin_stream(request)
+            result = self.encoded.begin_stream(request)
         except BaseException as error:
             return self._errors.explained(error, len(request.arguments) - 1)
         if isinstance(result, Iterator | AsyncGenerator):

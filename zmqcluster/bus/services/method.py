@@ -25,6 +25,13 @@ HANDED_BACK = "the service %r hands its requests back to their callers, which re
 
 
 class ServiceMethod(ServiceFunction):
+    """A ServiceTask makes most of its calls in a chain: see native/bus/call_chain.pxi.
+
+    Attributes:
+        chained: The arguments of that chain, or None if every request needs its task.
+        reply_of: Awaits the call that has ended a chain.
+    """
+
     passes_request = True
 
     def __init__(
@@ -39,6 +46,9 @@ class ServiceMethod(ServiceFunction):
         super().__init__(name, function, concurrency, loop, is_cancellable)
         self._method = method
         self._warnings = RateLimit()
+        self.reply_of = method.reply_of
+        if self.runner.is_on_node_loop and not is_cancellable:
+            self.chained = method.chained()
 
     def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> Failure:
         if isinstance(error, RequestExpired):

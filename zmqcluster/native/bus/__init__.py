@@ -34,6 +34,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     decoder.pxi           decodes a payload, and checks its type
     reader.pxi            the iterators of a subscription
     handler_calls.pxi     calls the handler of ``on`` with each message
+    call_chain.pxi        calls a server's method for one message or request after another, without a task
 
 The bytes on a connection are written by connection/broadcast_links.pxi, and read by incoming_broadcasts.pxi.
 

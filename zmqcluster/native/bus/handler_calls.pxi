@@ -91,7 +91,7 @@ cdef class BaseCallback:
                     result = function(message)
                 finally:
                     PyContext_Exit(context)
-                if getpid() != process_id:
+                if reader.outbox.is_retired and getpid() != process_id:     # a fork retires the outbox
                     return
                 if result is not None:
                     self._finish_in_thread(result)
@@ -117,25 +117,42 @@ cdef class BaseCallback:
         finally:
             BaseCallback.on_call_ended(self, began_s)
 
-    async def await_for_each(self, TaskReader reader not None, function, traced):
+    async def await_for_each(self, TaskReader reader not None, function, traced, send):
         """As ``call_for_each``, for an async function.
+
+        If ``function`` stands for a server's method, ``send`` may be what sends that call for a tuple of arguments.
+        ``function`` then gets only the messages whose calls have failed, with the call as ``sent`` if there is one.
 
         Return False after the last message, or True as soon as a call has cancelled the task or changed its variables.
         """
         task = asyncio.current_task()
         cancelling = task.cancelling
         cdef list variables = [each for each in PyContext_CopyCurrent().items() if each[0] is not RUNNING_CALL]
+        cdef MessageChain chain = None if send is None else MessageChain(self, reader, send, task)
+        message = reader.take_in_turn()
         while True:
-            message = reader.take_in_turn()
             if not is_message(reader, message):
                 try:
                     message = await reader._read_after(message, FOREVER)
                 except StopAsyncIteration:
                     return False
+            sent = None
+            if chain is not None:
+                chain.item, message = message, None
+                try:
+                    sent = await chain.until_end()
+                finally:
+                    self.running = None
+                chain.item, message = None, chain.item
+                if not is_message(reader, message):
+                    continue
             began_s = self.clock()
             RUNNING_CALL.set(self.begin_call(began_s, task))
             try:
-                result = (function if tracer is None else traced)(message)
+                if sent is None:
+                    result = (function if tracer is None else traced)(message)
+                else:
+                    result = function(message, sent=sent)
                 if PyCoro_CheckExact(result) or inspect.isawaitable(result):
                     result = await result
                 if result is not None:
@@ -144,9 +161,10 @@ cdef class BaseCallback:
                 self.on_task_error(task, error)
             finally:
                 BaseCallback.on_call_ended(self, began_s)
-            message = result = None
+            message = result = sent = None
             if cancelling() or have_variables_changed(variables):
                 return True
+            message = reader.take_in_turn()
 
     cdef int on_task_error(self, object task, object error) except -1:
         if isinstance(error, (GeneratorExit, KeyboardInterrupt)):
@@ -155,6 +173,39 @@ cdef class BaseCallback:
             raise error
         self._log_failure(error)
         return 0
+
+
+@cython.final
+cdef class MessageChain(CallChain):
+    """Passes the messages that are ready to a server's method."""
+    cdef BaseCallback callback
+    cdef TaskReader reader
+    cdef object send
+    cdef object task
+    cdef object item                    # what the reader has returned last. The task handles it after the chain
+    cdef object began_s
+
+    def __cinit__(self, BaseCallback callback not None, TaskReader reader not None, send, task):
+        self.scheduler = require_scheduler("a call")
+        self.callback = callback
+        self.reader = reader
+        self.send = send
+        self.task = task
+
+    cdef Call send_next(self):
+        if tracer is not None or not is_message(self.reader, self.item):
+            return None
+        self.began_s = self.callback.clock()
+        self.callback.begin_call(self.began_s, self.task)
+        try:
+            return <Call?>self.send((self.item,))
+        except Exception:               # nothing was sent. The task tries again, and handles the error
+            return None
+
+    cdef bint on_reply(self, object reply) except -1:
+        BaseCallback.on_call_ended(self.callback, self.began_s)
+        self.item = self.reader.take_in_turn()
+        return True
 
 
 cdef bint have_variables_changed(list variables) except -1:

@@ -129,7 +129,15 @@ cdef class ServiceTask:
         run_function = function.run
         first_context = function.context
         cancelling = asyncio.current_task().cancelling
+        cdef RequestChain chain = None
+        if function.chained is not None:
+            chain = RequestChain(self, function.encoded, until_s, *function.chained)
         while self.request is not None:
+            if chain is not None:
+                sent = await chain.until_end()
+                if self.request is None:
+                    return
+                begun = None if sent is None else function.reply_of(self.request, sent)
             outcome = await run_function(self.request, begun)
             caller = self.request.caller
             self.queue.finish(self.request)
@@ -142,3 +150,49 @@ cdef class ServiceTask:
             is_unchanged = not cancelling() and zc_are_contexts_equal(<PyObject*>context, <PyObject*>first_context)
             if is_async and is_unchanged and clock_s(self.queue.scheduler) < until_s:
                 self.request = self.queue.take()
+
+
+@cython.final
+cdef class RequestChain(CallChain):
+    """Passes the requests of ``work`` to a server's method, until the time ``until_s``.
+
+    Args:
+        has_own_timeout: the timeout of ``method`` applies, instead of the time that a request has left.
+    """
+    cdef ServiceTask work
+    cdef EncodedFunction encoded
+    cdef double until_s
+    cdef BoundCall method
+    cdef bint has_own_timeout
+
+    def __cinit__(self, ServiceTask work not None, EncodedFunction encoded not None, double until_s,
+                  BoundCall method not None, bint has_own_timeout):
+        self.scheduler = work.queue.scheduler
+        self.work = work
+        self.encoded = encoded
+        self.until_s = until_s
+        self.method = method
+        self.has_own_timeout = has_own_timeout
+
+    cdef Call send_next(self):
+        cdef QueuedRequest request = self.work.request
+        if request is None or tracer is not None:
+            return None
+        timeout_s = self.method.timeout_s if self.has_own_timeout else request.time_left_s
+        try:
+            return self.method.send_for_bus_within(self.encoded.decoded(request, request.arguments), timeout_s)
+        except Exception:               # nothing was sent. The task tries again, and handles the error
+            return None
+
+    cdef bint on_reply(self, object reply) except -1:
+        cdef QueuedRequest request = self.work.request
+        try:
+            outcome = encode_declaring(reply)
+        except Exception:               # the task tries again, and handles the error
+            return False
+        self.work.queue.finish(request)
+        self.work.request = None
+        request.caller.reply(outcome)
+        if clock_s(self.scheduler) < self.until_s:
+            self.work.request = self.work.queue.take()
+        return True

@@ -33,10 +33,13 @@ cdef class BoundCall:
         return self.send(arguments, keywords if keywords else None)
 
     cdef inline Call send(self, tuple arguments, dict keywords):
+        return self.send_within(arguments, keywords, self.timeout_s)
+
+    cdef inline Call send_within(self, tuple arguments, dict keywords, object timeout_s):
         name = self.name
         if self.once_key is not None:
             name, arguments = "@once", (name, self.once_key, *arguments)
-        return call_to(require_scheduler("a call"), self.dest, arguments, self.timeout_s, name, keywords, self.number)
+        return call_to(require_scheduler("a call"), self.dest, arguments, timeout_s, name, keywords, self.number)
 
     def within(self, timeout_s):
         """Return the same method with another timeout in seconds; None waits forever."""
@@ -55,8 +58,22 @@ cdef class BoundCall:
         return bound
 
     def _send_for_bus(self, tuple arguments not None):
-        """Send a call that fails with NoProcessError if a server of this node exits before it takes the call."""
-        cdef Call call = self.send(arguments, None)
+        """Send a call for a handler of a Bus, which needs to know whether a call that fails may have started.
+
+        The call fails with NoProcessError if a server of this node exits before it takes the call. While the server's
+        node is not connected, nothing is sent: such a call would fail later, with an error that leaves this open.
+        """
+        return self.send_for_bus_within(arguments, self.timeout_s)
+
+    cdef Call send_for_bus_within(self, tuple arguments, object timeout_s):
+        cdef Scheduler scheduler = require_scheduler("a call")
+        cdef PeerConnection connection
+        dest = self.dest if is_resolved(self.dest) else whereis_or_error(self.dest)[0]
+        if dest is not None and is_remote(scheduler, dest):
+            connection = connection_for(scheduler, dest)    # which begins to connect
+            if connection is not None and connection.status != UP:
+                raise NoConnectionError(node_of(dest), "it is not connected yet")
+        cdef Call call = self.send_within(arguments, None, timeout_s)
         call.is_of_bus = 1
         return call
 

@@ -1,6 +1,8 @@
 """Each stored message changes the state of a durable server exactly once."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -125,3 +127,28 @@ def test_message_that_always_ends_its_worker_becomes_a_dead_letter(world):
     world.enqueue("x")
     world.pass_s(30)
     assert world.store.tasks() == {"x": "failed"}
+
+
+def test_message_from_a_restored_backup_of_the_queue_changes_nothing(world):
+    world.supervise("b", ledgers)
+    world.run("b", consume(world, ledgers["main"].book).stop)
+    world.enqueue("x")
+    with closing(sqlite3.connect(":memory:")) as backup:
+        world.store._queues.backup(backup)
+        consumer = consume(world, ledgers["main"].book)
+        world.pass_s(5)
+        world.run("b", consumer.stop)
+        backup.backup(world.store._queues)
+    assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({"x": "waiting"}, 1)
+    consume(world, ledgers["main"].book)
+    world.pass_s(5)
+    assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({}, 1)
+
+
+def test_later_message_with_an_expired_id_is_counted(world):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].book)
+    for _ in range(2):
+        world.enqueue("x", keep_s=1, timeout_s=1)
+        world.cluster.eventually(lambda: not world.store.ids(), 200_000, step_ms=1_000)
+    assert world.run("b", ledgers["main"].read) == 2

@@ -1,5 +1,6 @@
 """A server's decorated method as the handler of ``on``, ``serve``, ``consume`` and ``watch_programs``."""
 
+import asyncio
 from functools import partial
 
 import pytest
@@ -177,3 +178,65 @@ def test_stop_inside_the_server_does_not_wait_for_its_mailbox(world, form, verb)
     with pytest.raises(zc.NoMember):
         world.request("too late")
     assert world.values() == ["in the mailbox"]
+
+
+@main_forms
+def test_stream_waits_for_a_busy_server_as_long_as_its_reader_does(world, form):
+    till = world.register(form, lambda till, bus: bus.serve("count", till.count))
+
+    async def read():
+        async with world.buses["a"].stream("count", {"cents": 2}, timeout_s=20) as items:
+            return [item async for item in items]
+
+    world.cluster.spawn("b", till.answer.within(None), 8.0)
+    assert world.run("a", read) == [0, 1]
+
+
+@main_forms
+def test_failed_calls_in_a_burst_disturb_neither_the_order_nor_the_other_messages(world, caplog, form):
+    world.register(form, lambda till, bus: asyncio.gather(bus.on("t", till.take), bus.serve("s", till.answer)))
+    values = ["refuse" if number % 100 == 50 else str(number) for number in range(300)]
+
+    async def send():
+        for value in values:
+            await world.buses["a"].publish("t", value)
+        await asyncio.sleep(10)
+        return await asyncio.gather(*[world.buses["a"].request("s", each) for each in values], return_exceptions=True)
+
+    outcomes = world.run("a", send)
+    assert world.values() == values * 2
+    assert [isinstance(each, zc.RemoteError) for each in outcomes] == [each == "refuse" for each in values]
+    assert caplog.text.count("has raised an exception, and continues") == 3
+
+
+def test_reply_that_cannot_be_encoded_fails_only_its_request(world):
+    class Maker(zc.GenServer):
+        @zc.call
+        def make(self, is_plain):
+            world.seen.append(is_plain)
+            return 1 if is_plain else object()
+
+    world.run("b", world.buses["b"].serve, "s", world.run("b", Maker.start).make)
+    with pytest.raises(zc.RemoteError, match="cannot be"):
+        world.request(False)
+    assert (world.request(True), world.seen) == (1, [False, True])
+
+
+@pytest.mark.parametrize("fault", ["cut", "stall"])
+def test_messages_wait_while_the_node_of_the_server_is_unreachable(world, fault):
+    world.register("remote name", lambda till, bus: bus.on("t", till.note))
+    world.cluster.cut("ab", "c") if fault == "cut" else world.cluster.stall("c")
+    world.cluster.eventually(lambda: len(world.cluster.peers()[world.name_of("b")]) == 1, 120_000, step_ms=500)
+    world.publish(*"xyz", every_ms=20_000)
+    world.cluster.heal() if fault == "cut" else world.cluster.resume("c")
+    world.cluster.eventually(lambda: world.values() == list("xyz"), 60_000, step_ms=500)
+
+
+def test_stop_waits_for_a_slow_method_only_until_its_deadline(world, caplog):
+    world.register("name", lambda till, bus: bus.on("t", till.note))
+    world.publish(100.0, "never")
+    world.pass_s(1)
+    world.run("b", world.registration.stop)
+    world.pass_s(120)
+    assert world.values() == [100.0]
+    assert "1 more were not handled" in caplog.text
