@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.harness.contender import serve
-from benchmarks.plan import AGES, BACKLOGS, BUSY, GROWTH, MEASURES, STORES
+from benchmarks.plan import AGES, BACKLOGS, BUSY, GROWTH, HANDLER_GOALS, MEASURES, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -24,6 +24,7 @@ FIXED_GOALS = {
     "follow.latency_calls": 3.0,
     "follow.many_logs_mb": 200.0,
     "follow.one_log_mb": 200.0,
+    **HANDLER_GOALS,
     "index.find_thread_sqlite": INDEX_GOALS["find_plain"],
     "index.unmoved_sqlite": 1.1,
     "jobs.signal_commits": 4.0,

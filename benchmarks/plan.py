@@ -161,6 +161,15 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     idle_shape("crowd", "released", ("idle_cpu", "script_cpu_ms")),
 ]
 
+HANDLER_GOALS = {  # a receiver's CPU time, over that of a loop over a subscription, or of an async service
+    "handlers.on": 1.4,
+    "handlers.on_async": 1.4,
+    "handlers.on_method": 2.0,
+    "handlers.serve_method": 1.0,
+}
+
+MEASURES += [Measure(name, TIME, "x", ("goal",), row_s=15.0) for name in HANDLER_GOALS]
+
 AGES = ("routing.age_ms", "routing.age_later_ms")
 
 MEASURES += [  # with routed=True

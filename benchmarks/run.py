@@ -98,6 +98,7 @@ MODULES = {
     ("growth", "empty_store"): "benchmarks.queues.growth_empty",
     ("channels", OURS): "benchmarks.channels.channels_ours",
     ("channels", "redis"): "benchmarks.channels.channels_redis",
+    ("handlers", OURS): "benchmarks.bus.handlers_ours",
     ("routing", OURS): "benchmarks.routing.routing_ours",
     ("balancing", OURS): "benchmarks.balancing.balancing_ours",
     ("balancing", "pyzmq"): "benchmarks.balancing.balancing_pyzmq",
