@@ -59,6 +59,13 @@ class Stamped:
         self.time_s = time_s
         self._headers = headers
 
+    def _set_stamps(self, number: int | None, time_s: float | None, headers: dict[str, str], *stored: Any) -> None:
+        """Restore the attributes of a message that was sent to a server. ``stored`` is its id and its tries."""
+        self.number = number
+        self.time_s = time_s
+        self._headers = headers
+        self._id, self._tries = stored
+
 
 @dataclass(slots=True)
 class Message(Stamped, Generic[T]):

@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 
-__all__ = ["HandlerRunner", "finished", "is_unfinished", "result_of_thread"]
+__all__ = ["HandlerRunner", "finished", "result_of_thread"]
 
 T = TypeVar("T")
 
@@ -74,13 +74,8 @@ class HandlerRunner:
         self.threads.shutdown()
 
 
-def is_unfinished(result: object) -> bool:
-    """Return whether a handler's result stands for work in progress, as that of ``executor.submit`` does."""
-    return result is not None and (isinstance(result, Future) or inspect.isawaitable(result))
-
-
 async def finished(result: Any) -> Any:
-    """Wait for an unfinished result, and for any coroutine or future that it produces in turn."""
+    """Wait for an awaitable or a future that a handler has returned, and for any that this produces in turn."""
     while True:
         result = await (asyncio.wrap_future(result) if isinstance(result, Future) else result)
         if result is None or not (inspect.iscoroutine(result) or isinstance(result, Future | asyncio.Future)):

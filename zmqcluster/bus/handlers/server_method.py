@@ -91,6 +91,7 @@ class ServerMethod:
     Attributes:
         name: For errors and the log, as in "Ledger.book".
         owner: The server's state if this is a method of ``self``, otherwise None.
+        raises: The exceptions that the method has declared.
         has_wrong_node: Whether the Bus has a node of its own, on which the server's name means nothing.
         send_notice: Sends the arguments of ``on`` or ``watch_programs``. Its errors are for ``explained``.
     """
@@ -105,7 +106,7 @@ class ServerMethod:
         self.send_notice: Callable[[tuple[Any, ...]], Awaitable[Any]] = self._send_packed
         self._bound = bound
         self._function = declared.function
-        self._raises = getattr(declared, "raises", ())
+        self.raises = getattr(declared, "raises", ())
         self._durable = target.server_class._durable
         self._call = target.call
         self._send = target.call_worker or BoundCall._send_for_bus
@@ -251,7 +252,7 @@ class ServerMethod:
             return type(sent) is Call and error.dest in (self.dest, sent.destination())
         if isinstance(error, NoSuchMethod):  # during a deploy, the server's node may still run another version
             return error.method in (self._call.name, self._hidden_name)
-        return isinstance(error, NOT_TAKEN) and not isinstance(error, self._raises)
+        return isinstance(error, NOT_TAKEN) and not isinstance(error, self.raises)
 
     def _advice(self, cause: object) -> str:
         scheduler = current_scheduler()

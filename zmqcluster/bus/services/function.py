@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from functools import partial
 from inspect import Parameter, Signature
 from typing import Any
+from weakref import WeakSet
 
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.services.function_kinds import may_be_async
@@ -93,6 +94,7 @@ class ServiceFunction:
             awaits it for the encoded result, or the caller's error.
         runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
             member removes that.
+        declared_failures: the outcomes that a server's method has declared. They are counted, but not logged.
         cancellable_tasks: the task of each running request, if the function is cancellable.
     """
 
@@ -115,6 +117,8 @@ class ServiceFunction:
         self.is_cancellable = is_cancellable
         self.takes_requests = True
         self._is_closed = False
+        self._declared: tuple[type[Exception], ...] = ()
+        self.declared_failures: WeakSet[RemoteError] = WeakSet()
         self._function = function
         self.is_async = inspect.iscoroutinefunction(function)
         self._scheduler = current_scheduler()
@@ -186,7 +190,14 @@ class ServiceFunction:
         """Return what the caller gets for ``error``. With ``arguments``, it is that of a call with these."""
         if arguments is not None:
             error = self._errors.explained(error, len(arguments))
-        return remote_error(self._scheduler.node, self.name, error)
+        failure = remote_error(self._scheduler.node, self.name, error)
+        if isinstance(error, self._declared):
+            self.declared_failures.add(failure)
+        return failure
+
+    def declare(self, errors: tuple[type[Exception], ...]) -> None:
+        """The function stands for a server's method with these in ``raises=``."""
+        self._declared = errors
 
     def end_streams(self) -> None:
         """Give the readers ``ServerExited``, and close the generators. Only a generator function has any."""

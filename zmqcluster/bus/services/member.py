@@ -299,4 +299,5 @@ class ServiceMember(SystemServer):
             return
         self.failed_count += 1
         caller.reply(outcome.args)
-        self._log.add(outcome)
+        if outcome not in self._function.declared_failures:
+            self._log.add(outcome)

@@ -218,6 +218,8 @@ class Services:
         else:
             served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
             served = served_class(name, function, concurrency, loop, cancellable)
+        if method is not None:
+            served.declare(method.raises)
         await start_for_node(self._groups)
         member = await start_server(ServiceMember, (served, self._groups), {})
         server = Server(self._scope, self._groups, served, member, self._stop_s, method)

@@ -72,7 +72,7 @@ def unpacked_arguments(arguments: tuple[Any, ...]) -> tuple[Any, ...]:
     if packed[0] == "gap":
         return (lagged_of("pubsub", packed[1], packed[2], Gap(*packed[3:6])),)
     message = Message(*packed[1:5])
-    message.number, message.time_s, message.headers, message.id, message.tries = packed[5:10]
+    message._set_stamps(*packed[5:10])
     return (message,)
 
 

@@ -109,11 +109,12 @@ def test_request_that_expires_in_the_mailbox_does_not_run(world, caplog, caller)
 
 
 @main_forms
-def test_declared_exception_fails_the_request_and_any_other_crashes_the_server(world, form):
+def test_declared_exception_fails_the_request_and_any_other_crashes_the_server(world, caplog, form):
     world.register(form, lambda till, bus: bus.serve("s", till.answer))
     with pytest.raises(zc.RemoteError, match="KeyError"):
         world.request("refuse")
     assert world.request("life") == 0
+    assert caplog.text == ""
     with pytest.raises(zc.RemoteError, match="ZeroDivisionError"):
         world.request("crash")
     assert world.request("life") == 1
@@ -240,3 +241,21 @@ def test_stop_waits_for_a_slow_method_only_until_its_deadline(world, caplog):
     world.pass_s(120)
     assert world.values() == [100.0]
     assert "1 more were not handled" in caplog.text
+
+
+def test_declared_exception_of_a_stream_reaches_its_reader_and_not_the_log(world, caplog):
+    class Archive(zc.GenServer):
+        @zc.stream(raises=KeyError)
+        async def pages(self):
+            yield 1
+            raise KeyError("no further page")
+
+    async def read():
+        async with world.buses["a"].stream("s") as items:
+            return [item async for item in items]
+
+    world.run("b", world.buses["b"].serve, "s", world.run("b", Archive.start).pages)
+    with pytest.raises(zc.RemoteError, match="no further page"):
+        world.run("a", read)
+    world.pass_s(1)
+    assert caplog.text == ""
