@@ -20,7 +20,7 @@ from socketio import PubSubManager  # type: ignore[import-untyped]
 from socketio.async_pubsub_manager import AsyncPubSubManager  # type: ignore[import-untyped]
 from socketio.packet import Packet  # type: ignore[import-untyped]
 
-from zmqcluster.bus.asynchronous import AsyncBus
+from zmqcluster.bus.asynchronous import AsyncBus, use_from_threads
 from zmqcluster.bus.blocking import Bus
 from zmqcluster.errors import ConfigError
 
@@ -141,6 +141,7 @@ class AsyncManager(BusBackend, AsyncPubSubManager):  # type: ignore[misc]
     ) -> None:
         super().__init__(channel=scope, write_only=write_only, logger=logger, json=json)
         self.bus = AsyncBus(scope, **settings)
+        use_from_threads(self.bus)  # synchronous routes and tasks emit with ``asyncio.run``
         self.thread: asyncio.Task[None] | None = None  # the listener, which the base class assigns
 
     def set_server(self, server: Any) -> None:

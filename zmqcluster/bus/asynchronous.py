@@ -54,7 +54,7 @@ else:
     # For ``get_type_hints``: a script without stored queues or a supervisor does not import their modules.
     AsyncStoredQueue = ChildSpec = Any
 
-__all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops"]
+__all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops", "use_from_threads"]
 
 T = TypeVar("T")
 
@@ -112,7 +112,7 @@ class AsyncBus:
         return f"AsyncBus({self.scope!r})"
 
     async def __aenter__(self) -> Self:
-        self._lifetime.begin_block()
+        self._lifetime.begin_async_block()
         try:
             await self._lifetime.async_attachment()
         except BaseException:
@@ -297,7 +297,7 @@ class AsyncBus:
         return await self._start_handler(prepare_handler(self.scope, topic, binding, kind, options))
 
     async def _start_handler(self, start: Callable[..., Coroutine[Any, Any, BackgroundCalls]]) -> AsyncHandler:
-        attachment = await self._lifetime.attachment_to_receive()
+        attachment = await self._lifetime.attachment_for_handler()
         starting = partial(start, attachment, asyncio.get_running_loop())
         return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
 
@@ -465,7 +465,7 @@ class AsyncBus:
     async def _serve(
         self, function: Callable[..., object], start: Callable[..., Coroutine[Any, Any, Server]]
     ) -> AsyncService:
-        attachment = await self._lifetime.attachment_to_receive()
+        attachment = await self._lifetime.attachment_for_handler()
         loop = None
         if asyncio.get_running_loop() is not attachment.portal.loop:
             loop = asyncio.get_running_loop()
@@ -582,6 +582,11 @@ class AsyncBus:
 async def attachment_of(bus: AsyncBus) -> BusAttachment:
     """Return the open attachment of ``bus``, for the gateway and the channel layer."""
     return await bus._lifetime.async_attachment()
+
+
+def use_from_threads(bus: AsyncBus) -> None:
+    """Before its start: a loop outside the main thread may end after one call, so it gets no node just for sending."""
+    bus._lifetime.expect_threads()
 
 
 def use_across_loops(bus: AsyncBus) -> None:

@@ -178,6 +178,10 @@ class Portal:
         if self.error is not None:
             wake()
 
+    def has_callers(self) -> bool:
+        """Return whether anything would have to be told of the end of the Bus."""
+        return bool(self.requests or self._waiters)
+
     def forget_at_end(self, wake: Callable[[], None]) -> None:
         self._waiters.pop(wake, None)
 

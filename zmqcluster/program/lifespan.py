@@ -3,6 +3,9 @@
     startup:   enter the block ──> the application's own startup, if it has a lifespan
     shutdown:  the application's own shutdown ──> leave the block
 
+An application without a lifespan says so by raising an exception before it reads the startup event. A later exception
+fails the server's startup.
+
 A client skips the application's own lifespan, as it has in each release, unless that is the lifespan of a Bus.
 """
 
@@ -27,6 +30,10 @@ Block = Callable[[], AbstractAsyncContextManager[object]]
 STARTED = "lifespan.startup.complete"
 
 _wrapped_by_bus: WeakSet[AsgiApplication] = WeakSet()
+
+
+class NoLifespan(UsageError):
+    """Raised into an application that treats the lifespan as if it were a request."""
 
 
 def with_lifespan(application: AsgiApplication, block: Block, *, is_of_bus: bool = True) -> AsgiApplication:
@@ -77,21 +84,22 @@ class Lifespan:
         try:
             await application(scope, self._receive, self._send)
         except Exception as error:
-            if self._has_replied:
+            has_begun_startup = self._has_read_startup and not isinstance(error, NoLifespan)
+            if self._has_replied or has_begun_startup:
                 raise
             log.info("the wrapped application has no lifespan: %r", error)  # ASGI has it say so by an exception
 
     async def _receive(self) -> Any:
         if self._has_read_startup:
             if not self._has_replied:
-                raise UsageError("the application has not answered lifespan.startup")
+                raise NoLifespan("the application has not answered lifespan.startup")
             self._event = await self._receive_from_server()
         self._has_read_startup = True
         return self._event
 
     async def _send(self, reply: Any) -> None:
         if not reply["type"].startswith("lifespan."):
-            raise UsageError(f"the application has answered an event of the lifespan with {reply['type']}")
+            raise NoLifespan(f"the application has answered an event of the lifespan with {reply['type']}")
         self._has_replied = True
         if reply["type"] == STARTED:
             await self._send_to_server(reply)

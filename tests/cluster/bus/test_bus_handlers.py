@@ -134,3 +134,25 @@ def test_ctrl_c_during_the_close_cuts_a_hung_handler_off(start, queue):
     program.send_signal(signal.SIGINT)
     assert "is cut off during a message" in program.stderr.read()
     assert program.wait() != -signal.SIGALRM
+
+
+def test_end_of_the_loop_gives_up_only_on_a_handler_that_waits_for_a_cancelled_task(start):
+    source = """
+        from zmqcluster.bus.handlers import message_handler
+        message_handler.STRANDED_S = 0.05
+        bus = zc.AsyncBus("f")
+        async def slow(message):
+            await asyncio.sleep(0.3)
+            print(message.value)
+        async def main():
+            unread = asyncio.Queue(1)
+            await bus.on("t", unread.put)
+            await bus.on("t", slow)
+            for number in range(3):
+                await bus.publish("t", number)
+        asyncio.run(main())
+    """
+    printed, logged = start(source).communicate()
+    assert printed.split() == ["0", "1", "2"]
+    assert logged.count("waits for an asyncio queue or event") == 1
+    assert "1 more messages were not handled" in logged

@@ -201,3 +201,65 @@ def test_async_service_ends_with_its_loop_on_a_kept_node(start: Start) -> None:
         print({zc.Bus("f").request("age") for _ in range(10)})
     """
     assert output(start(source)) == "{'new'}"
+
+
+@pytest.mark.parametrize("wraps", [True, False], ids=["wrapped AsyncBus", "manager of Socket.IO"])
+def test_node_outlives_the_temporary_loop_of_a_synchronous_route(start: Start, wraps: bool) -> None:
+    """The route is the first caller, and its loop ends while the web server's loop is subscribed."""
+    source = f"""
+        from zmqcluster.adapters.socketio import AsyncManager
+        bus = zc.AsyncBus("f") if {wraps} else AsyncManager("f").bus
+        has_started, has_subscribed = threading.Event(), threading.Event()
+        async def route():
+            await bus.publish("n", 0)
+            has_started.set()
+            await asyncio.to_thread(has_subscribed.wait)
+            await bus.publish("n", 1)
+        async def serve(*_):
+            thread = asyncio.create_task(asyncio.to_thread(asyncio.run, route()))
+            await asyncio.to_thread(has_started.wait)
+            async with bus.subscribe("n") as messages:
+                has_subscribed.set()
+                await thread
+                await bus.publish("n", 2)
+                print([(await messages.get()).value for _ in range(2)])
+        async def web_server():
+            events = asyncio.Queue()
+            events.put_nowait({{"type": "lifespan.startup"}})
+            async def on_reply(reply):
+                if reply["type"] == "lifespan.startup.complete":
+                    await serve()
+                    events.put_nowait({{"type": "lifespan.shutdown"}})
+            await bus.wrap(lambda *_: asyncio.sleep(0))({{"type": "lifespan"}}, events.get, on_reply)
+        asyncio.run(web_server() if {wraps} else serve())
+    """
+    assert output(start(source)) == "[1, 2]"
+
+
+def test_settings_of_a_bus_inside_of_run(start: Start) -> None:
+    """A child may repeat the node's settings. Other settings are refused for a child, and else cause one warning."""
+    source = """
+        store = os.environ["HOME"] + "/store.db"
+        async def node_of(bus):
+            async with bus.subscribe("n") as messages:
+                await bus.publish("n", 1)
+                return (await messages.get()).publisher
+        async def main():
+            equal = zc.AsyncBus("f", store=store, topologies=[zc.Local()])
+            await zc.Supervisor.start_link([equal])
+            print(await node_of(equal))
+            other = zc.AsyncBus("g", store=store, topologies=[zc.Local(interval_s=1)], cluster="other")
+            try:
+                await zc.Supervisor.start([other])
+            except zc.ClusterError as error:
+                print(error)
+            for _ in range(2):
+                async with other:
+                    assert await node_of(other) != "app@127.0.0.1"
+        zc.run(main, name="app@127.0.0.1", topologies=[zc.Local()], store=store)
+    """
+    printed, logged = start(source).communicate()
+    node, refusal = printed.split("\n", 1)
+    assert node == "app@127.0.0.1"
+    assert "its arguments topologies=, cluster= differ" in refusal
+    assert logged.count("starts a second node in this program, because it has the arguments store=, topologies=") == 1

@@ -34,6 +34,8 @@ class BackgroundCalls(ABC):
         stop_s: the time that it gets at ``stop``.
     """
 
+    MAY_OUTLAST = False  # whether it may keep taking work while a Background stops its workers
+
     def __init__(
         self, scope: str, name: str, portal: Portal, loop: asyncio.AbstractEventLoop | None, stop_s: float
     ) -> None:

@@ -13,12 +13,15 @@ from concurrent.futures import Future
 from functools import partial
 from math import inf
 from typing import Any
+from weakref import WeakSet
 
 from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
+from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.workers_node import CALL_WATCHERS
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
 
@@ -39,6 +42,12 @@ class Handlers:
         self._scope = scope
         self._flush_outbox = flush_outbox
         self._running: dict[BackgroundCalls, None] = {}
+        self._using_workers: WeakSet[BackgroundCalls] = WeakSet()
+        current_scheduler().node_local.setdefault(CALL_WATCHERS, WeakSet()).add(self)
+
+    def on_call_to_other_node(self) -> None:
+        """Note the handler that is calling ``run`` of a Background or a client, if any."""
+        self._using_workers.update(each for each in self._running if each.is_calling())
 
     async def start(self, calls: BackgroundCalls, origin: Origin | None) -> None:
         self._running[calls] = None
@@ -64,19 +73,28 @@ class Handlers:
         return [each for each in self.running() if each.needs_caller()]
 
     async def stop(self, limit_s: float, *, keeps_own: bool = False) -> None:
-        """With ``keeps_own``, they go on handling the messages of their own node, unless their time is over."""
+        """Stop the handlers, or with ``keeps_own`` only let them finish before the workers of another node stop.
+
+        In that case they go on handling the messages of their own node, unless their time is over. A handler that has
+        never called those workers also keeps hearing other programs, because a server's ``terminate`` may need that.
+        """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
         for each in self._running:
             each.on_bus_closing()
-        await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in self._running])
-        await self._finish_chains(until_s)
+        hearing = {each for each in self._running if keeps_own and each.MAY_OUTLAST and each not in self._using_workers}
+        await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in self._running if each not in hearing])
+        if endless := [each.name for each in await self._finish_chains(until_s) if each not in hearing]:
+            log.warning(ENDLESS, self._scope, ", ".join(endless))
         if keeps_own and loop.time() < until_s:
             return
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in self._running])
 
-    async def _finish_chains(self, until_s: float) -> None:
-        """Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload."""
+    async def _finish_chains(self, until_s: float) -> list[BackgroundCalls]:
+        """Return the handlers that keep getting messages.
+
+        Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload.
+        """
         loop = asyncio.get_running_loop()
         self._flush_outbox()
         last_count = inf
@@ -87,11 +105,11 @@ class Handlers:
             self._flush_outbox()
             arrived = {each: each.arrived_count - count for each, count in before.items() if each.arrived_count > count}
             if not arrived:
-                return
+                break
             if stage >= len(before) and sum(arrived.values()) > last_count:
                 break
             last_count = sum(arrived.values())
-        log.warning(ENDLESS, self._scope, ", ".join(each.name for each in arrived))
+        return list(arrived)
 
     def cut_off(self) -> None:
         for each in list(self._running):

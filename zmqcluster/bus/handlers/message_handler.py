@@ -27,6 +27,7 @@ from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionP
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
+from zmqcluster.runtime.introspection import wait_for_other_task
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
@@ -34,7 +35,13 @@ __all__ = ["prepare_handler"]
 
 log = logging.getLogger("zmqcluster.bus")
 
+STRANDED_S = 2.0  # for so long, another handler or a thread may still end the wait: see ``_wait_unless_stranded``
+
 CUT_OFF = "%s is cut off during a message, because the time for its stop is over. %d more were not handled"
+STRANDED = (
+    "%s is cancelled, because it waits for an asyncio queue or event after asyncio.run has cancelled all other tasks. "
+    "%d more messages were not handled. Close the Bus before those tasks end, as with `async with bus:`"
+)
 NO_READER = "%s has ended, because its event loop has: it gets no further messages"
 
 
@@ -58,11 +65,23 @@ def prepare_handler(
     return binding.starting(start)
 
 
+async def _wait_unless_stranded(task: asyncio.Task[bool]) -> bool:
+    """At the end of ``asyncio.run``: wait for a task. Return False if it is waiting for the cancelled tasks."""
+    while not task.done():
+        wait = wait_for_other_task(task)
+        await asyncio.wait([task], timeout=STRANDED_S)
+        if wait is not None and wait is wait_for_other_task(task):
+            return False
+    return True
+
+
 class MessageHandler(BackgroundCalls):
     """Calls ``function`` with each message.
 
     A plain ``on_lagged`` runs where the function does, but always in a thread if the function is a worker's method.
     """
+
+    MAY_OUTLAST = True
 
     def __init__(
         self,
@@ -131,19 +150,30 @@ class MessageHandler(BackgroundCalls):
         call = self._callback.await_call if self._is_async and not self._is_of_worker else self._callback.run
         read_until_changed = partial(self._read_until_changed, self._new_reader(TaskReader, call))
         has_more = True
+        is_loop_ending = False
         while has_more:
             reading = asyncio.create_task(read_until_changed(), context=self._callback.task_context())
             outlast_end_of_loop(reading)
             try:
-                await asyncio.wait([reading])
-            except asyncio.CancelledError:
-                was_interrupted = reading.done() and not reading.cancelled() and reading.exception() is not None
-                if was_interrupted or not self._stop_for_loop():
-                    raise
-                await asyncio.wait([reading])
+                is_loop_ending = is_loop_ending or await self._is_loop_ending_during(reading)
+                if is_loop_ending and not await _wait_unless_stranded(reading):
+                    log.warning(STRANDED, self._callback.name, len(self._backlog))
+                    self.stop_calling()
+                    return
             finally:
                 reading.cancel()
             has_more = reading.cancelled() or reading.result()
+
+    async def _is_loop_ending_during(self, reading: asyncio.Task[bool]) -> bool:
+        """Wait until ``reading`` is done, or until the end of ``asyncio.run`` begins."""
+        try:
+            await asyncio.wait([reading])
+        except asyncio.CancelledError:
+            was_interrupted = reading.done() and not reading.cancelled() and reading.exception() is not None
+            if was_interrupted or not self._stop_for_loop():
+                raise
+            return True
+        return False
 
     def _stop_for_loop(self) -> bool:
         """Its task is cancelled, as at the end of ``asyncio.run``. Return whether it first handles what has arrived."""

@@ -100,7 +100,7 @@ class BusAttachment:
         request_route: lets a task on the node's loop skip the outbox; None until its services have started.
         failure: why it has ended, unless the program has closed it.
         is_interrupted: Ctrl-C has ended a wait for its close, which then waits only for programs that make progress.
-        may_move: it uses the background thread only to save starts. It ends if the program starts a node elsewhere.
+        kept_for: the thread for whose short-lived loops it uses a kept node (see node_choice.py), or None.
     """
 
     endpoint: Endpoint
@@ -115,7 +115,7 @@ class BusAttachment:
         self.closed: Future[list[str]] = SharedFuture()
         self.state = AttachmentState.STARTING
         self.is_interrupted = False
-        self.may_move = False
+        self.kept_for: threading.Thread | None = None
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
@@ -172,8 +172,19 @@ class BusAttachment:
         """Return whether a wait of the caller would never end, because it blocks the start or the node's loop."""
         return self.is_caller_assigning_node() or (self.is_open and self.portal.is_on_loop())
 
-    def allow_move(self) -> None:
-        self.may_move = True
+    def allow_move(self, kept_for: threading.Thread) -> None:
+        self.kept_for = kept_for
+
+    @property
+    def may_move(self) -> bool:
+        """Whether it uses the background thread only to save starts, and ends if a node starts elsewhere."""
+        return self.kept_for is not None
+
+    def is_idle(self) -> bool:
+        """Return whether a close would end nothing: no handler, service, subscription, retained value or call."""
+        if self.state is not AttachmentState.OPEN:
+            return False
+        return not (self.endpoint.has_state or self.endpoint.subscriptions.has_any() or self.portal.has_callers())
 
     def use_own_node(self, node: OwnNode, loop: asyncio.AbstractEventLoop | None) -> None:
         """``node`` calls ``open_on`` when it has started, or else ``fail``. ``loop`` is None until it has one."""

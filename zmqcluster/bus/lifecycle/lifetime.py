@@ -12,6 +12,7 @@ Rule: under its lock nobody logs or waits. A handler of logging may want that lo
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import threading
 from collections.abc import AsyncIterator
@@ -151,6 +152,9 @@ class Lifetime(Usage):
     def prefer_thread(self) -> None:
         self._node_choice.prefer_thread()
 
+    def expect_threads(self) -> None:
+        self._node_choice.expect_threads()
+
     def _usage(self) -> Usage:
         """Return the usage of the caller's program."""
         scheduler = simulated_node()
@@ -181,8 +185,15 @@ class Lifetime(Usage):
         return attachment
 
     async def attachment_to_receive(self) -> BusAttachment:
-        """``async_attachment`` for a subscription, a handler or a service, which would end if the node gave way."""
+        """``async_attachment`` for a subscription, which would end if the node gave way."""
         self._node_choice.expect_receiving()
+        return await self.async_attachment(only_sends=False)
+
+    async def attachment_for_handler(self) -> BusAttachment:
+        """``attachment_to_receive`` for a handler or a service, which runs until it is stopped."""
+        require_asyncio()
+        self._node_choice.expect_receiving()
+        self._node_choice.leave_kept_node(self.current, has_block=False)
         return await self.async_attachment(only_sends=False)
 
     @property
@@ -285,6 +296,11 @@ class Lifetime(Usage):
                 self.end_block()
             raise
 
+    def begin_async_block(self) -> None:
+        if asyncio._get_running_loop() is not None:
+            self._node_choice.leave_kept_node(self.current, has_block=True)
+        self.begin_block()
+
     def begin_supervised_block(self, scheduler: Scheduler) -> None:
         """``begin_block`` for the child of a supervisor. The Bus uses this node for as long as that node runs.
 
@@ -330,7 +346,8 @@ class Lifetime(Usage):
 
     @asynccontextmanager
     async def closing(self) -> AsyncIterator[None]:
-        """A block that does not start the Bus. Unsent messages are only logged."""
+        """A block for a web server's lifespan, which does not start the Bus. Unsent messages are only logged."""
+        self._node_choice.use_server_loop(asyncio.get_running_loop())
         self.begin_block()
         try:
             yield

@@ -7,9 +7,12 @@
 5. A new node. In a test of Django, it meets only the Buses of that run of tests.
 
 All nodes of an OS process share one event loop, so a new node joins the loop of the others. The first node runs on the
-caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns.
-An AsyncBus without a block also takes that thread if it outlives its loops, or it would start a node for each of them.
-That thread stops if the program starts a node elsewhere, so a Bus that receives takes it only under ``async_to_sync``.
+caller's loop for an AsyncBus, and for a blocking Bus in a background thread, which ``HOST`` owns. An AsyncBus that
+wraps an ASGI application takes the web server's loop, whichever loop calls it first.
+
+An AsyncBus without a block also takes the background thread if it seems to outlive its loops, because it would
+otherwise start a node for each loop. Such a *kept* node is a guess, and stops if the program starts a node elsewhere.
+So that this ends no handler, an idle kept node is stopped as soon as a Bus needs the caller's loop.
 """
 
 from __future__ import annotations
@@ -69,6 +72,8 @@ class NodeChoice:
         self._key = comparable(options)
         self._is_blocking = is_blocking
         self._prefers_thread = False
+        self._expects_threads = False
+        self._server_loop: asyncio.AbstractEventLoop | None = None
         self._receives = False
         self._has_outlived_loop = False
         self._has_warned_of_second_node = False
@@ -80,8 +85,22 @@ class NodeChoice:
     def prefer_thread(self) -> None:
         self._prefers_thread = True
 
+    def expect_threads(self) -> None:
+        self._expects_threads = True
+
+    def use_server_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        """A web server runs this loop for as long as it serves."""
+        if not (self._is_blocking or self._prefers_thread):
+            self._server_loop = loop
+
     def expect_receiving(self) -> None:
         self._receives = True
+
+    def leave_kept_node(self, attachment: BusAttachment | None, *, has_block: bool) -> None:
+        """Before a block or a handler: stop a kept node of this Bus, if a new start would take the caller's loop."""
+        is_kept = attachment is not None and attachment.may_move and HOST.has_thread
+        if is_kept and not self._is_blocking and not self._prefers_thread and (has_block or not self._outlives_loop()):
+            _stop_idle_kept_nodes()
 
     def check_supervisor_node(self, scheduler: Scheduler) -> None:
         """Raise ConfigError if the Bus has settings that this node does not have. Tests ignore those settings."""
@@ -146,14 +165,16 @@ class NodeChoice:
             options = _in_cluster_of_tests(options)
         outlives_loop = not self._is_blocking and not has_block and self._outlives_loop()
         needs_thread = self._is_blocking or outlives_loop or (self._prefers_thread and HOST.can_keep_thread())
+        if not needs_thread and HOST.gives_way():
+            _stop_idle_kept_nodes()
         joins_kept_thread = not needs_thread and HOST.gives_way()
         if outlives_loop or joins_kept_thread:
-            attachment.allow_move()
+            attachment.allow_move(_thread_of_caller())
             self._has_outlived_loop = True
-        if _choose_loop(needs_thread) is None:
+        if self._choose_loop(needs_thread) is None:
             HOST.prepare_thread()
         with HOST.lock:
-            loop = _choose_loop(needs_thread)
+            loop = self._choose_loop(needs_thread)
             if loop is not None and not has_block:
                 self._loops.append(loop)
             if will_block:
@@ -166,12 +187,22 @@ class NodeChoice:
                 shared = SharedNode(options, key, attachment.shutdown_s, loop, sends_base64=self._sends_base64)
                 run_to_end(shared.start, attachment, equal)
 
+    def _choose_loop(self, needs_thread: bool) -> asyncio.AbstractEventLoop | None:
+        """Return the loop of the program on which a new node runs; None for the background thread."""
+        loop = HOST.loop_of_program()
+        if loop is not None or needs_thread or HOST.has_thread:
+            return loop
+        if self._server_loop is not None and self._server_loop.is_running():
+            return self._server_loop
+        return asyncio.get_running_loop()
+
     def _outlives_loop(self) -> bool:
         """Return whether its callers seem to have an event loop for each call."""
         has_outlived = sum(loop.is_closed() for loop in tuple(self._loops)) == OWN_LOOPS_MAX
         sync_caller = thread_waiting_for(asyncio.get_running_loop())
         if sync_caller is None:
-            outlives = has_outlived and not self._receives
+            is_in_thread = self._expects_threads and threading.current_thread() is not threading.main_thread()
+            outlives = (has_outlived or is_in_thread) and not self._receives
         else:  # the calls of several threads overlap, so none of them may take the node with it
             outlives = has_outlived or self._prefers_thread or sync_caller is not threading.main_thread()
         return outlives and HOST.can_keep_thread()
@@ -207,12 +238,23 @@ def _in_cluster_of_tests(options: BusOptions) -> BusOptions:
     return {"store": MemoryStore(), **options, "cluster": f"test-{pid_of_tests()}", "topologies": [LocalBuses()]}
 
 
-def _choose_loop(needs_thread: bool) -> asyncio.AbstractEventLoop | None:
-    """Return the loop of the program on which a new node runs; None for the background thread."""
-    loop = HOST.loop_of_program()
-    if loop is None and not needs_thread and not HOST.has_thread:
-        return asyncio.get_running_loop()
-    return loop
+def _thread_of_caller() -> threading.Thread:
+    """Under ``async_to_sync``, return the thread that waits for the running loop."""
+    return thread_waiting_for(asyncio.get_running_loop()) or threading.current_thread()
+
+
+def _stop_idle_kept_nodes() -> None:
+    """Stop the background thread, if it runs only for earlier loops of the caller's thread, and nothing would be lost.
+
+    This blocks the caller's loop, so that none of its tasks can send through a Bus that is closing.
+    """
+    caller = _thread_of_caller()
+    if caller is not threading.current_thread() and caller is not threading.main_thread():
+        return  # ``async_to_sync`` in a pool of threads, whose next call would start the thread again
+    with HOST.lock:
+        kept = [each for node in SHARED_NODES if node.loop_of_program is None for each in node.attachments()]
+    if HOST.gives_way() and all(each.kept_for is caller and each.is_idle() for each in kept):
+        HOST.stop()
 
 
 def _check_may_block_for(loop: asyncio.AbstractEventLoop | None) -> None:

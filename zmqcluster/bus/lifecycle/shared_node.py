@@ -83,6 +83,9 @@ class SharedNode:
     def _may_all_move(self) -> bool:
         return all(attachment.may_move for attachment in self._attachments)
 
+    def attachments(self) -> list[BusAttachment]:
+        return list(self._attachments)
+
     def openings(self) -> list[Future[None]]:
         return [attachment.opened for attachment in list(self._attachments)]
 

@@ -44,6 +44,10 @@ class OpenSubscriptions:
         self._consumers: dict[Backlog, Consumers] = {}  # the threads and tasks that read each queue
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
 
+    def has_any(self) -> bool:
+        """In any thread."""
+        return bool(self._receivers)
+
     async def subscribe(self, backlog: Backlog, consumers: Consumers | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
         if self._is_closed:  # this call was still queued when the close began
