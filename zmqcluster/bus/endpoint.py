@@ -27,7 +27,7 @@ HISTORY_BYTES = 8 * 1024 * 1024  # by default, of the recent messages that the B
 
 
 class StoreUser(Protocol):
-    """The ``Appender`` of stored_queues/, which is imported only by a program that uses it."""
+    """The ``BusQueues`` of stored_queues/, which is imported only by a program that uses it."""
 
     async def close(self, limit_s: float) -> None: ...
 

@@ -23,5 +23,6 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     wakeups.py      finds an idle consumer for new work
     handle.py       what ``bus.stored_queue`` returns
     control.py      counts, joins, cancels and retries for that handle
+    bus_queues.py   what one Bus has: its appender, and its share of the next file
     node_queues.py  what the Buses of one node share
 """

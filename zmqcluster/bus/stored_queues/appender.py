@@ -17,7 +17,7 @@ from collections.abc import Iterable
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit, PendingMessages, QueueMatcher
-from zmqcluster.bus.stored_queues.node_queues import acquire_queues
+from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.core import Delivery
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.backoff import retry_pause_s
@@ -30,38 +30,31 @@ from zmqcluster.support.daemon_threads import is_late_thread, new_queue
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["Appender", "appender_of"]
+__all__ = ["Appender"]
 
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 2**20
 
 
-def appender_of(attachment: BusAttachment) -> Appender:
-    """On the node's loop. Raises ConfigError, and UsageError after the close."""
-    appender = attachment.endpoint.start_stored_queues(lambda: Appender(attachment))
-    assert isinstance(appender, Appender)
-    return appender
-
-
 class Appender:
-    """It keeps the node's ``queues`` open until its Bus ends, also for consumers.
+    """It starts its thread at the first message.
 
     Attributes:
         has_thread: from now on, any thread may call ``add``.
         problem: the failure that is being retried, if there is one.
     """
 
-    def __init__(self, attachment: BusAttachment) -> None:
-        self.queues = acquire_queues()
+    def __init__(self, attachment: BusAttachment, queues: NodeQueues) -> None:
         self.has_thread = False
         self.problem: OSError | None = None
-        self._database = self.queues.store.synced
+        self._queues = queues
+        self._database = queues.store.synced
         self._portal = attachment.portal
         self._scope = attachment.scope
         self._topics = attachment.endpoint.topics
-        self._publisher = self.queues.node.scheduler.node
+        self._publisher = self._queues.node.scheduler.node
         self._calls: set[PendingMessages] = set()  # whose callers wait
-        self._queue: deque[PendingMessages] = deque()
+        self._waiting: deque[PendingMessages] = deque()  # for a commit
         self._signals = new_queue()  # for the thread: True if there may be work, False to end
         self._matcher: QueueMatcher | None = None
         self._count_max = BATCH_MAX
@@ -69,15 +62,15 @@ class Appender:
         self._pause_s = 0.0  # before the next attempt
         self._is_announcing = False
         self._task: asyncio.Task[None] | None = None
-        self._releasing: asyncio.Task[None] | None = None
-        attachment.portal.call_at_end(self._on_end_of_bus)
+        self._is_stopped = False
+        attachment.portal.call_at_end(self._end_thread)  # even if the loop has gone
 
     # --- for callers. Ctrl-C may interrupt them anywhere, so these methods take no lock.
 
     def add(self, pending: PendingMessages) -> None:
         """On the node's loop, unless it ``has_thread``."""
         self._calls.add(pending)
-        self._queue.append(pending)
+        self._waiting.append(pending)
         if self.has_thread:
             self._signal_thread()
         else:
@@ -90,34 +83,29 @@ class Appender:
         if self._signals.empty():
             self._signals.put(True)
 
-    def _on_end_of_bus(self) -> None:
+    def _end_thread(self) -> None:
         self._signals.put(False)
-        self._portal.call_soon(self._release)
 
     # --- on the node's loop
 
-    async def close(self, limit_s: float) -> None:
-        """Wait for the calls that are under way."""
+    async def wait_for_calls(self, limit_s: float) -> None:
         await wait_until(lambda: not self._calls, limit_s)
-        await asyncio.shield(self._release())
 
-    def _release(self) -> asyncio.Task[None]:
-        if self._releasing is None:
-            self._signals.put(False)
-            if self._task is not None:
-                self._task.cancel()
-            self._releasing = asyncio.create_task(self.queues.release())
-        return self._releasing
+    def stop(self) -> None:
+        self._is_stopped = True
+        self._end_thread()
+        if self._task is not None:
+            self._task.cancel()
 
     def _start_task(self) -> None:
-        if self._releasing is None and (self._task is None or self._task.done()):
-            scheduler = self.queues.node.scheduler
+        if not self._is_stopped and (self._task is None or self._task.done()):
+            scheduler = self._queues.node.scheduler
             self._task = scheduler.loop.create_task(self._work_on_loop(), context=scheduler.context.copy())
             if not scheduler.virtual:
                 outlast_end_of_loop(self._task)  # a handler that finishes then may still enqueue
 
     async def _work_on_loop(self) -> None:
-        while self._queue:
+        while self._waiting:
             if self._matcher is None:
                 await self._read_definitions()
             elif self.has_thread or self._start_thread():
@@ -138,10 +126,10 @@ class Appender:
             await asyncio.sleep(self._pause_s)
             self._pause_s = 0.0
             self._put_back(self._take_all())
-            if not self._queue:
+            if not self._waiting:
                 return
         try:
-            await self.queues.open(self._scope)
+            await self._queues.open(self._scope)
             version, definitions = await read_scope(self._database, self._scope)
         except OSError as problem:
             self._on_outage(problem)
@@ -165,8 +153,10 @@ class Appender:
     ) -> None:
         self._is_announcing = False
         try:
-            self.queues.wakeups.wake({queue for matching in commit.queues.values() for queue in matching}, first_number)
-            self.queues.note_enqueued(self._scope, commit.queues)
+            self._queues.wakeups.wake(
+                {queue for matching in commit.queues.values() for queue in matching}, first_number
+            )
+            self._queues.note_enqueued(self._scope, commit.queues)
             for copy in copies:
                 self._topics.publish_best_effort(copy)
         finally:
@@ -176,9 +166,9 @@ class Appender:
 
     def _work_in_thread(self) -> None:
         while self._signals.get():
-            while self._queue and (matcher := self._matcher) is not None:
+            while self._waiting and (matcher := self._matcher) is not None:
                 self._commit_in_thread(self._next_commit(matcher))
-            if self._queue and self._matcher is None:
+            if self._waiting and self._matcher is None:
                 self._portal.call_soon(self._start_task)
 
     def _commit_in_thread(self, commit: GroupCommit) -> None:
@@ -194,17 +184,17 @@ class Appender:
     def _next_commit(self, matcher: QueueMatcher) -> GroupCommit:
         calls = []
         count = size_bytes = 0
-        while self._queue and count < self._count_max and size_bytes < BATCH_BYTES_MAX:
-            calls.append(pending := self._queue.popleft())
+        while self._waiting and count < self._count_max and size_bytes < BATCH_BYTES_MAX:
+            calls.append(pending := self._waiting.popleft())
             count += len(pending.messages)
             size_bytes += pending.size_bytes
         return GroupCommit(self._scope, self._publisher, matcher, calls)
 
     def _take_all(self) -> list[PendingMessages]:
-        return [self._queue.popleft() for _ in range(len(self._queue))]
+        return [self._waiting.popleft() for _ in range(len(self._waiting))]
 
     def _put_back(self, calls: list[PendingMessages]) -> None:
-        self._queue.extendleft([each for each in reversed(calls) if not each.is_withdrawn])
+        self._waiting.extendleft([each for each in reversed(calls) if not each.is_withdrawn])
 
     def _on_answer(self, commit: GroupCommit, appended: Appended | None) -> None:
         if appended is None:  # the definitions are stale

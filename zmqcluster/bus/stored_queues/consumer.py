@@ -27,8 +27,8 @@ from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailu
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity
-from zmqcluster.bus.stored_queues.appender import appender_of
 from zmqcluster.bus.stored_queues.attempts import CURRENT_ATTEMPT, Attempt, ConsumerHandler
+from zmqcluster.bus.stored_queues.bus_queues import queues_of
 from zmqcluster.bus.stored_queues.leases import new_holder
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.bus.stored_queues.options import ConsumerOptions, continue_backfill
@@ -74,7 +74,7 @@ def prepare_consumer(
     origin = origin_of(scope, "consume", queue, options.function, warns_of_doubt=True)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> StoredQueueConsumer:
-        queues = appender_of(attachment).queues
+        queues = queues_of(attachment).of_node
         await options.store_queue(queues)
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
         consumer = StoredQueueConsumer(attachment, queues, options, loop)

@@ -15,7 +15,7 @@ from math import inf
 from typing import TypeVar
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
-from zmqcluster.bus.stored_queues.appender import appender_of
+from zmqcluster.bus.stored_queues.bus_queues import queues_of
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.errors import ConfigError, NoConnectionError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
@@ -64,7 +64,7 @@ class QueueControl:
     @property
     def _queues(self) -> NodeQueues:
         """Raises UsageError once the Bus is closed, which ends a wait."""
-        return appender_of(self._attachment).queues
+        return queues_of(self._attachment).of_node
 
     async def counts(self) -> QueueCounts:
         return await self._read(progress.exact_counts)

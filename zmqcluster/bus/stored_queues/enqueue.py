@@ -18,7 +18,8 @@ from zmqcluster.bus.checks import checked_name, checked_seconds, checked_stored_
 from zmqcluster.bus.headers import checked_headers, encode_headers, with_carrier
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.stored_queues.appender import Appender, appender_of
+from zmqcluster.bus.stored_queues.appender import Appender
+from zmqcluster.bus.stored_queues.bus_queues import BusQueues, queues_of
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, TaskWaiter, ThreadWaiter, current_tracer
@@ -152,10 +153,10 @@ class CommitWait:
 
     def in_thread(self, attachment: BusAttachment) -> None:
         waiter = ThreadWaiter()
-        appender = attachment.endpoint.stored_queues
+        queues = attachment.endpoint.stored_queues
         try:
             self._listen(attachment, waiter)
-            if isinstance(appender, Appender) and appender.has_thread:
+            if isinstance(queues, BusQueues) and queues.appender.has_thread:
                 self._add(attachment)
             else:
                 attachment.portal.call_soon(self._add, attachment)
@@ -187,7 +188,7 @@ class CommitWait:
         if attachment.has_ended:
             return
         try:
-            self._appender = appender_of(attachment)
+            self._appender = queues_of(attachment).appender
         except Exception as error:
             self._pending.error = error
             self._pending.wake()

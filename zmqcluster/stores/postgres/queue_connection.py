@@ -35,7 +35,7 @@ from zmqcluster.stores.postgres.failures import Rejected, RolledBack, Unfinished
 from zmqcluster.stores.postgres.literals import literal, text_rows, type_name
 from zmqcluster.stores.postgres.row_security import ALLOW_OPEN_POLICIES
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.queues.database import NOW_MS, Query, Rows, Sql
+from zmqcluster.stores.queues.database import Query, Rows, Sql
 
 __all__ = ["QueueConnection"]
 
@@ -209,6 +209,5 @@ def _run_on_new_loop(work: Coroutine[Any, Any, T]) -> T:
 @cache
 def _template_of(text: str) -> tuple[bytes, list[str]]:
     """Return the statement with ``%(name)b`` for each parameter, and their names."""
-    text = text.replace(":now_ms", NOW_MS)
     template = PARAMETER.sub(r"%(\1)b", text.replace("%", "%%"))
     return template.encode(), list(dict.fromkeys(PARAMETER.findall(text)))

@@ -10,7 +10,7 @@ version when one of them changes, and the transaction stores nothing if the copy
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zmqcluster.stores.queues.database import NOW_MS, BytesList, Query, TextList, Transact, scope_lock_key
 from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
@@ -36,12 +36,26 @@ SQLITE_ADD_TASKS = "INSERT INTO zmqcluster_tasks (number, queue, due_ms) VALUES 
 SQLITE_HAS_MESSAGE = "SELECT 1 FROM zmqcluster_messages WHERE id = ? AND topic = ? AND scope = ?"
 
 POSTGRES_SHARE_LOCK = "SELECT pg_advisory_xact_lock_shared(:key)"
-# The server holds that lock while it sends the answer, which therefore stays small: it names the dropped messages by
+POSTGRES_VERSION = "SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = :scope LIMIT 1), 0)"
+# The usual case needs no arrays: one message, which is new. Otherwise it has no row, and POSTGRES_APPEND follows.
+POSTGRES_APPEND_ONE = f"""
+WITH new AS (
+    INSERT INTO zmqcluster_messages (scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
+    SELECT :scope, :publisher, {NOW_MS} + :delay_ms, :status, :id, :topic, {NOW_MS} + :delay_ms + :keep_ms,
+        :headers, :value
+    WHERE ({POSTGRES_VERSION}) = :version
+    ON CONFLICT (id, topic, scope) DO NOTHING RETURNING number, time_ms
+), tasks AS (
+    INSERT INTO zmqcluster_tasks (number, queue, due_ms)
+    SELECT number, unnest(:queues), CASE WHEN :delay_ms > 0 THEN time_ms ELSE 0 END FROM new
+)
+SELECT number FROM new
+"""
+# The server holds the lock while it sends the answer, which therefore stays small: it names the dropped messages by
 # their positions.
 POSTGRES_APPEND = f"""
 WITH head AS (
-    SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = :scope LIMIT 1), 0) = :version AS is_current,
-        {NOW_MS} AS now_ms
+    SELECT ({POSTGRES_VERSION}) = :version AS is_current, {NOW_MS} AS now_ms
 ), new AS (
     INSERT INTO zmqcluster_messages (scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
     SELECT :scope, :publisher, now_ms + delay_ms, CASE WHEN topic = ANY(:matched) THEN 'matched' ELSE 'unmatched' END,
@@ -126,7 +140,15 @@ class MessageBatch(NamedTuple):
         return bool(connection.execute(SQLITE_HAS_MESSAGE, tombstone).fetchall())
 
     def run_on_postgres(self, transact: Transact) -> Appended | None:
-        queries = self._postgres_queries()
+        lock: Query = (POSTGRES_SHARE_LOCK, {"key": scope_lock_key(self.scope)})
+        if len(self.messages) == 1:
+            [message] = self.messages
+            _, rows = transact(lock, (POSTGRES_APPEND_ONE, self._parameters_of_one(message)))
+            if rows:
+                return Appended([(message.id, message.topic)], rows[0][0], [])
+        return self._append_all(transact, lock, (POSTGRES_APPEND, self._parameters_of_all()))
+
+    def _append_all(self, transact: Transact, *queries: Query) -> Appended | None:
         _, [(is_current, first_number, has_standbys, dropped)] = transact(*queries)
         if is_current and has_standbys and not first_number:
             # The standbys may still lack the messages that it has found, and there may be a failover meanwhile.
@@ -138,9 +160,19 @@ class MessageBatch(NamedTuple):
         new = [key for key in dict.fromkeys(keys) if key not in is_cancelled]
         return Appended(new, first_number, [key for key, found in is_cancelled.items() if found])
 
-    def _postgres_queries(self) -> tuple[Query, Query]:
+    def _parameters_of_one(self, message: NewMessage) -> dict[str, Any]:
+        queues = self.queues[message.topic]
+        return message._asdict() | {
+            "scope": self.scope,
+            "publisher": self.publisher,
+            "version": self.version,
+            "status": "matched" if queues else "unmatched",
+            "queues": queues,
+        }
+
+    def _parameters_of_all(self) -> dict[str, Any]:
         ids, topics, keeps_ms, headers, values, delays_ms = zip(*self.messages, strict=True)
-        parameters = {
+        return {
             "scope": self.scope,
             "tombstone_scope": cancelled_scope(self.scope),
             "publisher": self.publisher,
@@ -154,4 +186,3 @@ class MessageBatch(NamedTuple):
             "matched": TextList(topic for topic, queues in self.queues.items() for _ in queues),
             "queues": [queue for queues in self.queues.values() for queue in queues],
         }
-        return (POSTGRES_SHARE_LOCK, {"key": scope_lock_key(self.scope)}), (POSTGRES_APPEND, parameters)

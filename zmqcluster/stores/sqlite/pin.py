@@ -97,7 +97,7 @@ def beside(path: Path, suffix: str) -> Path:
 def file_id(path: Path) -> FileId | None:
     """Return the device and inode, which distinguish a file from one that replaces it."""
     try:
-        found = path.stat()
+        found = os.stat(path)
     except FileNotFoundError:
         return None
     return found.st_dev, found.st_ino

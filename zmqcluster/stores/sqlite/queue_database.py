@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sqlite3
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
 from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows
 from zmqcluster.stores.sqlite.executor import SqliteExecutor
-from zmqcluster.stores.sqlite.queue_statements import run_queries
 from zmqcluster.stores.sqlite.schema import create_tables
 
 __all__ = ["FileQueueDatabase", "MemoryQueueDatabase", "new_memory_connection"]
@@ -74,6 +74,15 @@ class FileCommit(Generic[T]):
             is_full = getattr(error.__cause__, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
             if is_full or not self._has_begun:
                 raise NotCommitted(str(error)) from error
+
+
+def run_queries(queries: Sequence[Query], connection: sqlite3.Connection, now_ms: int) -> list[Rows]:
+    answers = []
+    for text, given in queries:
+        values = {name: json.dumps(value) if isinstance(value, list) else value for name, value in given.items()}
+        statement = text if isinstance(text, str) else text.sqlite
+        answers.append(connection.execute(statement, values | {"now_ms": now_ms}).fetchall())
+    return answers
 
 
 def _now_ms() -> int:

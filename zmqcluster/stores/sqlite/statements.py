@@ -44,6 +44,8 @@ def write(database: sqlite3.Connection, statement: str, row: str, values: list[o
     """
     first = written_count = 0
     width = row.count("?")
+    if len(values) == width:
+        return database.execute(prepared(statement, row, 1), values).rowcount
     while first < len(values):
         count = 1 << min((len(values) - first) // width, _rows_max(database, width)).bit_length() - 1
         part = values[first : first + count * width]
