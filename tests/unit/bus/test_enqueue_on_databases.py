@@ -1,0 +1,101 @@
+"""``delay_s``, ``enqueue_many`` and dropped messages with a blocking Bus, on each real database."""
+
+import queue
+import threading
+import time
+from contextlib import ExitStack
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer
+from tests.support.stores.either_store import execute
+from zmqcluster.__main__ import main as command
+
+TASKS = """
+SELECT id, CASE due_ms WHEN 0 THEN 'now' WHEN time_ms THEN 'delayed' END, expires_ms - time_ms
+FROM zmqcluster_tasks JOIN zmqcluster_messages USING (number) ORDER BY queue, number
+"""
+
+
+@pytest.fixture(params=["sqlite", "postgres", "pgbouncer"])
+def store(request, tmp_path, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
+    with ExitStack() as stack:
+        name = str(tmp_path / "docs.db") if request.param == "sqlite" else new_database()
+        yield stack.enter_context(pgbouncer(name)) if request.param == "pgbouncer" else name
+
+
+@pytest.fixture
+def bus(store):
+    """It has the queue "q", without a consumer."""
+    with zc.Bus("docs", store=store) as bus:
+        bus.consume("t", print, queue="q").stop()
+        yield bus
+
+
+def test_many_values_arrive_in_order_and_once(bus, store):
+    values = [f"it's \\ {number}" for number in range(1_200)]
+    assert bus.enqueue_many("t", values[:700], ids=values[:700]) == values[:700]
+    assert bus.enqueue_many("t", values + values[-1:], ids=values + values[-1:]) == values + values[-1:]
+    assert bus.stored_queue("q").counts().waiting == len(values)
+    assert [each[0] for each in execute(store, TASKS)] == values
+
+
+def test_delayed_message_is_not_early(bus):
+    times_s = queue.SimpleQueue()
+    bus.consume("t", lambda _: times_s.put(time.time()), queue="q")
+    for enqueue in (lambda: bus.enqueue("t", 1, delay_s=0.2), lambda: bus.enqueue_many("t", [1, 2], delay_s=0.2)):
+        due_s = time.time() + 0.2
+        enqueue()
+        assert times_s.get(timeout=WITHIN_S) >= due_s
+
+
+def test_delay_survives_a_backup_also_for_a_later_queue(bus, store, tmp_path):
+    bus.enqueue("t", 1, id="one", delay_s=3600, keep_s=60)
+    bus.enqueue_many("t", [2, 3], ids=["two", "three"], delay_s=3600, keep_s=60)
+    bus.enqueue("t", 4, id="plain", keep_s=60)
+    bus.close()
+    restored = str(tmp_path / "restored.db")
+    assert command(["backup", str(tmp_path / "backup.db"), "--store", store]) == 0
+    assert command(["restore", str(tmp_path / "backup.db"), "--store", restored]) == 0
+    delayed = [(name, "delayed", 60_000) for name in ("one", "two", "three")]
+    assert execute(store, TASKS) == execute(restored, TASKS) == [*delayed, ("plain", "now", 60_000)]
+    for name in (store, restored):
+        with zc.Bus("docs", store=name) as again:
+            again.consume("t", lambda _: None, queue="later").stop()
+            assert again.stored_queue("later").counts().delayed == 3
+
+
+def test_only_a_drop_for_a_cancelled_id_is_a_warning(bus, caplog):
+    def warnings():
+        return [each.args for each in caplog.records if "was cancelled" in each.message]
+
+    bus.enqueue_many("t", ["a", "b", "c"], ids=["a", "b", "c"])
+    assert bus.stored_queue("q").cancel("a") and bus.stored_queue("q").cancel("c")
+    bus.enqueue("t", 1, id="b")
+    bus.enqueue("other", 1, id="a")
+    assert warnings() == []
+    bus.enqueue("t", 1, id="c")
+    bus.enqueue_many("t", range(4), ids=["new", "b", "a", "c"])
+    assert warnings() == [("c", "t", ""), ("a", "t", " and 1 more")]
+    assert bus.stored_queue("q").counts().waiting == 2
+
+
+def test_subscriber_of_the_same_program_has_its_copy_when_enqueue_returns(bus):
+    with bus.subscribe("t") as subscription:
+        for number in range(20):
+            bus.enqueue("t", number)
+            assert subscription.get(0).value == number
+
+
+def test_enqueue_commits_while_the_loop_of_the_node_is_blocked(bus):
+    is_blocked, may_continue = threading.Event(), threading.Event()
+    bus.enqueue("t", 0)
+    bus._lifetime.attachment().portal.call_soon(lambda: (is_blocked.set(), may_continue.wait(WITHIN_S)))
+    is_blocked.wait()
+    try:
+        bus.enqueue("t", 1, timeout_s=WITHIN_S / 2)
+    finally:
+        may_continue.set()
+    assert bus.stored_queue("q").counts().waiting == 2

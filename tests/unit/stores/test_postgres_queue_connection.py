@@ -1,0 +1,148 @@
+"""The connection of stored queues to PostgreSQL: its literals, its errors, and a client that goes silent."""
+
+import asyncio
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, sql
+from tests.support.running import until
+from tests.support.stores.stalling_proxy import StallingProxy
+from zmqcluster.errors import ConfigError
+from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.database import BytesList, NotCommitted, TextList
+from zmqcluster.stores.queues.definitions import create_queue, read_scope
+from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
+from zmqcluster.stores.queues.store import QueueStore
+
+TEXTS = ["", "'; SELECT 1; --", "\\'", '"{a,b}"\\', "NULL", ":name $1 %(name)b %s", "é\n€😀"]
+BINARIES = [b"", b"\0'\\", bytes(range(256))]
+SETTINGS = "SELECT current_setting('synchronous_commit'), current_setting('transaction_isolation')"
+
+
+def new_store():
+    url = new_database()
+    asyncio.run(QueueStore(PostgresStore(url)).open())
+    return url
+
+
+def with_database(url, test, *, is_synced=True):
+    async def run():
+        database = PostgresStore(url).queue_database(is_synced=is_synced)
+        try:
+            return await test(database)
+        finally:
+            await database.close()
+
+    return asyncio.run(run())
+
+
+@pytest.fixture(scope="module", params=["direct", "pooled"])
+def unusual_url(request):
+    """Its settings change the meaning of literals and results."""
+    url = new_store()
+    [(name,)] = sql(url, "SELECT current_database()")
+    unusual = {"standard_conforming_strings": "off", "bytea_output": "escape", "synchronous_commit": "off"}
+    for setting, value in (unusual | {"default_transaction_isolation": "serializable"}).items():
+        sql(url, f"ALTER DATABASE {name} SET {setting} = {value}")
+    with ExitStack() as stack:
+        yield url if request.param == "direct" else stack.enter_context(pgbouncer(url))
+
+
+def test_parameters_arrive_unchanged(unusual_url):
+    async def test(database):
+        for value in [*TEXTS, *BINARIES, 0, -(2**63), 2**63 - 1]:
+            statement = f"SELECT :value AS {type(value).__name__}_value, 7 % 4"
+            assert await database.read((statement, {"value": value})) == [[(value, 3)]]
+        for values in (TextList(TEXTS), TextList(), BytesList(BINARIES), BytesList(), [-1, 2**62], []):
+            statement = f"SELECT unnest(:values) AS {type(values).__name__}_item"
+            assert await database.read((statement, {"values": values})) == [[(each,) for each in values]]
+        with pytest.raises(ConfigError, match="NUL"):
+            await database.read(("SELECT :text", {"text": "a\0b"}))
+
+    with_database(unusual_url, test)
+
+
+@pytest.mark.parametrize(("is_synced", "expected"), [(True, "on"), (False, "off")])
+def test_settings_of_the_database_do_not_apply(unusual_url, is_synced, expected):
+    rows = with_database(unusual_url, lambda database: database.write((SETTINGS, {})), is_synced=is_synced)
+    assert rows == [[(expected, "read committed")]]
+
+
+def test_nothing_stays_in_the_session_of_a_pooler():
+    left = "SELECT current_setting('enable_seqscan'), (SELECT count(*) FROM pg_prepared_statements)"
+    with pgbouncer(new_store()) as url:
+        with_database(url, lambda database: database.write(("SELECT :one", {"one": 1})), is_synced=False)
+        assert sql(url, f"{left}, current_setting('synchronous_commit')") == [("on", 0, "on")]
+
+
+@pytest.mark.parametrize(
+    ("failing", "error"),
+    [("SELECT 1 / 0", ConfigError), ("SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(60)", NotCommitted)],
+)
+def test_failed_statement_undoes_the_earlier_ones(unusual_url, failing, error):
+    async def test(database):
+        with pytest.raises(error):
+            await database.write(("UPDATE zmqcluster_store SET id = :id", {"id": "changed"}), (failing, {}))
+        assert await database.read(("SELECT 1 FROM zmqcluster_store WHERE id = 'changed'", {})) == [[]]
+
+    with_database(unusual_url, test)
+
+
+def test_lost_connection_leaves_the_outcome_open_and_is_replaced():
+    async def test(database):
+        with pytest.raises(OSError, match="terminat") as raised:
+            await database.write(("SELECT pg_terminate_backend(pg_backend_pid())", {}))
+        assert not isinstance(raised.value, NotCommitted)
+        assert await database.read(("SELECT 1", {})) == [[(1,)]]
+
+    with_database(new_store(), test)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("missing_bytes", [1, 5, 40])
+def test_producer_that_is_silent_within_a_request_does_not_block_a_new_queue(missing_bytes, count):
+    url = new_store()
+
+    def batch(prefix):
+        return MessageBatch(
+            "s", "p", 0, [NewMessage(f"{prefix}{n}", "t", 0, "", b"v") for n in range(count)], {"t": []}
+        )
+
+    async def test(frozen):
+        await frozen.run(batch("first"))
+        proxy.stall(lambda data, is_request: len(data) - missing_bytes if is_request else None)
+        late = asyncio.create_task(frozen.run(batch("late")))
+        await until(lambda: not proxy.stalls_left, WITHIN_S)
+        queue = QueueDefinition("s", "q", ("t",), False)
+        await asyncio.to_thread(with_database, url, lambda other: create_queue(other, queue, 0))
+        proxy.heal()
+        assert await late is None
+        assert (await read_scope(frozen, "s"))[1] == {"q": queue}
+
+    with closing(StallingProxy(url)) as proxy:
+        with_database(proxy.url, test)
+
+
+def test_server_is_asked_to_detect_a_lost_client():
+    """The settings have no effect on the Unix socket of the tests, which hides their values too."""
+    changed = "SELECT name FROM pg_settings WHERE name ~ '^tcp_' AND source = 'session' ORDER BY name"
+    expected = [
+        ("tcp_keepalives_count",),
+        ("tcp_keepalives_idle",),
+        ("tcp_keepalives_interval",),
+        ("tcp_user_timeout",),
+    ]
+    url = new_store()
+
+    async def of_durable_workers():
+        store = PostgresStore(url)
+        try:
+            return await store._fetch(Statement(changed))
+        finally:
+            await store.close()
+
+    assert with_database(url, lambda database: database.read((changed, {}))) == [expected]
+    assert asyncio.run(of_durable_workers()) == expected
