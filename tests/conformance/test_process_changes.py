@@ -39,7 +39,7 @@ CASES = {
     "run beside threads that compute": (*NODE, "`zc.run`", "`zc.run`, while threads compute"),
     "client beside threads that compute": (*CLIENT, "`threads_max` on your loop"),
     "pace_collector": (*NODE, "`zc.run`", "`pace_collector`"),
-    "another test": (),
+    "another test": ("an import",),  # pytest imports the plugin, and so the package
     "our test": (*CLIENT, "a test with `node` or `cluster`"),
 }
 ABSENT = {"our test": {"threads"}}  # a node in virtual time has none
