@@ -79,8 +79,7 @@ def uwsgi(folder, at_import, *options):
     return web_server(folder, at_import, *UWSGI, "--http-socket=fd://{fd}", *options)
 
 
-@pytest.mark.always
-@pytest.mark.parametrize("first", ["/publish", "/request", "/run"])
+@pytest.mark.parametrize("first", [pytest.param("/publish", marks=pytest.mark.always), "/request", "/run"])
 def test_preloaded_worker_of_uwsgi_refuses_each_use(tmp_path, first):
     with uwsgi(tmp_path, "client.run(int)" if first == "/run" else PUBLISHES) as get:
         for path in (first, "/publish", "/request", "/run"):
@@ -90,10 +89,15 @@ def test_preloaded_worker_of_uwsgi_refuses_each_use(tmp_path, first):
 
 @pytest.mark.parametrize(
     ("at_import", "options"),
-    [(PUBLISHES, ["--lazy-apps"]), ("", []), ("with zc.Bus('f') as other: other.publish('log', 1)", [])],
-    ids=["lazy", "unused", "closed"],
+    [
+        (PUBLISHES, ["--lazy-apps"]),
+        (PUBLISHES, ["--py-call-uwsgi-fork-hooks"]),
+        ("", []),
+        ("with zc.Bus('f') as other: other.publish('log', 1)", []),
+    ],
+    ids=["lazy", "hooks", "unused", "closed"],
 )
-def test_worker_of_uwsgi_publishes_if_no_node_ran_at_the_fork(start, tmp_path, at_import, options):
+def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import, options):
     reader = start(READER)
     with uwsgi(tmp_path, at_import, *options) as get:
         assert get("/publish") == "done"
