@@ -153,7 +153,8 @@ def test_bus_for_each_call_leaves_nothing_behind(start: Start) -> None:
 @pytest.mark.parametrize("method", ["fork", "forkserver"])
 def test_bus_in_a_test_of_django_meets_only_its_live_server(start: Start, method: str, tmp_path: Path) -> None:
     pytest.importorskip("daphne")
-    (tmp_path / "live.py").write_text(dedent("""
+    (tmp_path / "live.py").write_text(
+        dedent("""
         import signal
         import zmqcluster as zc
         from daphne.testing import DaphneProcess
@@ -161,7 +162,8 @@ def test_bus_in_a_test_of_django_meets_only_its_live_server(start: Start, method
             def run(self):
                 zc.Bus("f").publish("n", "of the test")
                 signal.raise_signal(signal.SIGTERM)  # as the test's teardown does
-    """))
+    """)
+    )
     running = start("""
         with zc.Bus("f") as bus, bus.subscribe("n") as messages:
             print("ready")

@@ -244,12 +244,13 @@ async def test_deletion_beside_a_backfill_leaves_no_task_without_its_message(rac
 
 
 @either_is_late
+@pytest.mark.parametrize("count", [0, 1], ids=["alone", "with a fetch"])
 @on_real_loop
-async def test_message_that_expires_as_it_is_finished_is_deleted(race, is_swapped):
+async def test_message_that_expires_as_it_is_finished_is_deleted(race, is_swapped, count):
     [lease] = await race.prepare(create(PLAIN), append("m"), take(PLAIN))
-    await race.run(finish(PLAIN, lease), delete_step, is_swapped)
+    await race.run(finish(PLAIN, lease, count), delete_step, is_swapped)
     if is_swapped:  # the task was locked, so its consumer sends the acknowledgement again
-        await race.prepare(finish(PLAIN, lease))
+        await race.prepare(finish(PLAIN, lease, count))
     await race.prepare(delete_step)
     assert race.stored() == ([], [])
 

@@ -75,6 +75,7 @@ EXPECTED = {
     "NEXT_TASKS": Sql(sqlite="messages.number tasks.queue", postgres=""),
     "LEASE": Sql(sqlite="tasks.number", postgres=""),
     "FETCH": Sql(sqlite="", postgres="messages.number tasks.number tasks.queue"),
+    "ACKNOWLEDGE_AND_FETCH_ONE": Sql(sqlite="", postgres="messages.number tasks.number tasks.queue"),
     "LARGE_VALUES": Sql(sqlite="", postgres="messages.number"),
     "LOOKAHEAD": "tasks.queue",
     "LEASES": "messages.number tasks.queue",
@@ -119,7 +120,8 @@ def assert_plans(reads_of, database="postgres"):
 
 
 def reads_in(plan):
-    if "Scan" in plan["Node Type"] and plan.get("Relation Name") in ("zmqcluster_tasks", "zmqcluster_messages"):
+    is_search = "Scan" in plan["Node Type"] and plan["Node Type"] != "Tid Scan"  # which gets a row by its address
+    if is_search and plan.get("Relation Name") in ("zmqcluster_tasks", "zmqcluster_messages"):
         index = POSTGRES_INDEXES.get(plan.get("Index Name"), "no.index")
         if index == "messages.number" and plan["Scan Direction"] == "Backward":
             yield LAST_ROW

@@ -16,14 +16,12 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
-from functools import partial
 from typing import Any, NamedTuple
 
 from zmqcluster.bus.handlers.runner import HandlerRunner, finished
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.stored_queues.options import ConsumerOptions
 from zmqcluster.core import current_tracer
-from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.stores.queues.records import FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
@@ -100,7 +98,7 @@ class Attempt:
         runner = self._handler.runner
         context = self._as_current(runner.context.copy())
         try:
-            result = call_or_end_child(partial(runner.call_in_thread, context, self._call))
+            result = runner.call_in_thread(context, self._call)
             if isinstance(result, Future):  # as of ``lambda message: executor.submit(...)``: the work is not done yet
                 result = result.result()
             return result, None

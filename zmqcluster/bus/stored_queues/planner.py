@@ -191,10 +191,11 @@ class ExchangePlanner:
         return schedule.fetch(source, count_max, allows_suspect=is_suspect)
 
     def _free_count(self) -> int:
-        runs_suspect = len(self.running) == 1 and next(iter(self.running)).is_suspect
-        if self.is_stopping or runs_suspect or len(self._unsaved) > self._concurrency + UNSAVED_MAX:
+        free_count = self._concurrency - len(self.running) - len(self._overdue)
+        if free_count <= 0 or self.is_stopping or len(self._unsaved) > self._concurrency + UNSAVED_MAX:
             return 0
-        return self._concurrency - len(self.running) - len(self._overdue)
+        runs_suspect = len(self.running) == 1 and next(iter(self.running)).is_suspect
+        return 0 if runs_suspect else free_count
 
     def _can_take_anything(self, now_s: float) -> bool:
         throttle = self._throttle

@@ -177,8 +177,84 @@ FROM (SELECT 1) AS one LEFT JOIN (
 ) AS retry ON true
 """
 
+# --- the usual exchange of a consumer with concurrency=1
+
+# ACKNOWLEDGE, EXAMINE_AGAIN and FETCH for one message each, which together cost the server a third less. Its snapshot
+# may predate the status "expired". So it sets every message whose time is over to "matched", whatever its status seems.
+ACKNOWLEDGE_AND_FETCH_ONE = f"""
+WITH acknowledged AS (
+    DELETE FROM zmqcluster_tasks WHERE ctid = (
+        SELECT ctid FROM zmqcluster_tasks
+        WHERE +number = :number AND +queue = :queue AND holder = :holder AND token = :earlier_token
+        FOR UPDATE SKIP LOCKED
+    )
+    RETURNING number
+), examined_again AS (
+    UPDATE zmqcluster_messages SET status = 'matched' WHERE number = (
+        SELECT number FROM zmqcluster_messages
+        WHERE number = (SELECT number FROM acknowledged)
+            AND expires_ms <= date_part('epoch', clock_timestamp()) * 1000 + 1
+        FOR NO KEY UPDATE SKIP LOCKED
+    )
+), leased AS (
+    UPDATE zmqcluster_tasks SET state = 'running', holder = :holder, token = :token, beat = :token, due_ms = :token
+    WHERE ctid = (
+        SELECT ctid FROM zmqcluster_tasks
+        WHERE queue = :queue AND state = 'waiting' AND due_ms = 0 AND number > :after_number AND EXISTS (
+            SELECT 1 FROM zmqcluster_queues WHERE id = :queue AND backfilled >= backfill_end AND is_ordered = 0
+        )
+        ORDER BY number LIMIT 1 FOR NO KEY UPDATE SKIP LOCKED
+    )
+    RETURNING number, failed_count, is_suspect
+)
+SELECT is_acknowledged, size_bytes, t.number, failed_count, is_suspect, id, topic, time_ms, publisher,
+    CASE WHEN size_bytes <= {INLINE_BYTES_MAX} THEN headers END,
+    CASE WHEN size_bytes <= {INLINE_BYTES_MAX} THEN value END
+FROM (SELECT EXISTS (SELECT 1 FROM acknowledged) AS is_acknowledged) AS one LEFT JOIN (
+    leased t CROSS JOIN LATERAL (
+        SELECT id, topic, time_ms, publisher, headers, value, octet_length(headers) + octet_length(value) AS size_bytes
+        FROM zmqcluster_messages WHERE number = t.number OFFSET 0
+    ) AS m
+) ON true
+"""
+
 
 def exchange_on_postgres(exchange: Exchange, transact: Transact) -> ExchangeResult:
+    fetch = exchange.fetch
+    is_plain = exchange.heartbeat is None and not exchange.is_ordered
+    if is_plain and fetch is not None and fetch.count_max == 1 and fetch.source == "new":
+        match exchange.outcomes:
+            case []:
+                return _acknowledge_and_fetch_one(exchange, None, fetch, transact)
+            case [outcome] if outcome.state == ACKNOWLEDGED and not outcome.is_repeated:
+                return _acknowledge_and_fetch_one(exchange, outcome.lease, fetch, transact)
+    return _any_exchange(exchange, transact)
+
+
+def _acknowledge_and_fetch_one(
+    exchange: Exchange, lease: TaskLease | None, fetch: Fetch, transact: Transact
+) -> ExchangeResult:
+    values = {
+        "queue": exchange.queue,
+        "holder": exchange.holder,
+        "number": 0 if lease is None else lease.number,  # no message has the number 0
+        "earlier_token": 0 if lease is None else lease.token,
+        "token": exchange.number,
+        "after_number": fetch.after_number,
+    }
+    outlook = None
+    if exchange.lookahead is None:
+        [[row]] = transact((ACKNOWLEDGE_AND_FETCH_ONE, values))
+    else:
+        lookahead = (LOOKAHEAD, values | exchange.lookahead._asdict())
+        [row], [outlook_row] = transact((ACKNOWLEDGE_AND_FETCH_ONE, values), lookahead)
+        outlook = Outlook._make(outlook_row)
+    is_acknowledged, size_bytes = row[:2]
+    fetched, is_full = _fetched(exchange, fetch, [] if size_bytes is None else [row[1:]], transact)
+    return ExchangeResult(fetched, is_full, () if lease is None or is_acknowledged else [lease], outlook, None)
+
+
+def _any_exchange(exchange: Exchange, transact: Transact) -> ExchangeResult:
     # Most acknowledgements go in one statement. Those that miss their task are repeated one by one.
     batch = [each.lease for each in exchange.outcomes if each.state == ACKNOWLEDGED and not each.is_repeated]
     singles = [each for each in exchange.outcomes if each.state != ACKNOWLEDGED or each.is_repeated]
@@ -194,7 +270,8 @@ def exchange_on_postgres(exchange: Exchange, transact: Transact) -> ExchangeResu
         is_ordered = bool(rows[ORDERING][0][0]) if rows[ORDERING] else None
         heartbeats: dict[str, int] = dict(rows[RELEASE_UNKNOWN_AND_READ_HEARTBEATS])
         heartbeat = HeartbeatResult(heartbeats, is_ordered, bool(rows[HAS_DUE.postgres]))
-    fetched, is_full = ([], False) if exchange.fetch is None else _fetched(exchange, exchange.fetch, rows, transact)
+    fetch = exchange.fetch
+    fetched, is_full = ([], False) if fetch is None else _fetched(exchange, fetch, rows[FETCH], transact)
     outlook = None if exchange.lookahead is None else Outlook._make(rows[LOOKAHEAD][0])
     return ExchangeResult(fetched, is_full, unsaved, outlook, heartbeat)
 
@@ -237,13 +314,11 @@ def _renewing_and_fetching(exchange: Exchange) -> Iterator[Statement]:
         yield LOOKAHEAD, consumer | exchange.lookahead._asdict()
 
 
-def _fetched(
-    exchange: Exchange, fetch: Fetch, rows: dict[str, Rows], transact: Transact
-) -> tuple[list[FetchedMessage], bool]:
+def _fetched(exchange: Exchange, fetch: Fetch, rows: Rows, transact: Transact) -> tuple[list[FetchedMessage], bool]:
     """Return the messages, and whether they reach a limit of the fetch."""
     fetched = []
     total_bytes = 0
-    for row in sorted(rows[FETCH]):
+    for row in sorted(rows):
         total_bytes, number, failed_count, is_suspect, message_id, topic, time_ms, publisher, headers, value = row
         lease = TaskLease(
             number, exchange.holder, exchange.number, failed_count, is_suspect, message_id, topic, time_ms
@@ -251,7 +326,7 @@ def _fetched(
         fetched.append(FetchedMessage(lease, publisher, headers, value))
     is_full = len(fetched) == fetch.count_max or total_bytes >= FETCH_BYTES_MAX
     if total_bytes > INLINE_BYTES_MAX:
-        large = {row[1] for row in rows[FETCH] if row[0] > INLINE_BYTES_MAX}
+        large = {row[1] for row in rows if row[0] > INLINE_BYTES_MAX}
         fetched = _with_large_values(fetched, large, transact)
     return fetched, is_full
 
