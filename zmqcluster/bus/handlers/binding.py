@@ -75,7 +75,8 @@ class HandlerBinding:
             self._pid = current_pid()
         inner = _without_partials(function)
         bound_to = inner.__self__ if isinstance(inner, MethodType) else None
-        self._name = self.method.name if self.method else getattr(inner, "__qualname__", type(inner).__qualname__)
+        own_name = str(getattr(inner, "__qualname__", type(inner).__qualname__))
+        self._name = self.method.name if self.method else own_name
         self._is_undecorated = is_server_state(bound_to)
         self._of_init = None
         if self._pid is not None and is_in_init() and (self.method is None or self.method.owner is None):

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import Any, Protocol, Self
+from typing import Any, Protocol, Self, cast
 
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import at_end, current_scheduler
@@ -110,12 +110,12 @@ class InitRegistration:
         server: Any = scheduler.server_of(pid)
         store_key = None if server._durable is None else server._saved.store_key
         names = tuple((scheduler.describe(pid) or {}).get("names", ()))
-        self._identity: Hashable = (type(server), store_key, names, handler_name)  # the same for the next instance
+        self._identity: tuple[Any, ...] = (type(server), store_key, names, handler_name)  # the same after a restart
         self._server_name = type(server).__qualname__
         self._handler_name = handler_name
         self._is_own_method = bound_to is server
         self._running: tuple[Registration, Portal] | None = None
-        self._process: Any = asyncio.current_task()
+        self._process = cast("asyncio.Task[Any]", asyncio.current_task())  # in a server, that is its process
         self._process.add_done_callback(self._on_process_done)
 
     def on_started(self, registration: Registration, portal: Portal, subject: Hashable) -> None:

@@ -15,7 +15,7 @@ import inspect
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
-from typing import Any
+from typing import Any, cast
 
 from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, RequestExpired, ServerFailure
 from zmqcluster.bus.message import Message
@@ -79,7 +79,7 @@ def server_method_of(function: Any) -> ServerMethod | None:
         as_call: CallMethod[..., Any] = CallMethod(getattr(function.server_class, function.name).function)
         target = MethodTarget("cast", function.server_class, function.name, as_call.bind(function.dest))
     elif hasattr(type(function), "_bus_target"):
-        target = function._bus_target()
+        target = cast(Any, function)._bus_target()
     else:
         return None
     return None if target.server_class is None else ServerMethod(function, target)
