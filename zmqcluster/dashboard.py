@@ -19,13 +19,18 @@ log = logging.getLogger("zmqcluster.dashboard")
 
 
 def app(token: str | EllipsisType | None = ...) -> ASGIApp:
-    """Return the dashboard as an ASGI application, to be mounted in one that runs a node: see ``zc.running``.
+    """Return the web dashboard as an ASGI application. Mount it in an application that runs a node, for example with
+    ``zc.running``.
+
+    Example::
+
+        app.mount("/cluster", zc.dashboard.app(token=os.environ["DASHBOARD_TOKEN"]))
 
     Args:
-        token: required to open the page, as ``?token=...``. By default a new one is generated and logged. None
-            disables the check, for a page that is behind your own authentication.
+        token: The secret that is required to open the page, as ``?token=...``. By default a new token is generated and
+            logged. None disables the check, for a page that is behind your own authentication.
     Raises:
-        ConfigError: the token is empty, or the extra ``zmqcluster[dashboard]`` is not installed.
+        ConfigError: The token is empty, or the extra ``zmqcluster[dashboard]`` is not installed.
     """
     if token == "":
         raise ConfigError("an empty token would let everybody in; pass token=None if that is intended")

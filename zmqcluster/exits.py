@@ -37,48 +37,71 @@ class ExitReason:
 
 @frozen
 class Normal(ExitReason):
-    """The process returned, or was stopped normally."""
+    """Exit reason: the process returned, or was stopped normally."""
 
 
 @frozen
 class Shutdown(ExitReason):
-    """The supervisor or the application stopped the process; ``detail`` says why."""
+    """Exit reason: a supervisor or the application stopped the process on purpose.
+
+    Attributes:
+        detail: An optional value that says why. Defaults to None.
+    """
 
     detail: Any = None
 
 
 @frozen
 class Kill(ExitReason):
-    """Sent with ``exit(pid, Kill())``: ends the process even if it traps exits; links and monitors get ``Killed``."""
+    """The exit signal that cannot be trapped. ``exit(pid, Kill())`` ends the process, and its links and monitors get
+    ``Killed``.
+    """
 
 
 @frozen
 class Killed(ExitReason):
-    """``Kill`` ended the process."""
+    """Exit reason: the process was ended by the exit signal ``Kill``."""
 
 
 @frozen
 class NoProcess(ExitReason):
-    """The process did not exist when it was linked, monitored or called. OTP: ``noproc``."""
+    """Exit reason: the process did not exist when it was linked, monitored or called. OTP calls this ``noproc``."""
 
 
 @frozen
 class NoConnection(ExitReason):
-    """The connection to the node was lost; the process may still be alive. OTP: ``noconnection``."""
+    """Exit reason: the connection to the process's node was lost. The process may still be alive. OTP calls this
+    ``noconnection``.
+
+    Attributes:
+        node: The name of that node.
+    """
 
     node: str = ""
 
 
 @frozen
 class TimedOut(ExitReason):
-    """The process timed out; ``detail`` says what it waited for."""
+    """Exit reason: the process timed out.
+
+    Attributes:
+        detail: An optional value that says what the process was waiting for.
+    """
 
     detail: Any = None
 
 
 @frozen
 class NameConflict(ExitReason):
-    """Two processes had the same unique name, and ``winner`` keeps it. Counts as an expected exit."""
+    """Exit reason: two processes held the same unique name, as after a network partition, and this process has lost it.
+    It counts as an expected exit.
+
+    Attributes:
+        key: The name.
+        value: The value that the losing process had registered with the name.
+        registry: The scope of the registry.
+        winner: The pid of the process that keeps the name.
+    """
 
     key: Any
     value: Any
@@ -88,9 +111,15 @@ class NameConflict(ExitReason):
 
 @frozen
 class NameLost(ExitReason):
-    """The node lost the majority by which the process held the strong name ``key``. It is killed a moment later.
+    """Exit reason: the process held a name in a ``StrongRegistry``, and its node has lost the majority. The process is
+    killed a moment after this signal.
 
     This is not an expected exit, so a transient child is restarted, and registers again when there is a majority.
+
+    Attributes:
+        key: The name.
+        registry: The scope of the registry.
+        token: The fencing token with which the process held the name.
     """
 
     key: Any
@@ -100,7 +129,13 @@ class NameLost(ExitReason):
 
 @frozen
 class Superseded(ExitReason):
-    """Another instance of a durable server has committed a newer state, so this stale one stops. It is not a crash."""
+    """Exit reason: another instance of this durable server has committed a newer state, so this stale instance stops.
+    It is not a crash.
+
+    Attributes:
+        kind: The ``durable=`` name of the server's class.
+        name: The key of the server.
+    """
 
     kind: str
     name: str
@@ -108,25 +143,37 @@ class Superseded(ExitReason):
 
 @frozen
 class BadReturn(ExitReason):
-    """A callback returned a value that is not allowed."""
+    """Exit reason: a callback of a server returned a value that is not allowed there.
+
+    Attributes:
+        callback: The name of the callback, with the message that it was handling, if any.
+        value: The returned value, as text.
+    """
 
     callback: str  # includes the message, if the callback was called with one
     value: str
 
     @property
     def kind(self) -> str:
-        """Like ``Crashed.kind``, so that a program can log both reasons in the same way."""
+        """Always ``"UsageError"``. It lets a program log ``BadReturn`` and ``Crashed`` in the same way."""
         return "UsageError"
 
     @property
     def text(self) -> str:
-        """As ``Crashed.text``."""
+        """A sentence that names the callback and the value that it returned."""
         return f"{self.callback} returned {self.value}"
 
 
 @frozen
 class Crashed(ExitReason):
-    """An exception crashed the process. ``exception`` is not sent to other nodes."""
+    """Exit reason: the process raised an exception that it did not catch.
+
+    Attributes:
+        kind: The name of the exception's class.
+        text: The exception's message.
+        trace: The formatted traceback.
+        exception: The exception itself. None on other nodes, because it is not sent to them.
+    """
 
     kind: str
     text: str
@@ -138,5 +185,10 @@ _EXPECTED = (Normal, Shutdown, NameConflict)
 
 
 def is_expected(reason: object) -> bool:
-    """Whether ``reason`` is an expected exit: no crash report, and a transient child is not restarted."""
+    """Return whether an exit reason is ``Normal``, ``Shutdown`` or ``NameConflict``. Such an exit causes no crash
+    report, and a supervisor does not restart a transient child after it.
+
+    Args:
+        reason: Any exit reason.
+    """
     return isinstance(reason, _EXPECTED)

@@ -26,16 +26,18 @@ _HOST = re.compile(r"\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9_.\-]{1,253}")
 
 
 class NodeName(str):
-    """The full name of a node: ``orders@10.0.0.7:7101``. An IPv6 host has brackets."""
+    """The full name of a node, as a string such as ``orders@10.0.0.7:7101``. An IPv6 host is written in brackets."""
 
     __slots__ = ()
 
     @classmethod
     def parse(cls, text: str) -> NodeName:
-        """Return ``text`` as a node name.
+        """Validate a string, and return it as a ``NodeName``.
 
+        Args:
+            text: A name of the form ``name@host`` or ``name@host:port``.
         Raises:
-            ConfigError: it is not ``name@host`` or ``name@host:port``; the message says which part is wrong.
+            ConfigError: The text has neither form. The message says which part is wrong.
         """
         if not isinstance(text, str):
             raise ConfigError(f"a node name is a string such as 'orders@10.0.0.7:7101', not {text!r}")
@@ -61,17 +63,17 @@ class NodeName(str):
 
     @property
     def name(self) -> str:
-        """The part before ``@``."""
+        """The part of the node's name before the ``@``."""
         return self.partition("@")[0]
 
     @property
     def host(self) -> str:
-        """The host name or address; IPv6 without its brackets."""
+        """The node's host name or IP address. An IPv6 address is returned without its brackets."""
         return _split_address(self.partition("@")[2])[0].strip("[]")
 
     @property
     def port(self) -> int | None:
-        """The port, or None if the name has none."""
+        """The node's port, or None if its name has none."""
         port = _split_address(self.partition("@")[2])[1]
         return None if port is None else int(port)
 
@@ -104,15 +106,34 @@ def _split_address(address: str) -> tuple[str, str | None]:
 class Addressee(Protocol):
     """An object that finds a pid, such as the handle of a server."""
 
-    def whereis(self) -> Pid | None: ...
+    def whereis(self) -> Pid | None:
+        """Return the pid of the process that this object refers to, or None if there is no such process."""
+        ...
 
 
 @runtime_checkable
 class Via(Addressee, Protocol):
-    """A name in a registry. ``name=`` and every destination accept it. OTP: ``{via, Module, Name}``."""
+    """The interface of a name in a registry, such as ``registry.via(key)``. It is accepted as any destination, and as
+    the ``name=`` of a server.
 
-    def register(self, pid: Pid) -> Awaitable[None] | None: ...
-    def unregister(self, pid: Pid) -> Awaitable[None] | None: ...
+    It corresponds to ``{via, Module, Name}`` in OTP.
+    """
+
+    def register(self, pid: Pid) -> Awaitable[None] | None:
+        """Register this name. The method may be async.
+
+        Args:
+            pid: The process that gets the name.
+        """
+        ...
+
+    def unregister(self, pid: Pid) -> Awaitable[None] | None:
+        """Release this name. The method may be async.
+
+        Args:
+            pid: The process that holds the name.
+        """
+        ...
 
 
 Destination = Pid | str | tuple[str, str] | Ref | Addressee

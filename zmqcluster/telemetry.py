@@ -26,11 +26,21 @@ FAILED = "zmqcluster.telemetry.failed"
 
 
 def attach(handler_id: str, event: str, handler: Handler) -> None:
-    """Call ``handler(event, fields)`` at each ``event``.
+    """Call a function each time that a telemetry event is emitted. docs/reference/telemetry.md lists the events.
 
+    If the function raises an exception, the exception is logged and the function is detached.
+
+    Example::
+
+        zc.telemetry.attach("printer", "orders.charge.stop", lambda event, fields: print(fields["duration_ns"]))
+
+    Args:
+        handler_id: A name of your choice, which identifies the handler for ``detach``.
+        event: The name of the event.
+        handler: A plain function, which is called as ``handler(event, fields)`` with the event's name and a dict.
     Raises:
-        ValueError: ``handler_id`` is attached to this event already.
-        TypeError: ``handler`` is not callable, or is async: it would not be awaited.
+        ValueError: A handler with this id is already attached to this event.
+        TypeError: ``handler`` is async, or is not callable.
     """
     if not callable(handler) or inspect.iscoroutinefunction(handler):
         raise TypeError(f"a handler is a plain function of an event and its fields, not {handler!r}")
@@ -41,12 +51,22 @@ def attach(handler_id: str, event: str, handler: Handler) -> None:
 
 
 def detach(handler_id: str, event: str) -> bool:
-    """Stop calling the handler; return whether it was attached."""
+    """Stop calling a telemetry handler, and return whether it was attached.
+
+    Args:
+        handler_id: The id that was passed to ``attach``.
+        event: The name of the event.
+    """
     return _handlers.get(event, {}).pop(handler_id, None) is not None
 
 
 def emit(event: str, **fields: Any) -> None:
-    """Call the handlers of ``event`` in the order in which they were attached."""
+    """Emit a telemetry event, which calls its handlers in the order in which they were attached.
+
+    Args:
+        event: The name of the event.
+        **fields: The values that the handlers receive.
+    """
     for handler_id, handler in list(_handlers.get(event, {}).items()):
         try:
             handler(event, fields)
@@ -59,10 +79,15 @@ def emit(event: str, **fields: Any) -> None:
 
 @contextlib.contextmanager
 def span(prefix: str, **fields: Any) -> Iterator[None]:
-    """Emit the start and the end of a piece of work, both with ``fields`` and the same ``span_context``.
+    """Emit telemetry events at the start and the end of a ``with`` block.
 
-    All events have ``monotonic_time_ns``; ``stop`` and ``exception`` also have ``duration_ns``. ``exception`` has
-    ``error``, the exception with its traceback, which is raised again.
+    The events are ``<prefix>.start``, followed by ``<prefix>.stop`` or ``<prefix>.exception``. All have
+    ``monotonic_time_ns`` and the same ``span_context``. The last two also have ``duration_ns``. ``exception`` has the
+    exception as ``error``, and the exception is raised again.
+
+    Args:
+        prefix: The first part of the events' names.
+        **fields: Further values for all these events.
     """
     started_ns = time.monotonic_ns()
     fields = {**fields, "span_context": object()}

@@ -87,7 +87,29 @@ class LocalChannel:
 
 
 class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
-    """The ``BACKEND`` of ``CHANNEL_LAYERS``. Its ``CONFIG`` takes the limits of Channels, and the settings of a Bus."""
+    """A channel layer for Django Channels that uses a Bus instead of Redis. Requires the extra
+    ``zmqcluster[channels]``.
+
+    It implements the channel layer specification, with the extensions ``groups`` and ``flush``. The arguments come from
+    ``CONFIG`` in the settings. See docs/bus/channels.md.
+
+    Example::
+
+        CHANNEL_LAYERS = {"default": {"BACKEND": "zmqcluster.adapters.channels.ChannelLayer"}}
+
+    Args:
+        scope: Processes with the same scope share their channels and groups. Defaults to ``"channels"``.
+        expiry: Time after which an unread message is dropped, in seconds. Defaults to 60.
+        group_expiry: Time after its last ``group_add`` at which a channel is removed from a group, in seconds. Defaults
+            to one day.
+        capacity: Maximum number of unread messages for each channel in one process. Defaults to 100.
+        channel_capacity: A dict that overrides ``capacity`` for the channels whose names match a pattern.
+        **settings: Further arguments of ``zc.Bus``, such as ``name`` and ``topologies``.
+    Attributes:
+        bus: The ``AsyncBus`` that the layer uses.
+    Raises:
+        ConfigError: A limit is not a positive number, or a setting is invalid.
+    """
 
     extensions = ["groups", "flush"]
     ChannelFull = ChannelFull
@@ -188,6 +210,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         await self._command(EVERYONE, "flush")
 
     async def close(self) -> None:
+        """Close the layer's Bus gracefully. Raises the same errors as ``AsyncBus.close``."""
         await self.bus.close()
 
     # --- this process's channels and groups

@@ -59,16 +59,23 @@ class BusBackend:
 
 
 class Manager(BusBackend, PubSubManager):  # type: ignore[misc]
-    """Replaces ``socketio.RedisManager``: ``socketio.Server(client_manager=Manager(), async_mode="threading")``.
+    """A client manager for python-socketio that uses a Bus instead of Redis. It replaces ``socketio.RedisManager``, and
+    requires the extra ``zmqcluster[socketio]``.
+
+    Example::
+
+        server = socketio.Server(client_manager=Manager(), async_mode="threading")
 
     Args:
-        scope: servers with the same scope share their clients and rooms.
-        write_only: it only emits, and needs no server. This, ``logger`` and ``json`` are as for ``RedisManager``.
-        settings: the other arguments of ``zc.Bus``.
+        scope: Servers with the same scope share their clients and rooms. Defaults to ``"socketio"``.
+        write_only: If True, the manager only emits events, and needs no server. Defaults to False.
+        logger: A custom logger. Defaults to the server's logger.
+        json: An alternative JSON module, as for python-socketio's own managers.
+        **settings: Further arguments of ``zc.Bus``, such as ``name`` and ``topologies``.
     Attributes:
-        bus: its Bus, which starts at the first client or emit.
+        bus: The ``Bus`` that the manager uses. It starts with the first client or the first emit.
     Raises:
-        ConfigError: a setting is malformed, or its server does not run on threads.
+        ConfigError: A setting is invalid, or the server does not run on threads.
     """
 
     def __init__(
@@ -128,7 +135,24 @@ class Manager(BusBackend, PubSubManager):  # type: ignore[misc]
 
 
 class AsyncManager(BusBackend, AsyncPubSubManager):  # type: ignore[misc]
-    """Replaces ``socketio.AsyncRedisManager``. It has the arguments of ``Manager``; its ``bus`` is an AsyncBus."""
+    """An async client manager for python-socketio that uses a Bus instead of Redis. It replaces
+    ``socketio.AsyncRedisManager``, and requires the extra ``zmqcluster[socketio]``.
+
+    Example::
+
+        server = socketio.AsyncServer(client_manager=AsyncManager(), async_mode="asgi")
+
+    Args:
+        scope: Servers with the same scope share their clients and rooms. Defaults to ``"socketio"``.
+        write_only: If True, the manager only emits events, and needs no server. Defaults to False.
+        logger: A custom logger. Defaults to the server's logger.
+        json: An alternative JSON module, as for python-socketio's own managers.
+        **settings: Further arguments of ``zc.Bus``, such as ``name`` and ``topologies``.
+    Attributes:
+        bus: The ``AsyncBus`` that the manager uses.
+    Raises:
+        ConfigError: A setting is invalid, or the server is not an ``AsyncServer``.
+    """
 
     def __init__(
         self,

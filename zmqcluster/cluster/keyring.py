@@ -34,11 +34,11 @@ NOT_CONNECTED = "it is not connected"
 
 @dataclass(frozen=True, slots=True)
 class KeyringReport:
-    """Result of one step.
+    """The result of one step of a cookie rotation.
 
     Attributes:
-        ids: node -> the ids of its cookies after the step, the one in use first; only nodes that applied the step.
-        failed: node -> why it did not apply the step.
+        ids: For each node that has applied the step, the ids of its cookies afterwards, with the primary cookie first.
+        failed: For each node that has not applied the step, the reason.
     """
 
     ids: dict[str, tuple[str, ...]]
@@ -46,7 +46,7 @@ class KeyringReport:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all nodes applied the step."""
+        """Whether all nodes have applied this step of the cookie rotation."""
         return not self.failed
 
     def __str__(self) -> str:
@@ -55,27 +55,55 @@ class KeyringReport:
 
 
 async def add(cookie: str | bytes) -> KeyringReport:
-    """Make this node and all connected ones accept ``cookie`` too.
+    """Make this node and all connected nodes also accept a new cookie. This is the first step of a cookie rotation.
 
+    Args:
+        cookie: The new cookie.
+    Returns:
+        A ``KeyringReport``, which says which nodes have applied the step.
     Raises:
-        UsageError: this node has no cookie, or does not encrypt its connections; nothing was changed.
-        ConfigError: the cookie is empty.
+        UsageError: This node has no cookie, or does not encrypt its connections. Nothing was changed.
+        ConfigError: The cookie is empty.
     """
     return await _on_all_nodes("add", cookie)
 
 
 async def use(cookie: str | bytes) -> KeyringReport:
-    """Make this node and all connected ones use ``cookie``, which was added before. Raises like ``add``."""
+    """Make a cookie the primary cookie of this node and all connected nodes. This is the second step of a cookie
+    rotation.
+
+    Args:
+        cookie: A cookie that ``keyring.add`` has added.
+    Returns:
+        A ``KeyringReport``, which says which nodes have applied the step.
+    Raises:
+        UsageError: This node has no cookie, or does not encrypt its connections. Nothing was changed.
+        ConfigError: The cookie is empty.
+    """
     return await _on_all_nodes("use", cookie)
 
 
 async def remove(cookie: str | bytes) -> KeyringReport:
-    """Make this node and all connected ones refuse ``cookie``, which none uses any more. Raises like ``add``."""
+    """Make this node and all connected nodes refuse an old cookie. This is the last step of a cookie rotation.
+
+    Args:
+        cookie: A cookie that is no longer the primary cookie of any node.
+    Returns:
+        A ``KeyringReport``, which says which nodes have applied the step.
+    Raises:
+        UsageError: This node has no cookie, or does not encrypt its connections. Nothing was changed.
+        ConfigError: The cookie is empty.
+    """
     return await _on_all_nodes("remove", cookie)
 
 
 async def ids() -> KeyringReport:
-    """Return the ids of the cookies of this node and all connected ones. Raises like ``add``."""
+    """Return a ``KeyringReport`` with the ids of the cookies that this node and all connected nodes accept. The ids
+    reveal no cookie.
+
+    Raises:
+        UsageError: This node has no cookie, or does not encrypt its connections.
+    """
     return await _on_all_nodes("ids", b"")
 
 

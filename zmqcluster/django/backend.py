@@ -52,7 +52,12 @@ _tasks_of_tests: dict[str, tuple[Record, Record]] = {}
 
 
 class TaskBackend(BaseTaskBackend):
-    """Stores tasks for the nodes of ``manage.py runnode``. See docs/workers/django.md."""
+    """A backend for Django's tasks framework. It saves tasks in the store, and the nodes of ``manage.py runnode`` run
+    them.
+
+    Name ``"zmqcluster.django.TaskBackend"`` as the ``BACKEND`` in the ``TASKS`` setting. The backend supports deferred
+    tasks, async tasks, priorities and results. docs/workers/django.md describes its options.
+    """
 
     supports_defer = True
     supports_async_task = True
@@ -67,10 +72,19 @@ class TaskBackend(BaseTaskBackend):
         return _options[self.alias]
 
     def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
-        """Return when the task is stored; in a transaction or a worker's handler, it is stored with their commit.
+        """Store a task, and return its ``TaskResult``. Django's ``task.enqueue(...)`` calls this method.
 
+        Inside a transaction or a worker's handler, the task is stored together with that commit.
+
+        Args:
+            task: The task.
+            args: The positional arguments for the task's function.
+            kwargs: The keyword arguments for the task's function.
         Raises:
-            InvalidTask, TypeError, ConfigError: nothing is stored. CallTimeout: the task may be stored.
+            InvalidTask: The task is not valid for this backend. Nothing was stored.
+            TypeError: The arguments are not valid for a task. Nothing was stored.
+            ConfigError: The backend's settings are invalid. Nothing was stored.
+            CallTimeout: The store did not answer in time. The task may have been stored.
         """
         submission = self._submission(task, args, kwargs)
         if is_in_durable():
@@ -97,7 +111,15 @@ class TaskBackend(BaseTaskBackend):
         return submission.result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
-        """Raises TaskResultDoesNotExist; CallTimeout without the store; InvalidTask if this release lacks the task."""
+        """Return the current ``TaskResult`` of a task that was enqueued earlier.
+
+        Args:
+            result_id: The ``id`` of the result that ``enqueue`` returned.
+        Raises:
+            TaskResultDoesNotExist: The id is unknown.
+            CallTimeout: The store is unreachable.
+            InvalidTask: The running code no longer has the task's function.
+        """
         result_id = _checked_id(result_id)
         has_store = current_test() is not None or not is_django_test()
         if result_id in _tasks_of_tests or not has_store:

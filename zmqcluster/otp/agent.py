@@ -37,22 +37,47 @@ class RunFunction(LocalMessage):
 
 
 class Agent(SystemServer, Generic[V]):
-    """A server whose state is one value. ``start`` takes a function for the initial value, and its arguments."""
+    """A server whose state is a single value, which callers read and update by passing functions.
+
+    The functions must be plain, not async. They run inside the agent, one at a time. The methods raise the same errors
+    as ``zc.call``.
+
+    Example::
+
+        counter = await zc.Agent.start(lambda: 0)
+        await counter.update(lambda count: count + 1)
+        assert await counter.get(lambda count: count) == 1
+    """
 
     _sheds_load = True  # it runs the user's functions
 
     def init(self, function: Callable[..., V], *arguments: Any) -> None:
-        """Set the value to the result of ``function(*arguments)``."""
+        """Compute the agent's initial value. ``Agent.start`` passes its arguments to this method.
+
+        Args:
+            function: Returns the initial value.
+            *arguments: The arguments for the function.
+        """
         _check_function(function)
         self._value: V = _call_plain(function, *arguments)
 
     async def get(self, function: Callable[[V], R], *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> R:
-        """Return ``function(value)``, which must not change the value. Raises as ``call``."""
+        """Call a function with the agent's value, and return the function's result.
+
+        Args:
+            function: Gets the value, and must not change it.
+            timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+        """
         result: R = await self._run_in_agent(function, lambda agent: _call_plain(function, agent._value), timeout_s)
         return result
 
     async def update(self, function: Callable[[V], V], *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-        """Set the value to ``function(value)``. Raises as ``call``."""
+        """Replace the agent's value, and wait until that is done.
+
+        Args:
+            function: Gets the current value, and returns the new one.
+            timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+        """
 
         def work(agent: Agent[V]) -> None:
             agent._value = _call_plain(function, agent._value)
@@ -62,7 +87,12 @@ class Agent(SystemServer, Generic[V]):
     async def get_and_update(
         self, function: Callable[[V], tuple[R, V]], *, timeout_s: float | None = DEFAULT_TIMEOUT_S
     ) -> R:
-        """``function(value)`` returns a pair: the result for the caller, and the new value. Raises as ``call``."""
+        """Replace the agent's value and return a result, in one atomic step.
+
+        Args:
+            function: Gets the current value, and returns a pair: the result for the caller, and the new value.
+            timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+        """
 
         def work(agent: Agent[V]) -> R:
             pair = _call_plain(function, agent._value)
@@ -76,7 +106,11 @@ class Agent(SystemServer, Generic[V]):
         return result
 
     def cast(self, function: Callable[[V], V]) -> None:
-        """``update`` without a reply: errors are not reported to the caller."""
+        """Replace the agent's value without waiting. Errors are not reported to the caller.
+
+        Args:
+            function: Gets the current value, and returns the new one.
+        """
 
         def work(agent: Agent[V]) -> None:
             agent._value = _call_plain(function, agent._value)

@@ -31,7 +31,19 @@ __all__ = ["Application", "start_order"]
 
 
 class Application:
-    """Base class of applications. An instance represents one start, with its arguments."""
+    """The base class of applications: supervision trees that are started and stopped as a unit, and can depend on each
+    other.
+
+    Subclass it, and pass the subclass to ``zc.run``, or call its ``start``.
+
+    Args:
+        *arguments: The arguments of ``start``, which the instance keeps in ``self.arguments``.
+    Attributes:
+        children: The children of the application's supervisor. Override ``tree`` if they depend on the arguments.
+        depends_on: The application classes that must be running first.
+        strategy, max_restarts, max_seconds, backoff: The options of the application's supervisor, as for
+            ``Supervisor``.
+    """
 
     is_supervisor: ClassVar[bool] = True  # so ``zc.run`` starts it with ``start_link``
     children: ClassVar[Sequence[Child]] = ()
@@ -46,24 +58,37 @@ class Application:
 
     # --- callbacks
     def tree(self) -> Iterable[Child]:
-        """The children; override it if they depend on ``self.arguments``."""
+        """Return the children of the application's supervisor. Override this method if they depend on
+        ``self.arguments``.
+        """
         return self.children
 
     def stopping(self) -> Any:
-        """Called before the tree is stopped by ``stop`` or by the node's shutdown; may be async."""
+        """Override this method to act before ``stop`` or the node's shutdown stops the application's children. It may
+        be async.
+        """
 
     def stopped(self) -> Any:
-        """Called when the tree has exited, for any reason; may be async."""
+        """Override this method to clean up after the application's supervisor has exited, for any reason. It may be
+        async.
+        """
 
     # --- start and stop
     @classmethod
     async def start(cls, *arguments: Any, restart: Restart = "temporary") -> Pid:
-        """Start the application and return the pid of its supervisor.
+        """Start the application. The applications in ``depends_on`` must already be running.
 
+        Args:
+            *arguments: The values for ``self.arguments``.
+            restart: What happens when the application exits. With ``"temporary"``, the default, the node keeps running.
+                With ``"permanent"`` the node stops, and with ``"transient"`` it stops after an abnormal exit.
+        Returns:
+            The pid of the application's supervisor.
         Raises:
-            StartFailed: a child did not start; or an application that it depends on is not running, with the reason
+            StartFailed: A child did not start, or a dependency is not running. In that case the reason is
                 ``("not_started", name)``.
-            AlreadyStarted: it is already running.
+            AlreadyStarted: The application is already running.
+
         Source: application:start/2.
         """
         await _start(await _controller(), [cls(*arguments)], restart, skip_running=False)
@@ -71,38 +96,53 @@ class Application:
 
     @classmethod
     async def ensure_started(cls, *arguments: Any, restart: Restart = "temporary") -> list[type[Application]]:
-        """Start its dependencies, then the application itself; return those that were started, in start order.
+        """Start the application's dependencies and then the application itself, skipping those that are already
+        running.
 
+        Args:
+            *arguments: The values for ``self.arguments``.
+            restart: What happens when the application exits. With ``"temporary"``, the default, the node keeps running.
+                With ``"permanent"`` the node stops, and with ``"transient"`` it stops after an abnormal exit.
+        Returns:
+            The application classes that this call has started, in start order.
         Raises:
-            StartFailed: one of them did not start; those that this call had started are stopped again.
-            ConfigError: the dependencies form a cycle.
+            StartFailed: One application did not start. Those that this call had started are stopped again.
+            ConfigError: The dependencies form a cycle.
+
         Source: application:ensure_all_started/2.
         """
         return await _ensure_started(await _controller(), cls, arguments, restart)
 
     @classmethod
     def name_of(cls) -> str:
-        """The name of the application in reports and errors."""
+        """Return the application's name in reports and errors, which is the qualified name of its class."""
         return cls.__qualname__
 
     @classmethod
     async def stop(cls) -> None:
-        """Stop the application, within the timeouts of its children. Applications that depend on it keep running.
+        """Stop the application, within the shutdown timeouts of its children. Applications that depend on it keep
+        running.
 
         Raises:
-            NotRegistered: it is not running.
+            NotRegistered: The application is not running.
+
         Source: application:stop/1.
         """
         await (await _controller()).stop_one.within(None)(cls.name_of())
 
     @classmethod
     def whereis(cls) -> Pid | None:
-        """The supervisor of this application on this node, or None if it is not running."""
+        """Return the pid of the application's supervisor on this node, or None if the application is not running."""
         return running_applications().get(cls.name_of())
 
     @classmethod
     async def start_link(cls, *arguments: Any) -> Applications:
-        """``ensure_started`` with ``restart="permanent"``, for ``zc.run``: it is the program of the node."""
+        """Start the application and its dependencies as the node's main program, with ``restart="permanent"``.
+        ``zc.run`` calls this method.
+
+        Args:
+            *arguments: The values for ``self.arguments``.
+        """
         controller = await Applications.start_link(name=CONTROLLER)
         await _ensure_started(controller, cls, arguments, "permanent")
         return controller

@@ -20,15 +20,16 @@ __all__ = ["Backoff", "check_backoff"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backoff:
-    """The ``backoff`` of a Supervisor or DynamicSupervisor: growing waits between the restarts of one child.
+    """Exponential backoff between the restarts of a child. Pass it as the ``backoff`` of a supervisor.
 
     Args:
-        first_s: the wait before the first restart, more than 0.
-        factor: each wait is the last one times this, at least 1.
-        max_s: the longest wait.
-        reset_after_s: once a child has run this long, its next wait is ``first_s`` again; by default ``max_s``.
+        first_s: The delay before the first restart, in seconds. It must be more than 0, and defaults to 0.1.
+        factor: Each delay is the previous delay times this factor. It must be at least 1, and defaults to 2.
+        max_s: The longest delay, in seconds. Defaults to 30.
+        reset_after_s: Once a child has run for this many seconds, its next delay is ``first_s`` again. Defaults to
+            ``max_s``.
     Raises:
-        ConfigError: a value is out of its range.
+        ConfigError: A value is out of range.
     """
 
     first_s: float = 0.1
@@ -44,11 +45,19 @@ class Backoff:
         _check(self, _is_at_least(0, reset_after_s) and reset_after_s != 0, "reset_after_s is None or more than 0")
 
     def after_s(self, last_s: float | None) -> float:
-        """Return the wait that follows one of ``last_s``, or the first wait if that is None."""
+        """Return the next delay before a restart, in seconds.
+
+        Args:
+            last_s: The previous delay, in seconds, or None before the first restart.
+        """
         return self.first_s if last_s is None else min(last_s * self.factor, self.max_s)
 
     def is_over(self, lived_s: float) -> bool:
-        """Whether a child that has run for ``lived_s`` begins with ``first_s`` again."""
+        """Return whether a child has run for long enough that its next restart delay is ``first_s`` again.
+
+        Args:
+            lived_s: How long the child has run, in seconds.
+        """
         return lived_s >= (self.max_s if self.reset_after_s is None else self.reset_after_s)
 
 

@@ -46,19 +46,30 @@ SHUTDOWN_S = 5.0  # default for a worker. Source: supervisor, default shutdown
 
 @frozen
 class ChildSpec:
-    """Specifies how a supervisor starts, restarts and stops a child.
+    """Specifies how a supervisor starts, restarts and stops one child.
+
+    Example::
+
+        zc.ChildSpec("counter", Counter, args=(10,), name="counter", restart="transient")
 
     Args:
-        id: unique in its supervisor.
-        server: the class to start, with ``args`` and ``kwargs`` for its init. Each start gets the same objects, so if
-            the server mutates a list, the restarted server sees the change.
-        name: registered before init, as for ``GenServer.start``.
-        restart: ``permanent`` always, ``transient`` after an abnormal exit only, ``temporary`` never.
-        shutdown_s: seconds between the exit signals Shutdown and Kill; 0 kills at once, None waits without limit.
-            By default 5 for a worker and None for a supervisor.
-        kind: ``worker`` or ``supervisor``; by default that of the class.
-        start_timeout_s: seconds its init may take before it is killed and the start fails. None means no limit.
-        significant: its exit may stop the supervisor, see ``auto_shutdown`` there. Not allowed for a permanent child.
+        id: Identifies the child, and is unique within its supervisor.
+        server: The ``GenServer`` class to start.
+        args: The positional arguments for the server's ``init``. Each start gets the same objects, so if the server
+            mutates a list, the restarted server sees the change.
+        kwargs: The keyword arguments for the server's ``init``.
+        name: A local name or a name in a registry, which is registered before ``init`` runs. By default there is none.
+        restart: ``"permanent"``, the default, restarts the child after any exit, ``"transient"`` only after an abnormal
+            exit, and ``"temporary"`` never.
+        shutdown_s: Time between the exit signals ``Shutdown`` and ``Kill``, in seconds. 0 kills the child immediately,
+            and None waits without limit. Defaults to 5 for a worker, and to None for a supervisor.
+        kind: ``"worker"`` or ``"supervisor"``. By default the class decides.
+        significant: If True, the child's exit can stop the supervisor, according to its ``auto_shutdown``. Not allowed
+            for a permanent child. Defaults to False.
+        start_timeout_s: Time limit for ``init``, in seconds, after which the child is killed and the start fails. The
+            default, None, means no limit.
+    Raises:
+        ConfigError: An argument is invalid.
     """
 
     id: str
@@ -103,7 +114,7 @@ class ChildSpec:
 
     @property
     def server_name(self) -> str:
-        """The wire name of the class."""
+        """The name by which other nodes know the child's class."""
         return wire_name(self.server)
 
 

@@ -54,7 +54,16 @@ AT_ONCE_MAX = 500  # children that are checked in one step, which takes some mil
 
 
 class DynamicSupervisor(SystemServer):
-    """A supervisor of children that are started on demand. Subclass it to set its limits, or pass them to ``start``."""
+    """A supervisor whose children are started on demand, and are restarted independently of each other.
+
+    Pass its options to ``start`` or ``start_link``, or set them as class attributes of a subclass. ``init`` describes
+    them. When the supervisor stops, it stops all children at the same time.
+
+    Example::
+
+        sessions = await zc.DynamicSupervisor.start_link(max_children=1000)
+        pid = await sessions.start_child((Session, "ada"))
+    """
 
     is_supervisor: ClassVar[bool] = True
     max_children: ClassVar[int | None] = None
@@ -72,13 +81,20 @@ class DynamicSupervisor(SystemServer):
         extra_arguments: tuple[Any, ...] | None = None,
         backoff: Backoff | None = None,
     ) -> None:
-        """Start without children.
+        """Start the supervisor without children.
+
+        ``start`` and ``start_link`` pass their arguments to this method. An argument that is None takes the value of
+        the class attribute with the same name.
 
         Args:
-            max_children: the most children it runs; further starts are refused. None means no limit.
-            max_restarts: the restarts allowed for all children within ``max_seconds``; one more stops the supervisor.
-            extra_arguments: put before the arguments of every child, at each of its starts.
-            backoff: how long to wait before a restart, see ``Backoff``. Each child has its own.
+            max_children: Maximum number of children, beyond which starts are refused. By default there is no limit.
+            max_restarts: The number of restarts allowed within ``max_seconds``. One more stops the supervisor and all
+                its children. Defaults to 3.
+            max_seconds: The period in which restarts are counted, in seconds. Defaults to 5.
+            extra_arguments: Arguments that are put before each child's own arguments, at each of its starts. Defaults
+                to none.
+            backoff: A ``Backoff`` that delays restarts, separately for each child. By default children restart
+                immediately.
         """
         self._children_max = self.max_children if max_children is None else max_children
         self._intensity = RestartIntensity(
@@ -99,13 +115,18 @@ class DynamicSupervisor(SystemServer):
 
     # --- clients
     async def start_child(self, child: Child) -> Pid | None:
-        """Start a child and return its pid when its init has returned; None if it returned Ignore.
+        """Start a child, and wait until its ``init`` has returned.
 
+        Args:
+            child: The child: a server class, a tuple of a class and its arguments, a ``ChildSpec``, or an object with a
+                ``child_spec`` method.
+        Returns:
+            The child's pid, or None if its ``init`` returned ``Ignore``.
         Raises:
-            ConfigError: ``child`` is not a child specification; nothing was sent to the supervisor.
-            MaxChildren: the supervisor is full.
-            AlreadyStarted: its name is taken.
-            StartFailed: its init failed; the process has exited.
+            ConfigError: ``child`` is not a valid child. Nothing was sent to the supervisor.
+            MaxChildren: The supervisor is full.
+            AlreadyStarted: The child's name is taken.
+            StartFailed: The child's ``init`` failed. Its process has exited.
         """
         spec = child_spec(child)
         try:
@@ -116,7 +137,14 @@ class DynamicSupervisor(SystemServer):
         return result
 
     async def start_children(self, children: Iterable[Child]) -> list[Pid | SupervisionError | None]:
-        """Start many children in one request. The result lists an error for each child that did not start."""
+        """Start many children with one request, and wait until each has started or failed.
+
+        Args:
+            children: The children, each as for ``start_child``.
+        Returns:
+            A list with one result for each child: its pid, None if its ``init`` returned ``Ignore``, or the error that
+            ``start_child`` would have raised.
+        """
         specs: list[ChildSpec] = []
         rest = iter(children)
         while some := [one if isinstance(one, ChildSpec) else child_spec(one) for one in islice(rest, AT_ONCE_MAX)]:
@@ -136,7 +164,13 @@ class DynamicSupervisor(SystemServer):
 
     @call
     async def terminate_child(self, pid: Pid) -> None:
-        """Stop a child and remove it. A restarting child is found by its previous pid. Raises NoProcessError."""
+        """Stop a child, and remove it from the supervisor.
+
+        Args:
+            pid: The child's pid. For a child that is restarting, pass its previous pid.
+        Raises:
+            NoProcessError: The supervisor has no such child.
+        """
         if not isinstance(pid, Pid):
             raise Refusal(ConfigError(f"a dynamic supervisor knows its children by their pids, not by {pid!r}"))
         if (spec := self._running.pop(pid, None)) is not None:
@@ -154,7 +188,9 @@ class DynamicSupervisor(SystemServer):
 
     @call
     async def which_children(self) -> list[ChildInfo]:
-        """The children, in any order; the id of each is ``undefined``."""
+        """Return the pid, state and kind of each of the supervisor's children, in no particular order. Each id is
+        ``"undefined"``.
+        """
         return await list_in_steps(self.listed())
 
     def listed(self) -> Iterator[ChildInfo]:
@@ -171,7 +207,9 @@ class DynamicSupervisor(SystemServer):
 
     @call
     def count_children(self) -> dict[str, int]:
-        """The numbers of ``specs``, ``active`` (alive) children, ``supervisors`` and ``workers``."""
+        """Return a dict that counts the supervisor's children: all of them (``specs``), those that are alive
+        (``active``), ``supervisors`` and ``workers``.
+        """
         others = [*self._starting.values(), *self._waiting.values()]
         specs = [*self._running.values(), *[entry.spec for entry in others]]
         supervisors = [spec.kind for spec in specs].count("supervisor")

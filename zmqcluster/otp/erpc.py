@@ -50,14 +50,22 @@ T_co = TypeVar("T_co", covariant=True)
 
 @frozen
 class Returned(Generic[T_co]):
-    """The function returned ``value``."""
+    """The outcome of ``multicall`` for a node on which the function has returned.
+
+    Attributes:
+        value: The result of the function.
+    """
 
     value: T_co
 
 
 @frozen
 class Failed:
-    """The call failed with ``error``, which ``call`` would have raised."""
+    """The outcome of ``multicall`` for a node on which the call has failed.
+
+    Attributes:
+        error: The exception that ``erpc.call`` would have raised.
+    """
 
     error: Exception
 
@@ -66,7 +74,14 @@ Outcome = Returned[T] | Failed
 
 
 class RemoteRequest(Request):
-    """A call whose result is awaited later: ``await`` it, or ``add`` it to ``Requests``."""
+    """A remote call that ``erpc.send_request`` has sent. Await it for the result, or add it to a ``Requests``
+    collection.
+
+    Attributes:
+        node: The name of the node that runs the function.
+        function: The exported name of the function.
+        timeout_s: The timeout that was passed to ``erpc.send_request``.
+    """
 
     __slots__ = ("function", "node", "timeout_s")
 
@@ -132,33 +147,73 @@ async def call(
 async def call(
     node: str, function: Function, /, *arguments: Any, timeout_s: float | None = DEFAULT_TIMEOUT_S, **keywords: Any
 ) -> Any:
-    """Run ``function(*arguments, **keywords)`` on ``node``, in a process of its own; return what it returns.
+    """Run a function on a node, in a process of its own, and return its result.
+
+    Example::
+
+        @zc.remote
+        def free_bytes(path: str) -> int:
+            return shutil.disk_usage(path).free
+
+        print(await zc.erpc.call("files@10.0.0.7:7101", free_bytes, "/data"))
 
     Args:
-        node: its name; it may be this node.
-        function: exported there with ``@remote``, or the name under which it is exported.
-        timeout_s: the longest wait; None means no limit. It is not passed to the function.
+        node: The name of the node, which may be this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        timeout_s: Maximum time to wait, in seconds. Defaults to 5. None means no limit. It is not passed to the
+            function.
+        **keywords: The keyword arguments for the function.
     Raises:
-        RemoteError, RemoteExit, NoConnectionError, CallTimeout, NotExported, RemoteBusy: see the module.
-        EncodeError, FrameTooLarge: an argument cannot be sent. ConfigError: the function has no name. Nothing was sent.
-        LinkBusy: the connection to the other node is full. Nothing was sent.
+        RemoteError: The function raised an exception.
+        RemoteExit: The function's process exited.
+        NotExported: The node does not export the function, which did not run.
+        RemoteBusy: The node is running too many remote calls. The function did not run.
+        NoConnectionError: The node is unreachable, or went down. The function may have run.
+        CallTimeout: No result arrived in time. The function may have run, or may still be running.
+        EncodeError: An argument cannot be encoded. Nothing was sent.
+        FrameTooLarge: The arguments are too large. Nothing was sent.
+        ConfigError: The function has no exported name. Nothing was sent.
+        LinkBusy: The connection to the node is full. Nothing was sent.
+
     Source: erpc:call/5, which has no time limit by default.
     """
     return await send_request(node, function, *arguments, timeout_s=timeout_s, **keywords)
 
 
 def cast(node: str, function: Function, /, *arguments: Any, **keywords: Any) -> None:
-    """``call`` without a result: return at once. Later errors are not reported to the caller.
+    """Run a function on a node without waiting for its result. Errors that occur after the send are not reported to the
+    caller.
 
+    Args:
+        node: The name of the node, which may be this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        **keywords: The keyword arguments for the function.
     Raises:
-        EncodeError: an argument cannot be sent. ConfigError: the function, or the node, has no name.
+        EncodeError: An argument cannot be encoded.
+        ConfigError: The function has no exported name, or a node's name is malformed.
+
     Source: erpc:cast/4.
     """
     _send_call(node, function, arguments, keywords, None).cancel()
 
 
 def multicast(nodes: Iterable[str], function: Function, /, *arguments: Any, **keywords: Any) -> None:
-    """``cast`` to each of ``nodes``. Source: erpc:multicast/4."""
+    """Run a function on several nodes without waiting for the results. Errors that occur after the send are not
+    reported.
+
+    Args:
+        nodes: The names of the nodes, which may include this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        **keywords: The keyword arguments for the function.
+    Raises:
+        EncodeError: An argument cannot be encoded.
+        ConfigError: The function has no exported name, or a node's name is malformed.
+
+    Source: erpc:multicast/4.
+    """
     for node in nodes:
         cast(node, function, *arguments, **keywords)
 
@@ -198,14 +253,20 @@ async def multicall(
     timeout_s: float | None = DEFAULT_TIMEOUT_S,
     **keywords: Any,
 ) -> list[Outcome[Any]]:
-    """``call`` to all of ``nodes`` at the same time.
+    """Run a function on several nodes at the same time, and wait for all outcomes.
 
     Args:
-        timeout_s: the timeout for all calls together.
+        nodes: The names of the nodes, which may include this node. A node that is listed twice is called twice.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        timeout_s: Maximum time to wait for all calls together, in seconds. Defaults to 5. None means no limit.
+        **keywords: The keyword arguments for the function.
     Returns:
-        an outcome for each of ``nodes``, in their order; a node that is listed twice is called twice.
+        A list with ``Returned(value)`` or ``Failed(error)`` for each node, in the order of ``nodes``.
     Raises:
-        EncodeError, ConfigError: as ``call``; some nodes may have been called.
+        EncodeError: An argument cannot be encoded. Some nodes may have been called.
+        ConfigError: The function has no exported name, or a node's name is malformed. Some nodes may have been called.
+
     Source: erpc:multicall/5.
     """
     await let_others_run(current_scheduler())  # there may be no nodes to wait for
@@ -232,13 +293,23 @@ def send_request(
     timeout_s: float | None = None,
     **keywords: Any,
 ) -> RemoteRequest:
-    """Start a ``call`` whose result is awaited later, or received from a collection.
+    """Start a function on a node without waiting for its result. The other errors of ``erpc.call`` are raised where the
+    result is awaited.
 
     Args:
-        label: identifies the result in a collection.
-        timeout_s: after this time the request fails with CallTimeout. None means no limit.
+        node: The name of the node, which may be this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        label: Any value that identifies the reply in a ``Requests`` collection. Defaults to None.
+        timeout_s: Time after which the request fails with ``CallTimeout``, in seconds. The default, None, means no
+            limit.
+        **keywords: The keyword arguments for the function.
+    Returns:
+        A ``RemoteRequest``, which you can await or add to a ``Requests`` collection.
     Raises:
-        EncodeError, ConfigError: as ``call``. Other errors are raised where the result is awaited.
+        EncodeError: An argument cannot be encoded.
+        ConfigError: The function has no exported name, or a node's name is malformed.
+
     Source: erpc:send_request/4, receive_response/2, reqids_new/0.
     """
     name = function_name(function)

@@ -89,10 +89,43 @@ def handle_class(cls: type[Any]) -> Any:
 
 
 class GenServer(Starter):
-    """Base class of servers: an object in its own process, which handles one message at a time.
+    """The base class of servers. A server is an object that runs in its own process and handles one message at a time.
 
-    Subclass it, and mark the methods that others may call with ``@call`` or ``@cast``. ``start`` returns a handle that
-    has these methods. An instance is either the server's state or such a handle, which ``at`` also creates.
+    Subclass it, and mark the methods that others may use with ``@call`` or ``@cast``. ``start`` returns a handle that
+    has these methods. Inside the server, ``self`` is the state. With ``class Order(GenServer, durable="orders")``, the
+    annotated attributes are saved to the store before each reply.
+
+    Example::
+
+        class Counter(zc.GenServer):
+            def init(self, start: int) -> None:
+                self.count = start
+
+            @zc.call
+            def add(self, amount: int) -> int:
+                self.count += amount
+                return self.count
+
+        counter = await Counter.start(10)
+        assert await counter.add(2) == 12
+
+    Attributes:
+        mailbox_bound: Maximum number of queued messages. The default, None, sets no bound for this class.
+        mailbox_policy: What a full mailbox does: ``"drop_new"``, the default, ``"drop_old"`` or ``"refuse"``.
+        hibernate_after_s: Idle time after which the mailbox's memory is freed, in seconds. By default it is never
+            freed.
+        sleep_after_s: Idle time after which a durable worker stops until it is needed again, in seconds. Defaults to
+            None.
+        version: The version of a durable state. ``code_change`` converts a state with an older version. Defaults to 1.
+        once_window_s: How long a durable server retains its replies to calls with ``once``, in seconds. Defaults to one
+            day.
+        max_delivery_attempts: Number of attempts to handle a message of ``on_commit`` or ``enqueue``. Defaults to 10,
+            which takes about nine minutes.
+        forget_after_s: Delete a durable state that has not changed for this many seconds. By default it is never
+            deleted.
+        keep_failed_jobs_s: How long a failed job is retained for a retry, in seconds. Defaults to 30 days. None
+            retains it forever.
+        roll_back_refusals: If True, a call that raises one of its declared exceptions has its changes discarded.
     """
 
     __slots__ = ("__dict__",)
@@ -165,42 +198,83 @@ class GenServer(Starter):
 
     # --- callbacks
     def init(self, *arguments: Any, **keywords: Any) -> Any:
-        """Set up the state from the arguments of ``start``.
+        """Override this method to set up the server's state. It runs in the new process before ``start`` returns, and
+        may be async.
 
-        Return None, Ignore(), Stop(reason), Continue(value), or NoReply(timeout_s=...), which sends TIMEOUT to
-        ``handle_info`` if no message comes in that time.
+        Args:
+            *arguments: The positional arguments of ``start``.
+            **keywords: The keyword arguments of ``start``, except ``name`` and ``timeout_s``.
+        Returns:
+            Usually None. ``Ignore()`` or ``Stop(reason)`` abandons the start, and ``Continue(value)`` calls
+            ``handle_continue`` next. ``NoReply(timeout_s=...)`` sends ``TIMEOUT`` to ``handle_info`` if no message
+            arrives within that time.
         """
         if arguments or keywords:
             raise TypeError(f"{type(self).__name__} has no init that takes {arguments} {keywords}")
 
     @callback
     def handle_call(self, request: Any, caller: Call) -> Any:
-        """Answer ``request``: return the reply, or a ServerAction."""
+        """Override this method to answer the requests of ``zc.call(server, request)``. Methods marked with ``@call`` do
+        not need it.
+
+        Args:
+            request: The value that the caller has sent.
+            caller: Identifies the call, for a later ``zc.reply``.
+        Returns:
+            The reply, or one of the actions ``Reply``, ``NoReply``, ``Continue`` and ``Stop``.
+        """
         hint = misspelt(self, "handle_call", GenServer)
         raise UsageError(f"{type(self).__name__} has no handle_call, but was called with {request!r}{hint}")
 
     @callback
     def handle_cast(self, request: Any) -> Any:
-        """Handle ``request``, which has no reply."""
+        """Override this method to handle the one-way requests of ``zc.cast(server, request)``. Methods marked with
+        ``@cast`` do not need it.
+
+        Args:
+            request: The value that the sender has sent.
+        Returns:
+            None, or an action such as ``Stop(reason)`` or ``Continue(value)``.
+        """
         hint = misspelt(self, "handle_cast", GenServer)
         raise UsageError(f"{type(self).__name__} has no handle_cast, but was cast {request!r}{hint}")
 
     @callback
     def handle_info(self, message: Any) -> Any:
-        """Handle any other message: sent with ``send``, Down, TIMEOUT, Exit if trapping. By default: log and drop."""
+        """Override this method to handle messages that are neither calls nor casts. By default they are logged and
+        dropped.
+
+        Args:
+            message: A value that was sent with ``zc.send``, or a message such as ``Down``, ``Alarm`` or ``TIMEOUT``. A
+                server that traps exits also receives ``Exit``.
+        Returns:
+            None, or an action such as ``Stop(reason)`` or ``Continue(value)``.
+        """
         hint = misspelt(self, "handle_info", GenServer)
         _log.warning("%s dropped an unexpected message: %r%s", type(self).__name__, message, hint)
 
     @callback
     def handle_continue(self, value: Any) -> Any:
-        """Called after a handler returned ``Continue(value)``, before any message is handled."""
+        """Override this method to continue work after ``init`` or a handler has returned ``Continue(value)``. It runs
+        before the next message is handled.
+
+        Args:
+            value: The value of that ``Continue``.
+        Returns:
+            None, or an action such as ``Stop(reason)`` or ``Continue(value)``.
+        """
         raise UsageError(f"{type(self).__name__} has no handle_continue, but got Continue with {value!r}")
 
     @callback
     def handle_undelivered(self, undelivered: Undelivered) -> Any:
-        """Take back a message that this worker has sent with ``on_commit``, and that has had no effect.
+        """Override this method to compensate for a message that this worker has sent with ``on_commit``, and that has
+        had no effect.
 
-        It runs once, like the handler of such a message. If it raises or is not overridden, the message is parked.
+        The method takes effect exactly once. If it raises an exception or is not overridden, the message is parked,
+        which means that it stays in the store for an operator.
+
+        Args:
+            undelivered: The message, its receiver, and the last error.
         """
         hint = misspelt(self, "handle_undelivered", GenServer)
         raise Refusal(UsageError(f"{type(self).__name__} has no handle_undelivered for {undelivered.error!r}{hint}"))
@@ -216,15 +290,32 @@ class GenServer(Starter):
 
     @callback
     def terminate(self, reason: Any) -> Any:
-        """Called before the server exits: after Stop or a crash, or after its parent's exit if it traps exits."""
+        """Override this method to clean up before the server exits.
+
+        It is called after ``Stop`` or a crash. When the server's parent exits, it is called only if the server traps
+        exits.
+
+        Args:
+            reason: The exit reason, such as ``Normal()`` or ``Crashed(...)``.
+        """
 
     def format_status(self) -> Any:
-        """The state for crash reports and ``sys.get_status``; override it to hide secrets or shorten it."""
+        """Return the state that crash reports and ``sys.get_status`` show. Override this method to hide secrets or to
+        shorten the state.
+        """
         return attributes_of(self)
 
     @callback
     def code_change(self, old_version: Any, extra: Any) -> Any:
-        """Adapt the attributes to this class, which has replaced an older one: see ``sys.change_code``."""
+        """Override this method to migrate the attributes of an older version of the class.
+
+        It is called when a durable server loads a state with an older ``version``, and by ``sys.change_code``.
+
+        Args:
+            old_version: The ``version`` with which a durable state was saved, or the ``old_version`` that was passed to
+                ``sys.change_code``.
+            extra: The ``extra`` that was passed to ``sys.change_code``.
+        """
 
     async def _change_code(self, old_version: Any, extra: Any) -> None:
         """Call ``code_change``; a StateMachine also checks its state."""
@@ -253,11 +344,20 @@ class GenServer(Starter):
         async def start(
             cls, *arguments: Any, name: str | Via | None = None, timeout_s: float | None = None, **keywords: Any
         ) -> Self:
-            """Start a server and wait until its init has returned; return a handle to it.
+            """Start a server in a new process, and wait until its ``init`` has returned.
 
+            Args:
+                *arguments: The positional arguments for ``init``.
+                name: A local name, or a name in a registry such as ``registry.via(key)``. It is registered before
+                    ``init`` runs. By default the server has no name.
+                timeout_s: Time limit for ``init``, in seconds. The default, None, means no limit.
+                **keywords: The keyword arguments for ``init``.
+            Returns:
+                A handle to the server.
             Raises:
-                AlreadyStarted: ``name`` is taken; init was not run.
-                StartFailed: init raised, returned Stop or Ignore, or took longer than ``timeout_s``; it has exited.
+                AlreadyStarted: The name is taken. ``init`` did not run.
+                StartFailed: ``init`` raised an exception, returned ``Stop`` or ``Ignore``, or timed out. The process
+                    has exited.
             """
             return cls.at(await start_server(cls, arguments, keywords, name=name, timeout_s=timeout_s))
 
@@ -265,7 +365,21 @@ class GenServer(Starter):
         async def start_link(
             cls, *arguments: Any, name: str | Via | None = None, timeout_s: float | None = None, **keywords: Any
         ) -> Self:
-            """Like ``start``, but link the server to the running process, its parent, whose exit stops the server."""
+            """Start a server like ``start``, and link it to the current process, whose exit then stops the server.
+
+            Args:
+                *arguments: The positional arguments for ``init``.
+                name: A local name, or a name in a registry such as ``registry.via(key)``. It is registered before
+                    ``init`` runs. By default the server has no name.
+                timeout_s: Time limit for ``init``, in seconds. The default, None, means no limit.
+                **keywords: The keyword arguments for ``init``.
+            Returns:
+                A handle to the server.
+            Raises:
+                AlreadyStarted: The name is taken. ``init`` did not run.
+                StartFailed: ``init`` raised an exception, returned ``Stop`` or ``Ignore``, or timed out. The process
+                    has exited.
+            """
             return cls.at(await start_server(cls, arguments, keywords, name=name, timeout_s=timeout_s, link=True))
 
     @classmethod
@@ -277,18 +391,34 @@ class GenServer(Starter):
         timeout_s: float | None = None,
         **keywords: Any,
     ) -> Self:
-        """``start`` on another node, which must have imported this class; a ``name`` is registered there.
+        """Start a server on another node, and wait until its ``init`` has returned. A ``name`` is registered on that
+        node.
 
+        Args:
+            node: The name of the node, which must have imported this class.
+            *arguments: The positional arguments for ``init``.
+            name: A local name, or a name in a registry such as ``registry.via(key)``. It is registered before ``init``
+                runs. By default the server has no name.
+            timeout_s: Time limit for ``init``, in seconds. The default, None, means no limit.
+            **keywords: The keyword arguments for ``init``.
+        Returns:
+            A handle to the server.
         Raises:
-            NotExported: the node does not know the class; nothing was started.
-            NoConnectionError: the node cannot be reached, or went down; the server may run.
-            AlreadyStarted, StartFailed: as ``start``.
+            AlreadyStarted: The name is taken. ``init`` did not run.
+            StartFailed: ``init`` raised an exception, returned ``Stop`` or ``Ignore``, or timed out. The process has
+                exited.
+            NotExported: The node does not know this class. Nothing was started.
+            NoConnectionError: The node is unreachable, or went down. The server may be running.
         """
         return cls.at(await start_server_on(node, cls, arguments, keywords, name=name, timeout_s=timeout_s))
 
     @classmethod
     def at(cls, dest: Destination) -> Self:
-        """Return a handle to a server of this class at ``dest``, without checking that a process is there."""
+        """Return a handle to a server of this class that is already running. Whether the server exists is not checked.
+
+        Args:
+            dest: The server's pid, its local name, ``(name, node)``, or its name in a registry.
+        """
         if cls._handle_class is None:
             cls._handle_class = handle_class(cls)
         handle: Self = new_handle(cls._handle_class, dest)
@@ -296,7 +426,7 @@ class GenServer(Starter):
 
     @property
     def dest(self) -> Destination:
-        """The destination of this handle."""
+        """The pid or name to which this handle sends its messages."""
         try:
             return self._dest
         except AttributeError:
@@ -314,7 +444,9 @@ class GenServer(Starter):
 
     @property
     def pid(self) -> Pid:
-        """The pid behind this handle. Raises NotRegistered if no process has its name."""
+        """The pid of the server behind this handle. Raises ``NotRegistered`` if the handle has a name that no process
+        holds.
+        """
         pid = self.whereis()
         if pid is None:
             raise NotRegistered(self.dest)
@@ -325,7 +457,11 @@ class GenServer(Starter):
         raise UsageError(_reserved_attribute(self, "pid"))
 
     def whereis(self) -> Pid | None:
-        """The pid behind this handle, or None. With this method a handle is itself a destination, see ``Via``."""
+        """Return the pid of the server behind this handle, or None if the handle has a name that no process holds.
+
+        Raises:
+            UsageError: The handle refers to an alias, or to a local name on another node.
+        """
         dest = self.dest
         if isinstance(dest, Pid):
             return dest
@@ -358,14 +494,17 @@ def _reserved_attribute(server: GenServer, name: str) -> str:
 
 
 def reply(caller: Call | Caller, value: Any) -> None:
-    """Reply to a call whose handler returned NoReply. Any process that was sent ``caller`` can do so, on any node.
+    """Send the reply to a call whose handler has returned ``NoReply``.
 
-    A reply to a caller that has exited or timed out is dropped without an error. Another thread may reply to a
-    ``Call``: the reply is handed over to the event loop.
+    Any process that has received ``caller`` can reply, on any node. Another thread may also reply to a ``Call``. If the
+    caller has exited or timed out, the reply is dropped without an error.
 
+    Args:
+        caller: The ``caller`` argument of ``handle_call``, or the result of ``zc.caller()``.
+        value: The result that the caller receives.
     Raises:
-        AlreadyReplied: the call has its reply, from an earlier ``reply`` or from the handler; this one is dropped.
-            A reply from another node does not raise it.
+        AlreadyReplied: The call already has a reply, so this one is dropped. A reply from another node does not raise
+            this error.
         ConfigError: ``caller`` is not the caller of a call.
     """
     send_reply = getattr(caller, "reply", None)
@@ -375,13 +514,18 @@ def reply(caller: Call | Caller, value: Any) -> None:
 
 
 async def stop(dest: Destination, reason: Any = NORMAL, timeout_s: float | None = None) -> None:
-    """Stop a server with ``reason``, suspended or not; return when it has exited.
+    """Stop a server, even a suspended one, and wait until it has exited.
 
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        reason: The exit reason, which the server's ``terminate`` receives. Defaults to ``Normal()``.
+        timeout_s: Maximum time to wait, in seconds. The default, None, means no limit.
     Raises:
-        NoProcessError, CallingSelf: as for ``call``.
-        NoSuchMethod: it is a plain process, not a server; send it an exit signal instead.
-        CallTimeout: it has not exited yet, but may still do so.
-        ServerExited: it exited with another reason.
+        NoProcessError: The server does not exist.
+        CallingSelf: The server is the caller itself. Return ``Stop()`` from the handler instead.
+        NoSuchMethod: The process is not a server. Send it an exit signal instead.
+        CallTimeout: The server has not exited in time, but may still do so.
+        ServerExited: The server exited with a different reason.
     """
     check_reason(reason)
     try:

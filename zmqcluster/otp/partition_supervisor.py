@@ -149,15 +149,32 @@ class PartitionTree(Supervisor):
 
 
 class PartitionSupervisor:
-    """Runs the same server several times, so that callers with different keys do not wait for each other.
+    """Runs several instances of one server and routes by key, so that callers with different keys do not wait for each
+    other.
 
-    The object is a handle. Listed among the children of a supervisor, it also starts the servers.
+    List the object among the children of a supervisor to start the servers. Use ``via(key)`` to address one of them.
+
+    Example::
+
+        counters = zc.PartitionSupervisor("counters", (Counter, 0), partitions=4)
+        await zc.Supervisor.start_link([counters])
+        await Counter.at(counters.via("ada")).add(1)
 
     Args:
-        name: its local name; handles find it by this name.
-        child: runs in each partition; it must not have a name. Not needed for a handle.
-        partitions: the number of partitions; by default the number of cores.
-        with_arguments: ``with_arguments(args, position)`` gives the arguments of one partition.
+        name: The supervisor's local name.
+        child: The child that runs in each partition. It must not have a name. Omit it if this object only addresses
+            partitions that are already running.
+        partitions: The number of partitions. Defaults to the number of cores.
+        with_arguments: A function ``with_arguments(args, position)`` that returns the arguments for the child of one
+            partition. By default all partitions get the same arguments.
+        strategy: Which children are restarted when one exits: only that child (``"one_for_one"``, the default), all
+            children (``"one_for_all"``), or that child and those after it (``"rest_for_one"``).
+        max_restarts: The number of restarts allowed within ``max_seconds``. One more stops the supervisor and all its
+            children. Defaults to 3.
+        max_seconds: The period in which restarts are counted, in seconds. Defaults to 5.
+        backoff: A ``Backoff`` that delays restarts. By default partitions restart immediately.
+    Raises:
+        ConfigError: An argument is invalid.
     """
 
     __slots__ = ("_settings", "name")
@@ -192,10 +209,19 @@ class PartitionSupervisor:
             )
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         return ChildSpec(self.name, PartitionTree, (self._checked_settings(),), name=self.name)
 
     async def start_link(self) -> PartitionSupervisor:
-        """Start it without a supervisor, linked to the running process. Raises AlreadyStarted, StartFailed."""
+        """Start the partitions without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+            StartFailed: A partition failed to start.
+        """
         await start_server(PartitionTree, (self._checked_settings(),), {}, name=self.name, link=True)
         return self
 
@@ -205,29 +231,44 @@ class PartitionSupervisor:
         return self._settings
 
     def via(self, key: Any) -> PartitionVia:
-        """The process in the partition of ``key``, as a destination. An int is taken modulo, other keys are hashed."""
+        """Return a destination that addresses the server in the partition of a key.
+
+        Args:
+            key: An int, which is taken modulo the number of partitions, or any other key, which is hashed.
+        """
         return PartitionVia(self.name, key)
 
     def partitions(self) -> int:
-        """The number of partitions that keys are routed to. Raises UsageError if it does not run on this node."""
+        """Return the number of partitions to which keys are routed.
+
+        Raises:
+            UsageError: The supervisor is not running on this node.
+        """
         return _routes(self.name).active
 
     async def resize(self, partitions: int) -> int:
-        """Use only the first ``partitions``; stop the others, or start them again.
+        """Change the number of partitions in use. Partitions beyond that number are stopped, and stopped partitions
+        below it are started again.
 
+        Args:
+            partitions: The new number, from 1 to the number with which the supervisor was started.
         Returns:
-            the previous number.
+            The previous number.
         Raises:
-            ConfigError: ``partitions`` is more than at the start, or less than 1.
+            ConfigError: The number is out of that range.
         """
         return await PartitionTree.at(self.name).resize.within(None)(partitions)
 
     async def which_children(self) -> list[ChildInfo]:
-        """The children; their ids are the numbers of the partitions, "0" to "N-1"."""
+        """Return the id, pid, state and kind of each partition's server. The ids are the partitions' numbers as
+        strings, starting at ``"0"``.
+        """
         return await PartitionTree.at(self.name).which_children()
 
     async def count_children(self) -> dict[str, int]:
-        """As ``Supervisor.count_children``."""
+        """Return a dict that counts the supervisor's children: all of them (``specs``), those that are alive
+        (``active``), ``supervisors`` and ``workers``.
+        """
         return await PartitionTree.at(self.name).count_children()
 
     def __repr__(self) -> str:

@@ -78,22 +78,34 @@ class LocalRegistryVia:
 
 
 class Registry(core.TableLookup):
-    """Finds processes of this node by key, each with a value. Across nodes, use ``ClusterRegistry``.
+    """Finds the processes of this node by key. Each entry also has a value. For names across nodes, use
+    ``ClusterRegistry``.
 
-    The object is a handle. Listed among the children of a supervisor, it also starts the registry. Two handles with the
-    same name are equal. All arguments except the name are used only at the start.
+    List the object among the children of a supervisor to start the registry. Objects with the same name are equal and
+    refer to the same registry, and the other arguments are used only at the start. A process's entries are removed when
+    it exits.
+
+    All methods raise ``UsageError`` on a node where the registry is not running, and ``EncodeError`` for a key that
+    cannot be encoded.
+
+    Example::
+
+        sessions = zc.Registry("sessions")
+        await zc.Supervisor.start_link([sessions])
+        await Session.start(name=sessions.via("ada"))
+        assert sessions.whereis("ada") is not None
 
     Args:
-        keys: ``unique`` or ``duplicate``.
-        partitions: the number of processes that remove the keys of dead processes. One is enough, unless very many
-            processes start and exit.
-        partition_by: how duplicate keys are partitioned. By ``process``, the default: a process is linked to one
-            partition, and a key is looked up in all. By ``key``, as unique keys always are: a key is looked up in one.
-        listeners: local names of processes that get ``Registered`` and ``Unregistered`` messages.
-        meta: the initial values of ``meta``.
-
-    All methods raise UsageError on a node where the registry does not run, and EncodeError for a key that cannot be
-    sent.
+        name: The registry's local name.
+        keys: ``"unique"``, the default, allows one process for each key. ``"duplicate"`` allows any number.
+        partitions: The number of processes that remove the entries of exited processes. The default, 1, is enough
+            unless very many processes start and exit.
+        partition_by: How duplicate keys are partitioned. With ``"process"``, the default, a process is linked to one
+            partition, and a lookup reads all partitions. With ``"key"``, a lookup reads one partition. Unique keys are
+            always partitioned by key.
+        listeners: The local names of processes that receive ``Registered`` and ``Unregistered`` messages. Defaults to
+            none.
+        meta: The initial metadata, as for ``put_meta``. Defaults to none.
     """
 
     __slots__ = ("_entries_key", "_settings", "_table_key", "name")
@@ -126,10 +138,18 @@ class Registry(core.TableLookup):
         self._settings = RegistrySettings(name, keys, partitions, chosen, tuple(listeners), exact_meta)
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         return ChildSpec(self.name, RegistryTree, (self._settings,), name=self.name)
 
     async def start_link(self) -> Registry:
-        """Start the registry without a supervisor, linked to the running process. Raises AlreadyStarted."""
+        """Start the registry without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+        """
         await start_server(RegistryTree, (self._settings,), {}, name=self.name, link=True)
         return self
 
@@ -144,10 +164,14 @@ class Registry(core.TableLookup):
 
     # --- write the keys of the running process
     def register(self, key: Any, value: Any = None) -> None:
-        """Register the running process under ``key``.
+        """Register the current process under a key.
 
+        Args:
+            key: Any value that can be encoded.
+            value: A value that lookups return together with the pid. Defaults to None.
         Raises:
-            AlreadyRegistered: the keys are unique, and a live process holds this one; it may be the running one.
+            AlreadyRegistered: Keys are unique, and a live process already holds this key. That may be the current
+                process.
         """
         table = _get_node_local(self._table_key) or self._table()
         owner, name = _self(), key if type(key) is str else encode_key(key)
@@ -167,19 +191,35 @@ class Registry(core.TableLookup):
             table.notify(Registered(self.name, key, owner, value))
 
     def unregister(self, key: Any) -> None:
-        """Remove ``key`` from the running process, if it holds it."""
+        """Remove the current process's entries for a key.
+
+        Args:
+            key: The key. If the current process does not hold it, nothing happens.
+        """
         self._remove(key, None)
 
     def unregister_match(self, key: Any, pattern: Any, where: Callable[[Any], object] | None = None) -> None:
-        """Remove the entries of the running process for ``key`` whose value matches, as for ``match``."""
+        """Remove those of the current process's entries for a key whose values match a pattern.
+
+        Args:
+            key: The key.
+            pattern: A pattern for the value, as for ``receive``: a type, a tuple of patterns, ``...`` for anything, a
+                predicate, or a value.
+            where: A further predicate, which is called with the value. By default there is none.
+        """
         core.check_pattern(pattern)
         self._remove(key, partial(accepts, pattern, where))
 
     def update_value(self, key: Any, function: Callable[[Any], Any]) -> tuple[Any, Any]:
-        """Set the running process's value for a unique ``key`` to ``function(value)``; return it and the old value.
+        """Change the value that the current process has registered under a unique key.
 
+        Args:
+            key: A key that the current process holds.
+            function: Gets the current value, and returns the new one.
+        Returns:
+            The new value and the old value.
         Raises:
-            NotHeld: this process does not hold the key, or ``function`` has unregistered it.
+            NotHeld: The current process does not hold the key, or the function has unregistered it.
         """
         table, owner, name = self._unique_table("update_value"), _self(), encode_key(key)
         entries = table.partition_of(name, owner).entries
@@ -196,7 +236,7 @@ class Registry(core.TableLookup):
     if TYPE_CHECKING:
 
         def lookup(self, key: Any) -> list[Entry]:
-            """The processes that hold ``key``, each with its value."""
+            """Return the entries of ``key``, each with a ``pid`` and a ``value``."""
             ...
 
     def _entries_of(self, key: Any) -> list[Entry]:
@@ -204,93 +244,165 @@ class Registry(core.TableLookup):
         return self._table().entries_of(encode_key(key))
 
     def whereis(self, key: Any) -> Pid | None:
-        """The live process that holds the unique ``key``, or None."""
+        """Return the pid of the live process that holds a unique key, or None if there is no such process.
+
+        Args:
+            key: The key.
+        """
         for entry in self._unique_table("whereis").entries_of(encode_key(key)):
             return entry.pid if _scheduler().is_alive(entry.pid) else None
         return None
 
     def values(self, key: Any, pid: Pid | None = None) -> list[Any]:
-        """The values of ``pid``, by default the running process, for ``key``."""
+        """Return a list of the values that one process has registered under a key.
+
+        Args:
+            key: The key.
+            pid: The process. Defaults to the current process.
+        """
         owner = _self() if pid is None else pid
         return [entry.value for entry in self.lookup(key) if entry.pid == owner]
 
     def keys(self, pid: Pid | None = None) -> list[Any]:
-        """The keys of ``pid``, by default the running process; a duplicate key as often as it was registered."""
+        """Return a list of the keys that a process holds. A duplicate key is listed as often as it was registered.
+
+        Args:
+            pid: The process. Defaults to the current process.
+        """
         owner = _self() if pid is None else pid
         held = [(each, key) for each in self._table().partitions for key in each.owned.get(owner, ())]
         return [decode_key(key) for each, key in held for entry in each.entries_of(key) if entry.pid == owner]
 
     def count(self) -> int:
-        """The number of entries."""
+        """Return the number of entries in the registry."""
         return self._table().entries_count()
 
     def match(self, key: Any, pattern: Any, where: Callable[[Any], object] | None = None) -> list[Entry]:
-        """The entries of ``key`` whose value matches.
+        """Return the entries of a key whose values match a pattern. Each entry has a ``pid`` and a ``value``.
 
         Args:
-            key: the exact key, not a pattern.
-            pattern: as for ``receive``: a type, a tuple of patterns, ``...`` for anything, a function, or a value.
-            where: a second condition, called with the value.
+            key: The exact key, not a pattern.
+            pattern: A pattern for the value, as for ``receive``: a type, a tuple of patterns, ``...`` for anything, a
+                predicate, or a value.
+            where: A further predicate, which is called with the value. By default there is none.
         Raises:
-            ConfigError: ``pattern`` is not a valid pattern, such as ``list[int]``.
+            ConfigError: ``pattern`` is not a valid pattern. For example, ``list[int]`` is not.
         """
         core.check_pattern(pattern)
         return [entry for entry in self.lookup(key) if accepts(pattern, where, entry.value)]
 
     def count_match(self, key: Any, pattern: Any, where: Callable[[Any], object] | None = None) -> int:
-        """The number of entries that ``match`` returns."""
+        """Return the number of entries of a key whose values match a pattern.
+
+        Args:
+            key: The exact key, not a pattern.
+            pattern: A pattern for the value, as for ``receive``: a type, a tuple of patterns, ``...`` for anything, a
+                predicate, or a value.
+            where: A further predicate, which is called with the value. By default there is none.
+        """
         return len(self.match(key, pattern, where))
 
     def select(
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> list[Row]:
-        """All rows that match the three patterns and for which ``where`` is true. Cost: O(entries)."""
+        """Search the whole registry, and return the matching rows. Each row has a ``key``, a ``pid`` and a ``value``.
+        The time grows with the number of entries.
+
+        Args:
+            key: A pattern for the key, as for ``receive``. The default, ``...``, matches anything.
+            pid: A pattern for the process. By default any process matches.
+            value: A pattern for the value. By default any value matches.
+            where: A further predicate, which is called with each row. By default there is none.
+        """
         columns = [partition.columns() for partition in self._table().partitions]  # ``where`` may change the table
         return [row for each in columns for row in core.select_rows(Row, (key, pid, value), where, *each, 0)]
 
     def count_select(
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> int:
-        """The number of rows that ``select`` returns."""
+        """Search the whole registry, and return the number of matching rows.
+
+        Args:
+            key: A pattern for the key, as for ``receive``. The default, ``...``, matches anything.
+            pid: A pattern for the process. By default any process matches.
+            value: A pattern for the value. By default any value matches.
+            where: A further predicate, which is called with each row. By default there is none.
+        """
         return len(self.select(key=key, pid=pid, value=value, where=where))
 
     def via(self, key: Any, value: Any = None) -> LocalRegistryVia:
-        """A unique ``key`` as a destination, and as the ``name=`` of a server; its value is then ``value``."""
+        """Return a unique key in a form that is accepted as a destination, and as the ``name=`` of a server.
+
+        Args:
+            key: The key.
+            value: The value with which a server that is started under this name is registered. Defaults to None.
+        """
         return LocalRegistryVia(self, key, value)
 
     # --- dispatch
     def dispatch(self, key: Any, function: Callable[[list[Entry]], object]) -> None:
-        """Call ``function`` in this process with the entries of ``key``, if there are any."""
+        """Call a function with the entries of a key, in the current process. If the key has no entries, the function is
+        not called.
+
+        Args:
+            key: The key.
+            function: A plain function that gets a list of entries, each with a ``pid`` and a ``value``.
+        """
         entries = self.lookup(key)
         if entries:
             call_plain(function, entries)
 
     async def dispatch_parallel(self, key: Any, function: Callable[[list[Entry]], object]) -> None:
-        """``dispatch`` with one task for each partition that has entries; wait for all."""
+        """Call a function with the entries of a key, in one task for each partition that has such entries, and wait for
+        all tasks.
+
+        Args:
+            key: The key.
+            function: Gets the list of entries in one partition, each with a ``pid`` and a ``value``.
+        """
         found = [each.entries_of(encode_key(key)) for each in self._table().partitions]
         await Task.await_many([Task.spawn(function, entries) for entries in found if entries], None)
 
     # --- locks and metadata
     def lock(self, key: Any) -> LockScope:
-        """A lock for ``async with``: at most one process of this node holds the lock of a key.
+        """Return a lock for ``async with``. At most one process of this node holds the lock of a key at any time.
 
-        It is independent of the registration of the key. It is released when the process leaves the block, also by an
-        exception or when it is killed.
+        The lock is released when the process leaves the block, even through an exception or because it is killed.
+
+        Args:
+            key: The key of the lock. Locks are independent of the keys that processes have registered.
         """
         return LockScope(self._table().locks, encode_key(key))
 
     def meta(self, key: Any, default: Any = _MISSING) -> Any:
-        """The value that ``put_meta`` stored. Raises NoMeta if there is neither a value nor a default."""
+        """Return a value that ``put_meta`` has stored with the registry.
+
+        Args:
+            key: The key of the metadata, which is separate from the keys of processes.
+            default: The result if nothing is stored under the key.
+        Raises:
+            NoMeta: Nothing is stored under the key, and no default is given.
+        """
         value = self._table().meta.get(encode_key(key), default)
         if value is _MISSING:
             raise NoMeta(key)
         return value
 
     def put_meta(self, key: Any, value: Any) -> None:
-        """Store a value with the registry itself, as long as it runs."""
+        """Store a value with the registry itself, for as long as the registry runs.
+
+        Args:
+            key: The key of the metadata, which is separate from the keys of processes.
+            value: The value, which replaces any earlier one.
+        """
         self._table().meta[encode_key(key)] = value
 
     def delete_meta(self, key: Any) -> None:
+        """Delete a value that ``put_meta`` has stored. If there is none, nothing happens.
+
+        Args:
+            key: The key of the metadata, which is separate from the keys of processes.
+        """
         self._table().meta.pop(encode_key(key), None)
 
     # --- the table

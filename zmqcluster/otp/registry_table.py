@@ -70,7 +70,14 @@ class Row(NamedTuple):
 @message(tag="registry.Registered")
 @frozen
 class Registered:
-    """Message to the listeners of a registry: ``pid`` has registered ``key``."""
+    """The message that a registry's listeners receive when a process has registered a key.
+
+    Attributes:
+        registry: The name or scope of the registry.
+        key: The key.
+        pid: The process that now holds the key.
+        value: The value that the process has registered.
+    """
 
     registry: str
     key: Any
@@ -81,7 +88,13 @@ class Registered:
 @message(tag="registry.Unregistered")
 @frozen
 class Unregistered:
-    """Message to the listeners of a registry: ``pid`` no longer holds ``key``."""
+    """The message that a registry's listeners receive when a process no longer holds a key.
+
+    Attributes:
+        registry: The name or scope of the registry.
+        key: The key.
+        pid: The process that held the key.
+    """
 
     registry: str
     key: Any

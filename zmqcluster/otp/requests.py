@@ -32,18 +32,21 @@ __all__ = ["Request", "Requests", "abcast", "multi_call", "send_request"]
 async def multi_call(
     nodes: Iterable[str] | None, name: str, request: Any, timeout_s: float | None = DEFAULT_TIMEOUT_S
 ) -> tuple[list[tuple[str, Any]], list[str]]:
-    """Call the servers with the local name ``name`` on ``nodes``, all at the same time.
+    """Call the server with a given local name on several nodes, all at the same time.
 
     Args:
-        nodes: their names, also that of this node; None: this node and all connected ones.
-        request: passed to their handle_call.
-        timeout_s: the timeout for all calls together; None waits until every server has replied or exited.
+        nodes: The names of the nodes, which may include this node. None means this node and all connected nodes.
+        name: The local name of the server on each node.
+        request: The value that each server's ``handle_call`` receives.
+        timeout_s: Maximum time to wait for all replies together, in seconds. Defaults to 5. None waits until every
+            server has replied or exited.
     Returns:
-        (node, reply) for each server that replied, and the nodes without a reply: the node is unreachable or has no
-        such server, or the server exited, refused or timed out. Both lists are in the order of ``nodes``.
+        Two lists, both in the order of ``nodes``. The first has ``(node, reply)`` for each server that replied. The
+        second has the nodes without a reply: the node is unreachable or has no such server, or the server exited,
+        refused or timed out.
     Raises:
-        EncodeError: the request cannot be sent; some servers may have it.
-        CallingSelf: the caller is one of the servers.
+        EncodeError: The request cannot be encoded. Some servers may have received it.
+        CallingSelf: The caller is one of the servers.
     """
     await let_others_run(current_scheduler())  # there may be no nodes to wait for
     requests = [(each, send_request((name, each), request, timeout_s=timeout_s)) for each in _node_names(nodes)]
@@ -62,10 +65,13 @@ async def multi_call(
 
 
 def abcast(nodes: Iterable[str] | None, name: str, request: Any) -> None:
-    """Cast ``request`` to the servers with the local name ``name`` on ``nodes``; return at once, without a check.
+    """Cast a request to the server with a given local name on several nodes. The call returns immediately, and does not
+    check that the servers exist.
 
     Args:
-        nodes: as for ``multi_call``.
+        nodes: The names of the nodes, which may include this node. None means this node and all connected nodes.
+        name: The local name of the server on each node.
+        request: The value that each server's ``handle_cast`` receives.
     """
     scheduler = current_scheduler()
     for each in _node_names(nodes):
@@ -79,7 +85,12 @@ def _node_names(nodes: Iterable[str] | None) -> list[str]:
 
 
 class Request:
-    """A call whose reply is awaited later: ``await`` it, or ``add`` it to a collection."""
+    """A call that ``send_request`` has sent. Await it for the reply, or add it to a ``Requests`` collection.
+
+    Attributes:
+        dest: The server to which the request was sent.
+        label: The label that was passed to ``send_request``.
+    """
 
     __slots__ = ("_call", "_is_collected", "dest", "label")
 
@@ -103,11 +114,11 @@ class Request:
         return self._call.result()
 
     def done(self) -> bool:
-        """Whether it has its reply, has failed, or was abandoned."""
+        """Return whether the request has received its reply, has failed, or was abandoned."""
         return self._call.done()
 
     def abandon(self) -> None:
-        """Drop the reply; the server may still handle the request."""
+        """Stop waiting for the reply, which is dropped if it arrives. The server may still handle the request."""
         self._call.cancel()
 
     def __repr__(self) -> str:
@@ -115,14 +126,22 @@ class Request:
 
 
 def send_request(dest: Destination, request: Any, label: Any = None, *, timeout_s: float | None = None) -> Request:
-    """Send a request to a server's handle_call. The reply is awaited later, or in a collection.
+    """Send a request to a server's ``handle_call`` without waiting for the reply.
+
+    Errors of the server, such as ``NoProcessError``, are raised where the reply is awaited.
 
     Args:
-        label: identifies the reply in a collection.
-        timeout_s: after this time the request fails with CallTimeout. None means no limit.
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        request: The value that the server's ``handle_call`` receives.
+        label: Any value that identifies the reply in a ``Requests`` collection. Defaults to None.
+        timeout_s: Time after which the request fails with ``CallTimeout``, in seconds. The default, None, means no
+            limit.
+    Returns:
+        A ``Request``, which you can await or add to a ``Requests`` collection.
     Raises:
-        EncodeError: the request cannot be sent. CallingSelf: the destination is the caller itself.
-        Other errors, such as NoProcessError, are raised where the reply is awaited.
+        EncodeError: The request cannot be encoded.
+        CallingSelf: The server is the caller itself.
+
     Source: gen_server:send_request/2,4.
     """
     scheduler = current_scheduler()
@@ -137,7 +156,11 @@ def send_request(dest: Destination, request: Any, label: Any = None, *, timeout_
 
 
 class Requests:
-    """A collection of requests, whose replies are received in the order of their arrival."""
+    """A collection of pending requests, whose replies are received in the order in which they arrive.
+
+    Args:
+        requests: The initial requests, as returned by ``send_request``. By default the collection starts empty.
+    """
 
     def __init__(self, requests: Iterable[Request] = ()) -> None:
         self._pending: dict[Request, None] = {}
@@ -147,7 +170,13 @@ class Requests:
             self.add(request)
 
     def add(self, request: Request) -> Request:
-        """Add ``request`` and return it. Raises UsageError if it is in a collection already."""
+        """Add a request to the collection, and return the request.
+
+        Args:
+            request: The result of ``send_request`` or ``erpc.send_request``.
+        Raises:
+            UsageError: The request is already in a collection.
+        """
         if request._is_collected:
             raise UsageError(f"{request!r} is in a collection already")
         request._is_collected = True
@@ -163,16 +192,23 @@ class Requests:
         return len(self._pending)
 
     def labels(self) -> list[Any]:
-        """The labels of the requests whose reply was not received yet, in the order of ``add``."""
+        """Return the labels of the requests whose replies have not been received yet, in the order in which they were
+        added.
+        """
         return [request.label for request in self._pending]
 
     async def receive(self, timeout_s: float | None = None) -> tuple[Any, Any]:
-        """Wait for the next reply; return the label of its request, and the reply.
+        """Wait for the next reply. After a timeout, abandon all requests; use ``wait`` to keep them.
 
+        Args:
+            timeout_s: Maximum time to wait, in seconds. The default, None, means no limit.
+        Returns:
+            The label of the request, and its reply.
         Raises:
-            RequestFailed: a request failed; with its ``label``, and the ``error`` that ``call`` would raise.
-            CallTimeout: no reply in time. All requests are abandoned and the collection is empty; see ``wait``.
-            UsageError: the collection is empty.
+            RequestFailed: A request has failed. The exception has its ``label``, and the ``error`` that ``call`` would
+                have raised.
+            UsageError: The collection is empty, or another caller is already waiting for it.
+            CallTimeout: No reply arrived in time. The collection is now empty.
         """
         try:
             return await self.wait(timeout_s)
@@ -181,7 +217,18 @@ class Requests:
             raise
 
     async def wait(self, timeout_s: float | None = None) -> tuple[Any, Any]:
-        """``receive``, but after a CallTimeout the requests stay in the collection."""
+        """Wait for the next reply. Unlike ``receive``, keep the requests in the collection after a timeout.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds. The default, None, means no limit.
+        Returns:
+            The label of the request, and its reply.
+        Raises:
+            RequestFailed: A request has failed. The exception has its ``label``, and the ``error`` that ``call`` would
+                have raised.
+            UsageError: The collection is empty, or another caller is already waiting for it.
+            CallTimeout: No reply arrived in time.
+        """
         await let_others_run(current_scheduler())  # the replies may have come already
         if not self._pending:
             raise UsageError("the collection has no request to wait for")
@@ -196,11 +243,16 @@ class Requests:
         return self._take()
 
     def check(self) -> tuple[Any, Any] | None:
-        """The label and the reply of a request that has its reply already, or None. Raises RequestFailed."""
+        """Return the label and the reply of a request whose reply has already arrived, or None if there is none. Does
+        not wait.
+
+        Raises:
+            RequestFailed: A request has failed.
+        """
         return self._take() if self._done else None
 
     def abandon(self) -> None:
-        """Drop all replies; the collection is empty."""
+        """Abandon all requests and empty the collection. The servers may still handle the requests."""
         requests, self._pending = list(self._pending), {}
         self._done.clear()
         for request in requests:

@@ -36,7 +36,12 @@ CREATING: ContextVar[Shared[Any] | None] = ContextVar("zmqcluster.shared", defau
 
 
 class Shared(Generic[T]):
-    """A function that ``@shared`` has decorated. ``await`` its call to get the resource of this node."""
+    """A resource that ``@shared`` has declared. Call it and await the result to get this node's instance of the
+    resource.
+
+    Args:
+        function: The function that creates the resource, as for ``shared``.
+    """
 
     def __init__(self, function: Callable[[], Any]) -> None:
         try:
@@ -116,12 +121,24 @@ def shared(function: Callable[[], Awaitable[T]]) -> Shared[T]: ...
 @overload
 def shared(function: Callable[[], T]) -> Shared[T]: ...
 def shared(function: Callable[[], Any]) -> Shared[Any]:
-    """Declare a resource that each node creates once, at its first use: ``client = await http()``.
+    """Decorate a function that creates a resource, such as an HTTP client. Each node creates the resource once, when it
+    is first used.
 
-    The function, plain or async, returns the resource or yields it. The code after the ``yield`` runs when the node
-    shuts down, after its workers have stopped. In tests, the fixture ``replace_shared`` replaces the resource.
+    In tests, the fixture ``replace_shared`` replaces the resource.
 
+    Example::
+
+        @zc.shared
+        async def http():
+            async with httpx.AsyncClient() as client:
+                yield client
+
+        client = await http()
+
+    Args:
+        function: A plain or async function without arguments, which returns the resource or yields it. The code after
+            the ``yield`` runs when the node shuts down, after its workers have stopped.
     Raises:
-        ConfigError: the function takes arguments.
+        ConfigError: The function takes arguments.
     """
     return Shared(function)

@@ -91,9 +91,28 @@ EVENTS_MAX = 16  # handled before other processes run, because a chain of insert
 
 
 class StateMachine(GenServer):
-    """Base class of servers whose state decides what a message does. Each state is a method that returns the next.
+    """The base class of servers whose current state decides how a message is handled.
 
-    The attributes of ``self`` are the data of the machine. States may be ``async``.
+    Each state is a plain or async method that gets an event and returns what happens next, such as ``Next(self.open)``,
+    or None to stay in the state. The attributes of ``self`` hold the machine's data. Import the events and actions from
+    ``zmqcluster.otp.state_machine``.
+
+    Example::
+
+        class Door(zc.StateMachine):
+            def initial(self, code: str) -> State:
+                self.code = code
+                return self.locked
+
+            def locked(self, event: Event) -> Result:
+                return Next(self.open, Timeout(10.0)) if event == Told(self.code) else None
+
+            def open(self, event: Event) -> Result:
+                return Next(self.locked) if isinstance(event, Elapsed) else None
+
+    Attributes:
+        state_enter: If True, a state's method also gets an event each time that the state is entered. Defaults to
+            False.
     """
 
     __slots__ = ("__event", "__postponed", "__queue", "__timers")  # all other attributes are the data of the machine
@@ -111,21 +130,43 @@ class StateMachine(GenServer):
                 _log.warning("the state %s.%s hides StateMachine.%s: give it another name", cls.__name__, name, name)
 
     def initial(self, *arguments: Any, **keywords: Any) -> Any:
-        """Set up the data. Return the first state, ``Next(state, *actions)``, ``Ignore()`` or ``Stop(reason)``.
+        """Override this method to set up the machine's data and to choose its first state.
 
-        A durable machine calls it at each start, after its attributes are loaded. The result applies only if no state
-        was saved; otherwise the machine resumes in the saved state.
+        A durable machine calls it at each start, after its attributes are loaded. The result then applies only if no
+        state was saved. Otherwise the machine resumes in the saved state.
+
+        Args:
+            *arguments: The positional arguments of ``start``.
+            **keywords: The keyword arguments of ``start``.
+        Returns:
+            The first state, ``Next(state, *actions)``, ``Ignore()`` or ``Stop(reason)``.
         """
         raise NotImplementedError(f"{type(self).__name__} has no initial()")
 
     @callback
     def handle_event(self, event: Event, state: Any) -> Any:
-        """Handle an event in ``state``. By default the method of that name is called."""
+        """Handle one event. By default this calls the method of the current state.
+
+        Override it to handle all states in one method. States can then be values of any type.
+
+        Args:
+            event: The event, such as ``Called``, ``Told`` or ``Elapsed``.
+            state: The current state.
+        Returns:
+            ``Next``, ``Keep``, ``Repeat``, ``Stop`` or ``StopAndReply``. None keeps the state.
+        """
         return getattr(self, state)(event)
 
     @callback
     def code_change(self, old_version: Any, extra: Any) -> Any:
-        """Adapt the data to this class, which has replaced an older one; return Next(state) to change the state too."""
+        """Override this method to migrate the data of an older version of the class. Return ``Next(state)`` to change
+        the state too.
+
+        Args:
+            old_version: The ``version`` with which a durable state was saved, or the ``old_version`` that was passed to
+                ``sys.change_code``.
+            extra: The ``extra`` that was passed to ``sys.change_code``.
+        """
 
     # --- callbacks of GenServer: each message becomes an event
     async def init(self, *arguments: Any, **keywords: Any) -> Any:

@@ -71,7 +71,15 @@ class StartChild(LocalMessage):
 
 
 class Supervisor(SystemServer):
-    """A process that keeps others running. Subclass it and list ``children``, or pass them to ``start``."""
+    """A process that starts a list of children, and restarts them when they crash.
+
+    Pass the children and options to ``start`` or ``start_link``, or set them as class attributes of a subclass.
+    ``init`` describes them. When the supervisor stops, it stops its children in reverse order.
+
+    Example::
+
+        supervisor = await zc.Supervisor.start_link([Cache, (Counter, 10)], strategy="rest_for_one")
+    """
 
     is_supervisor: ClassVar[bool] = True
     children: ClassVar[Sequence[Child]] = ()
@@ -91,12 +99,25 @@ class Supervisor(SystemServer):
         auto_shutdown: AutoShutdown | None = None,
         backoff: Backoff | None = None,
     ) -> Stop | None:
-        """Start the children in order. If one fails, stop the children before it, and fail with its id and reason.
+        """Start the children in order. If one fails to start, the earlier children are stopped, and the supervisor's
+        start fails with that child's id and reason.
+
+        ``start`` and ``start_link`` pass their arguments to this method. An argument that is None takes the value of
+        the class attribute with the same name.
 
         Args:
-            auto_shutdown: stop, with all children, when any or all of the significant children exit on their own.
-            backoff: how long to wait before a restart, see ``Backoff``. The other children of a group restart are
-                stopped at once, and started after the wait. Restarts count toward ``max_restarts`` as usual.
+            children: The children. Each is a server class, a tuple of a class and its arguments, a ``ChildSpec``, or an
+                object with a ``child_spec`` method.
+            strategy: Which children are restarted when one exits: only that child (``"one_for_one"``, the default), all
+                children (``"one_for_all"``), or that child and those after it (``"rest_for_one"``).
+            max_restarts: The number of restarts allowed within ``max_seconds``. One more stops the supervisor and all
+                its children. Defaults to 3.
+            max_seconds: The period in which restarts are counted, in seconds. Defaults to 5.
+            auto_shutdown: Stop the supervisor when ``"any_significant"`` child or ``"all_significant"`` children have
+                exited on their own. Defaults to ``"never"``.
+            backoff: A ``Backoff`` that delays restarts. When several children restart together, the others are stopped
+                immediately, and started after the delay. The restarts still count towards ``max_restarts``. By default
+                children restart immediately.
         """
         _warn_of_misspelt_settings(type(self).__qualname__, tuple(vars(type(self))))
         self._strategy: Strategy = strategy or self.strategy
@@ -124,12 +145,19 @@ class Supervisor(SystemServer):
 
     # --- clients
     async def start_child(self, child: Child) -> Pid | None:
-        """Add a child and start it. If its init returned Ignore, the result is None and the child stays, stopped.
+        """Add a child to the running supervisor, and start it.
 
+        Args:
+            child: The child: a server class, a tuple of a class and its arguments, a ``ChildSpec``, or an object with a
+                ``child_spec`` method.
+        Returns:
+            The child's pid. None if its ``init`` returned ``Ignore``, in which case the child is added but stays
+            stopped.
         Raises:
-            ConfigError: ``child`` is not a child specification, or not valid in this supervisor.
-            AlreadyStarted: a child with this id runs. ChildPresent: it is stopped or restarting.
-            StartFailed: its init failed; nothing was added.
+            ConfigError: ``child`` is not a valid child of this supervisor.
+            AlreadyStarted: A child with this id is running.
+            ChildPresent: A child with this id is stopped or restarting.
+            StartFailed: The child's ``init`` failed. Nothing was added.
         """
         pid: Pid | None = await current_scheduler().call(self.dest, StartChild(child_spec(child)), None)
         return pid
@@ -161,12 +189,16 @@ class Supervisor(SystemServer):
 
     @call
     async def terminate_child(self, id: str) -> None:
-        """Stop a child. Its specification stays for ``restart_child``; a temporary child is removed.
+        """Stop a child without restarting it. The supervisor keeps the child's specification for ``restart_child``,
+        unless the child is temporary.
 
-        If the child is in a backoff, the children that were stopped with it are started at once.
+        If the child is waiting for its backoff, the children that were stopped together with it are started
+        immediately.
 
+        Args:
+            id: The id of the child, as listed by ``which_children``.
         Raises:
-            NoChild: no child has this id. The methods below raise it too.
+            NoChild: No child has this id.
         """
         entry = self._entry(id)
         is_in_backoff = entry.timer is not None
@@ -180,7 +212,17 @@ class Supervisor(SystemServer):
 
     @call
     async def restart_child(self, id: str) -> Pid | None:
-        """Start a stopped child; None if its init returned Ignore. Raises ChildPresent, StartFailed."""
+        """Start a child that is stopped.
+
+        Args:
+            id: The id of the child, as listed by ``which_children``.
+        Returns:
+            The child's pid, or None if its ``init`` returned ``Ignore``.
+        Raises:
+            NoChild: No child has this id.
+            ChildPresent: The child is running or restarting.
+            StartFailed: The child's ``init`` failed.
+        """
         entry = self._stopped_entry(id)
         try:
             await self._start(entry)
@@ -190,12 +232,19 @@ class Supervisor(SystemServer):
 
     @call
     def delete_child(self, id: str) -> None:
-        """Remove a stopped child. Raises ChildPresent."""
+        """Remove a stopped child from the supervisor.
+
+        Args:
+            id: The id of the child, as listed by ``which_children``.
+        Raises:
+            NoChild: No child has this id.
+            ChildPresent: The child is running or restarting.
+        """
         self._children.remove(self._stopped_entry(id))
 
     @call
     async def which_children(self) -> list[ChildInfo]:
-        """The children in start order."""
+        """Return the id, pid, state and kind of each of the supervisor's children, in start order."""
         return await list_in_steps(self.listed())
 
     def listed(self) -> Iterator[ChildInfo]:
@@ -208,7 +257,9 @@ class Supervisor(SystemServer):
 
     @call
     def count_children(self) -> dict[str, int]:
-        """The numbers of ``specs``, ``active`` (alive) children, ``supervisors`` and ``workers``."""
+        """Return a dict that counts the supervisor's children: all of them (``specs``), those that are alive
+        (``active``), ``supervisors`` and ``workers``.
+        """
         return self._children.counts()
 
     # --- restarts

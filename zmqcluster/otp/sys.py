@@ -53,7 +53,13 @@ def _system_call(dest: Destination, method: str, *arguments: Any, timeout_s: flo
 
 
 async def get_state(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> State:
-    """Return all attributes of the server, including secrets. ``get_status`` returns what it chooses to show."""
+    """Return all attributes of a server as a dict, including secrets. ``get_status`` returns only what the server
+    chooses to show.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     state: State = await _system_call(dest, "$get_state", timeout_s=timeout_s)
     return state
 
@@ -61,17 +67,26 @@ async def get_state(dest: Destination, *, timeout_s: float | None = DEFAULT_TIME
 async def replace_state(
     dest: Destination, function: Callable[[State], State], *, timeout_s: float | None = DEFAULT_TIMEOUT_S
 ) -> State:
-    """Replace the server's attributes by ``function(attributes)``; return the new ones.
+    """Replace the attributes of a running server, and return the new attributes.
 
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        function: Runs in the server. It gets the attributes as a dict, and returns the new dict.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
     Raises:
-        CallbackFailed: ``function`` raised, or returned no dict; the attributes are unchanged.
+        CallbackFailed: The function raised an exception, or did not return a dict. The attributes are unchanged.
     """
     state: State = await _system_call(dest, "$replace_state", function, timeout_s=timeout_s)
     return state
 
 
 async def get_status(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> Status:
-    """The class, parent, names and status of the server, and the state as its ``format_status`` returns it."""
+    """Return a ``Status`` with a server's class, parent, names, and the state that its ``format_status`` shows.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     status: Status = await _system_call(dest, "$get_status", timeout_s=timeout_s)
     return status
 
@@ -80,17 +95,36 @@ async def get_status(dest: Destination, *, timeout_s: float | None = DEFAULT_TIM
 
 
 async def suspend(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Suspend the server: it handles only the calls of this module and ``stop``; other messages wait."""
+    """Suspend a server. Until ``resume``, it handles only ``zc.stop`` and the calls of ``zc.sys``, and other messages
+    wait in its mailbox.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     await _system_call(dest, "$suspend", timeout_s=timeout_s)
 
 
 async def resume(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Resume a suspended server, which then handles its queued messages. Its idle ``timeout_s`` starts again."""
+    """Resume a suspended server, which then handles its queued messages. Its idle timeout starts again.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     await _system_call(dest, "$resume", timeout_s=timeout_s)
 
 
 async def terminate(dest: Destination, reason: Any = NORMAL, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Stop a server, suspended or not, and return when it has exited: ``zc.stop``. Source: sys:terminate/3."""
+    """Stop a server, even a suspended one, and wait until it has exited. Raises the same errors as ``zc.stop``.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        reason: The exit reason. Defaults to ``Normal()``.
+        timeout_s: Maximum time to wait, in seconds. Defaults to 5. None means no limit.
+
+    Source: sys:terminate/3.
+    """
     await stop(dest, reason, timeout_s)
 
 
@@ -102,13 +136,17 @@ async def change_code(
     *,
     timeout_s: float | None = DEFAULT_TIMEOUT_S,
 ) -> None:
-    """Change the class of a suspended server. ``code_change(old_version, extra)`` of the new class adapts the state.
+    """Change the class of a suspended server. The new class's ``code_change`` migrates the state.
 
     Args:
-        new_class: a class, or the name ``module:qualname`` of one that the server's node has imported.
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        new_class: The new class, or the name ``module:qualname`` of a class that the server's node has imported.
+        old_version: The first argument for ``code_change``. Defaults to None.
+        extra: The second argument for ``code_change``. Defaults to None.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
     Raises:
-        UsageError: the server is not suspended.
-        CallbackFailed: ``code_change`` raised; the class and the attributes are unchanged.
+        UsageError: The server is not suspended.
+        CallbackFailed: ``code_change`` raised an exception. The class and the attributes are unchanged.
     """
     await _system_call(dest, "$change_code", new_class, old_version, extra, timeout_s=timeout_s)
 
@@ -124,49 +162,96 @@ async def install(
     id: str | None = None,
     timeout_s: float | None = DEFAULT_TIMEOUT_S,
 ) -> None:
-    """Call ``function(state, event, server)`` in the server for each event; it returns its next state, or DONE.
+    """Install a debug function, which the server calls for each message that it receives and for each result of a
+    handler.
 
     Args:
-        id: identifies the function; by default its qualified name. If the id is already installed, nothing changes.
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        function: Called as ``function(state, event, server)``. It returns its next state, or ``DONE`` to remove itself.
+        state: The function's first state. Defaults to None.
+        id: Identifies the function for ``remove``. Defaults to the function's qualified name. If this id is already
+            installed, nothing changes.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
     """
     id = id or getattr(function, "__qualname__", repr(function))
     await _system_call(dest, "$install", id, function, state, timeout_s=timeout_s)
 
 
 async def remove(dest: Destination, id: str, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Remove the debug function with this id."""
+    """Remove a debug function that ``install`` has added to a server.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        id: The id of the debug function.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     await _system_call(dest, "$remove", id, timeout_s=timeout_s)
 
 
 async def no_debug(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Remove all debug functions, also trace, log and statistics."""
+    """Remove all debug functions from a server, including those of ``trace``, ``log`` and ``statistics``.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     await _system_call(dest, "$remove", timeout_s=timeout_s)
 
 
 async def trace(dest: Destination, flag: bool = True, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Log each message and each reply to the logger ``zmqcluster.trace``, at info level."""
+    """Log each message and each reply of a server to the logger ``zmqcluster.trace``, at level INFO.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        flag: True, the default, turns tracing on, and False turns it off.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     await _system_call(dest, "$trace", flag, timeout_s=timeout_s)
 
 
 async def log(dest: Destination, events_max: int = 10, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Keep the last ``events_max`` events for ``get_log``; 0 turns it off."""
+    """Make a server record its most recent events in memory, for ``get_log``.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        events_max: The number of events to keep. Defaults to 10. 0 turns recording off.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     if isinstance(events_max, bool) or not isinstance(events_max, int) or events_max < 0:
         raise ConfigError(f"events_max is an int of at least 0, not {events_max!r}")
     await _system_call(dest, "$log", events_max, timeout_s=timeout_s)
 
 
 async def get_log(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> list[Event]:
-    """The events kept by ``log``, oldest first. A request is (``call`` or ``cast``, method, request, keywords)."""
+    """Return the events that a server has recorded since ``log`` was called, oldest first.
+
+    In an event, a request has the form ``("call" or "cast", method, request, keywords)``.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     events: list[Event] = await _system_call(dest, "$get_log", timeout_s=timeout_s)
     return events
 
 
 async def statistics(dest: Destination, flag: bool = True, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> None:
-    """Start counting messages from 0, or stop counting."""
+    """Make a server count its messages, for ``get_statistics``.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        flag: True, the default, starts counting from 0, and False stops counting.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     await _system_call(dest, "$statistics", flag, timeout_s=timeout_s)
 
 
 async def get_statistics(dest: Destination, *, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> Statistics | None:
-    """The counts since ``statistics``, or None if it is off."""
+    """Return a server's message counts since ``statistics`` was called, or None if the server is not counting.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit.
+    """
     found: Statistics | None = await _system_call(dest, "$get_statistics", timeout_s=timeout_s)
     return found

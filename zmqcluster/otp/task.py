@@ -38,7 +38,13 @@ Ts = TypeVarTuple("Ts")
 
 @frozen
 class TaskResult:
-    """The message of a task to its owner; ``ref`` is ``Task.ref``."""
+    """The message in which a ``Task`` sends its result to its owner. A server that owns a task receives it in
+    ``handle_info``.
+
+    Attributes:
+        ref: The ``ref`` of the task.
+        value: The result of the task's function.
+    """
 
     ref: Ref
     value: Any
@@ -46,14 +52,22 @@ class TaskResult:
 
 @frozen
 class Finished(Generic[T_co]):
-    """The function returned ``value``."""
+    """The outcome of a task whose function has returned.
+
+    Attributes:
+        value: The result of the function.
+    """
 
     value: T_co
 
 
 @frozen
 class Exited:
-    """The process of the task exited with ``reason`` before the function returned."""
+    """The outcome of a task whose process exited before its function returned.
+
+    Attributes:
+        reason: The exit reason, such as ``Crashed(...)``.
+    """
 
     reason: Any
 
@@ -66,12 +80,19 @@ Outcome = Finished[T] | Exited
 
 
 class Task(Generic[T_co]):
-    """A function that runs in its own process; created by ``Task.spawn`` or by a TaskSupervisor.
+    """A function that runs in its own process, and whose result can be awaited. Create one with ``Task.spawn`` or a
+    ``TaskSupervisor``.
+
+    Example::
+
+        task = zc.Task.spawn(fetch_price, "bolt")
+        price = await task.result(timeout_s=2)
 
     Attributes:
-        pid: its process.
-        ref: identifies its TaskResult and its Down.
-        owner: the process that may await it.
+        pid: The task's process.
+        ref: Identifies the task's ``TaskResult`` and ``Down`` messages.
+        owner: The process that may await the task.
+        label: The qualified name of the task's function.
     """
 
     __slots__ = ("_is_closed", "label", "owner", "pid", "ref")
@@ -97,10 +118,19 @@ class Task(Generic[T_co]):
     def spawn(cls, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> Task[T]: ...
     @classmethod
     def spawn(cls, function: Any, *arguments: Any, **keywords: Any) -> Any:
-        """Start ``function(*arguments)`` in a process linked to the running one, which owns the task.
+        """Run a function in a new process that is linked to the current process, which owns the task.
 
-        Because of the link, the owner exits when the function raises, unless it traps exits, and the task exits if
-        its owner fails. With ``TaskSupervisor.spawn_nolink`` only the await fails. Source: Task.async/1.
+        Because of the link, the owner exits if the function raises an exception, unless the owner traps exits, and the
+        task exits if its owner fails. With ``TaskSupervisor.spawn_nolink``, only the wait for the result fails.
+
+        Args:
+            function: A plain or async function.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
+        Returns:
+            The task.
+
+        Source: Task.async/1.
         """
         check_function(function)
         scheduler, owner, refs = current_scheduler(), current_pid(), list[Ref]()
@@ -111,22 +141,40 @@ class Task(Generic[T_co]):
 
     @staticmethod
     def start(function: Callable[[*Ts], object], *arguments: *Ts) -> Pid:
-        """Run a function whose result is not needed. Source: Task.start/1."""
+        """Run a function whose result is not needed in a new process, without a link, and return the process's pid.
+
+        Args:
+            function: A plain or async function.
+            *arguments: The positional arguments for the function.
+
+        Source: Task.start/1.
+        """
         return spawn(function, *arguments)
 
     @staticmethod
     def start_link(function: Callable[[*Ts], object], *arguments: *Ts) -> Pid:
-        """``start``, linked to this process. Source: Task.start_link/1."""
+        """Run a function whose result is not needed in a new process that is linked to the current one, and return its
+        pid.
+
+        Args:
+            function: A plain or async function.
+            *arguments: The positional arguments for the function.
+
+        Source: Task.start_link/1.
+        """
         return spawn_link(function, *arguments)
 
     # --- outcome
     async def result(self, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> T_co:
-        """Wait for the value of the function.
+        """Wait for the task's function, and return its result.
 
+        Args:
+            timeout_s: Maximum time to wait, in seconds. Defaults to 5. None means no limit.
         Raises:
-            CallTimeout: it has not returned yet, and may still run; its result is dropped.
-            ServerExited: its process exited; the error has the reason.
-            UsageError: this process is not the owner, or has received the outcome already.
+            CallTimeout: The function has not returned in time. It may still be running, and its result is dropped.
+            ServerExited: The task's process has exited. The error has the exit reason.
+            UsageError: The current process is not the owner, or has already received the outcome.
+
         Source: Task.await/2, which exits the caller instead of raising.
         """
         outcome = await self.poll(timeout_s)
@@ -136,7 +184,13 @@ class Task(Generic[T_co]):
         return self._value(outcome)
 
     async def poll(self, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> Outcome[T_co] | None:
-        """The outcome, or None if there is none within ``timeout_s``. Then the task continues, and can be polled again.
+        """Wait for the task's outcome, without raising an error if the task fails or takes too long.
+
+        Args:
+            timeout_s: Maximum time to wait, in seconds. Defaults to 5. None means no limit.
+        Returns:
+            ``Finished(value)`` or ``Exited(reason)``. None if the task is still running, in which case it can be polled
+            again.
 
         Source: Task.yield/2.
         """
@@ -147,11 +201,15 @@ class Task(Generic[T_co]):
             return None
 
     async def shutdown(self, timeout_s: float | None = 5.0) -> Outcome[T_co] | None:
-        """Stop the task with Shutdown, and kill it after ``timeout_s``; 0 kills at once, None waits without limit.
+        """Stop the task with the exit signal ``Shutdown``, and kill it if it does not exit in time.
 
+        Args:
+            timeout_s: Time before the task is killed, in seconds. Defaults to 5. 0 kills it immediately, and None waits
+                without limit.
         Returns:
-            None if the exit signal stopped the task. Otherwise the outcome that it had, or got in the meantime;
+            None if the exit signal stopped the task. Otherwise the outcome that the task reached first, or
             ``Exited(Killed())`` if it was killed after ``timeout_s``.
+
         Source: Task.shutdown/2.
         """
         self._check_owner()
@@ -165,7 +223,10 @@ class Task(Generic[T_co]):
         return None if outcome == expected else outcome
 
     async def ignore(self) -> Outcome[T_co] | None:
-        """Unlink the task and drop its result, but let it run; return the outcome if it has arrived.
+        """Unlink the task and drop its future result, but let it keep running.
+
+        Returns:
+            The task's outcome if it has already arrived, otherwise None.
 
         Source: Task.ignore/1.
         """
@@ -177,11 +238,15 @@ class Task(Generic[T_co]):
 
     @staticmethod
     async def await_many(tasks: Iterable[Task[T]], timeout_s: float | None = DEFAULT_TIMEOUT_S) -> list[T]:
-        """The values of all tasks, in their order; ``timeout_s`` is for all together.
+        """Wait for several tasks, and return a list of their results in the order of ``tasks``.
 
+        Args:
+            tasks: Tasks that the current process owns.
+            timeout_s: Maximum time to wait for all tasks together, in seconds. Defaults to 5. None means no limit.
         Raises:
-            CallTimeout, ServerExited: as ``result``. The first task that exits without a value fails the call at once;
-                the results of the others are dropped.
+            CallTimeout: A task has not returned in time. The tasks may still be running, and their results are dropped.
+            ServerExited: A task exited without a result. This is raised immediately, and the other results are dropped.
+
         Source: Task.await_many/2.
         """
         waited = list(tasks)
@@ -199,7 +264,13 @@ class Task(Generic[T_co]):
     async def poll_many(
         tasks: Iterable[Task[T]], timeout_s: float | None = DEFAULT_TIMEOUT_S
     ) -> list[tuple[Task[T], Outcome[T] | None]]:
-        """Each task with its outcome, or with None if it still runs after ``timeout_s``.
+        """Wait for the outcomes of several tasks, without raising an error if one fails or takes too long.
+
+        Args:
+            tasks: Tasks that the current process owns.
+            timeout_s: Maximum time to wait for all tasks together, in seconds. Defaults to 5. None means no limit.
+        Returns:
+            A list of pairs: each task, and its ``Finished`` or ``Exited``, or None if it is still running.
 
         Source: Task.yield_many/2.
         """

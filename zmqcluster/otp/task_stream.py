@@ -76,18 +76,27 @@ def stream_tasks(
 def stream_tasks(
     function: Any, items: Any, starter: Starter | None = None, **options: Unpack[StreamOptions]
 ) -> TaskStream[Any]:
-    """``async for outcome in stream_tasks(function, items)``: Finished(value) or Exited(reason) for each item.
+    """Run a function for each item in concurrent tasks, and iterate over the outcomes.
+
+    Example::
+
+        async for outcome in zc.stream_tasks(fetch, urls, max_concurrency=8):
+            print(outcome)
 
     Args:
-        items: taken one by one, as the consumer asks for outcomes. While the stream awaits the next item of an async
-            source, it yields no outcome.
-        starter: starts the task of an item. By default the task is linked: its crash stops the consumer, unless that
-            traps exits. ``TaskSupervisor.stream`` and ``stream_nolink`` pass others.
-        max_concurrency: the most tasks that run at once; by default the number of cores.
-        timeout_s: per task, by default 5. ``on_timeout="exit"``, the default, raises CallTimeout in the consumer;
-            ``"kill_task"`` kills only that task, whose outcome is ``Exited(TimedOut())``.
-        ordered: yield the outcomes in the order of the items, the default; otherwise in the order of completion.
-        zip_input_on_exit: yield ``Exited((item, reason))`` instead of ``Exited(reason)``.
+        function: A plain or async function, which is called with one item.
+        items: An iterable or async iterable. Items are taken one by one, as the consumer asks for outcomes. While the
+            stream awaits the next item of an async source, it yields no outcome.
+        starter: An async function that starts the task for an item. By default each task is linked, so its crash stops
+            the consumer unless the consumer traps exits.
+        **options: ``max_concurrency`` is the maximum number of running tasks, by default the number of cores.
+            ``timeout_s`` is the time limit for each task, by default 5 seconds. At that limit, ``on_timeout="exit"``,
+            the default, raises ``CallTimeout`` in the consumer, and ``"kill_task"`` kills only that task, whose outcome
+            is ``Exited(TimedOut())``. ``ordered=False`` yields outcomes in the order of completion instead of the order
+            of the items. ``zip_input_on_exit=True`` yields ``Exited((item, reason))`` instead of ``Exited(reason)``.
+    Returns:
+        An async iterator that yields ``Finished(value)`` or ``Exited(reason)`` for each item.
+
     Source: Task.async_stream/3.
     """
     check_function(function)

@@ -45,14 +45,22 @@ class RunTask:
 
 
 class TaskServer(GenServer):
-    """The process of one supervised task. It is a server, so that any supervisor can start it.
+    """Runs a function as the child of a supervisor.
 
-    ``(TaskServer, function, *arguments)`` in a list of children runs once, after the children before it have started.
+    In a list of children, ``(TaskServer, function, *arguments)`` runs the function once, after the children before it
+    have started.
     """
 
     @classmethod
     def child_spec(cls, function: Callable[..., Any], *arguments: Any) -> ChildSpec:
-        """A temporary child whose id is the name of the function. Source: Task.child_spec/1."""
+        """Return the ``ChildSpec`` of a temporary child that runs a function. The child's id is the function's name.
+
+        Args:
+            function: A plain or async function.
+            *arguments: The positional arguments for the function.
+
+        Source: Task.child_spec/1.
+        """
         check_function(function)
         return ChildSpec(qualified_name(function), cls, (function, arguments), restart="temporary")
 
@@ -95,7 +103,7 @@ async def _wait_for_owner(owner: Pid) -> Ref | None:
 
 
 class TaskSupervisor(DynamicSupervisor):
-    """A DynamicSupervisor whose children are tasks."""
+    """A ``DynamicSupervisor`` whose children are tasks. The tasks are stopped when the supervisor stops."""
 
     # --- tasks with a result
     @overload
@@ -105,7 +113,17 @@ class TaskSupervisor(DynamicSupervisor):
     @overload
     async def spawn(self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> Task[T]: ...
     async def spawn(self, function: Any, *arguments: Any, **keywords: Any) -> Any:
-        """``Task.spawn``, as a child of this supervisor. Raises MaxChildren, NoProcessError.
+        """Run a function as a child of this supervisor, linked to the current process as with ``Task.spawn``.
+
+        Args:
+            function: A plain or async function.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
+        Returns:
+            The ``Task``, which the current process owns.
+        Raises:
+            MaxChildren: The supervisor is full.
+            NoProcessError: The supervisor is not running.
 
         Source: Task.Supervisor.async/2.
         """
@@ -118,7 +136,18 @@ class TaskSupervisor(DynamicSupervisor):
     @overload
     async def spawn_nolink(self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> Task[T]: ...
     async def spawn_nolink(self, function: Any, *arguments: Any, **keywords: Any) -> Any:
-        """``spawn`` without a link: if the task crashes, ``result`` raises ServerExited, and the owner keeps running.
+        """Run a function as a child of this supervisor, without a link to the current process. If the task crashes, its
+        ``result`` raises ``ServerExited``, and the owner keeps running.
+
+        Args:
+            function: A plain or async function.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
+        Returns:
+            The ``Task``, which the current process owns.
+        Raises:
+            MaxChildren: The supervisor is full.
+            NoProcessError: The supervisor is not running.
 
         Source: Task.Supervisor.async_nolink/2.
         """
@@ -139,12 +168,20 @@ class TaskSupervisor(DynamicSupervisor):
         restart: Restart = "temporary",
         shutdown_s: float | None = SHUTDOWN_S,
     ) -> Pid:
-        """Run the function ``child(*arguments)``, whose result is not needed.
+        """Run a function whose result is not needed as a child of this supervisor.
 
         Args:
-            restart: ``transient`` runs it again after a crash, ``permanent`` after any exit.
+            child: A plain or async function.
+            *arguments: The arguments for the function.
+            restart: ``"temporary"``, the default, runs the function once. ``"transient"`` runs it again after a crash,
+                and ``"permanent"`` after any exit.
+            shutdown_s: How long the task may take to stop before it is killed, in seconds. Defaults to 5. None means no
+                limit.
+        Returns:
+            The pid of the task.
         Raises:
-            MaxChildren: the supervisor is full.
+            MaxChildren: The supervisor is full.
+
         Source: Task.Supervisor.start_child/3.
         """
         sendable = self._sendable(child)
@@ -176,7 +213,16 @@ class TaskSupervisor(DynamicSupervisor):
         self, function: Callable[[Item], T], items: Source[Item], **options: Unpack[StreamOptions]
     ) -> TaskStream[T]: ...
     def stream(self, function: Any, items: Any, **options: Unpack[StreamOptions]) -> TaskStream[Any]:
-        """``stream_tasks`` with linked children: a crash stops the consumer, unless it traps exits."""
+        """Run a function for each item in children of this supervisor, and iterate over the outcomes. The tasks are
+        linked, so a crash stops the consumer unless it traps exits.
+
+        Args:
+            function: A plain or async function, which is called with one item.
+            items: An iterable or async iterable.
+            **options: The options of ``stream_tasks``, such as ``max_concurrency`` and ``timeout_s``.
+        Returns:
+            An async iterator that yields ``Finished(value)`` or ``Exited(reason)`` for each item.
+        """
         return stream_tasks(function, items, lambda item: self._spawn(function, (item,), {}, is_linked=True), **options)
 
     @overload
@@ -191,7 +237,16 @@ class TaskSupervisor(DynamicSupervisor):
         self, function: Callable[[Item], T], items: Source[Item], **options: Unpack[StreamOptions]
     ) -> TaskStream[T]: ...
     def stream_nolink(self, function: Any, items: Any, **options: Unpack[StreamOptions]) -> TaskStream[Any]:
-        """``stream`` without links: the outcome of a crashed task is ``Exited(reason)``."""
+        """Run a function for each item in children of this supervisor, and iterate over the outcomes. The tasks are not
+        linked, so a crash only yields ``Exited(reason)``.
+
+        Args:
+            function: A plain or async function, which is called with one item.
+            items: An iterable or async iterable.
+            **options: The options of ``stream_tasks``, such as ``max_concurrency`` and ``timeout_s``.
+        Returns:
+            An async iterator that yields ``Finished(value)`` or ``Exited(reason)`` for each item.
+        """
         return stream_tasks(
             function, items, lambda item: self._spawn(function, (item,), {}, is_linked=False), **options
         )

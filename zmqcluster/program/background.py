@@ -68,13 +68,23 @@ PRELOADED = (
 
 
 class Background:
-    """A node for code without an event loop. ``start`` or the first ``run`` starts it.
+    """Runs a node in a background thread, for code without an event loop. ``start`` or the first ``run`` starts the
+    node.
 
-    It shuts down gracefully when the program or a forked child exits or, as a context manager, at the end of the block.
+    The node shuts down gracefully when the program or a forked child exits. Used as a context manager, it shuts down at
+    the end of the block.
+
+    Example::
+
+        with zc.Background(accounts, store="bank.db") as node:
+            node.run(accounts["ada"].deposit, 5)
 
     Args:
-        tree: what runs on it: a Supervisor or Application class, ``Workers``, or a list of children.
-        shutdown_s, node: as for ``zc.run``.
+        tree: What runs on the node: a ``Supervisor`` or ``Application`` class, ``Workers``, or a list of children. By
+            default nothing is started.
+        *arguments: The arguments for that class.
+        shutdown_s: Time limit for the graceful shutdown, in seconds. Defaults to 60.
+        **node: The arguments of ``Node``, and ``health``, as for ``zc.run``.
     """
 
     def __init__(
@@ -107,11 +117,19 @@ class Background:
     @overload
     def run(self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T: ...
     def run(self, function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
-        """Call ``function`` on the node and return its result, from any thread: ``run(Account.at("ann").deposit, 5)``.
+        """Call a function on the node from any thread, and wait for its result, as in
+        ``run(accounts["ada"].deposit, 5)``.
 
+        An exception of the function is raised in the caller. So is an error in starting the node, and the next ``run``
+        then tries to start it again.
+
+        Args:
+            function: A plain or async function, or a method of a server's handle.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
         Raises:
-            what ``function`` raises. What the start of the node raises; then the next ``run`` starts it again.
-            UsageError: it was called on the node itself, where it would deadlock, or threads are greenlets.
+            UsageError: The caller is on the node's own event loop, where the call would deadlock, or threads are
+                greenlets.
         """
         call = self._bound_to_node("run", function, arguments, keywords)
         loop = self._other_loop("run", "await there, as in await arun(...)")
@@ -129,7 +147,16 @@ class Background:
     @overload
     async def arun(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
     async def arun(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
-        """``run`` for async code on any event loop, such as an async view of Django."""
+        """Call a function on the node from async code on any event loop, such as a Django async view, and return its
+        result.
+
+        An exception of the function, or an error in starting the node, is raised in the caller.
+
+        Args:
+            function: A plain or async function, or a method of a server's handle.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
+        """
         call = self._bound_to_node("arun", function, arguments, keywords)
         loop = await self._loop_soon()
         try:
@@ -144,9 +171,17 @@ class Background:
     def iterate(
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> Generator[T, None, None]:
-        """Yield the items of a stream or a followed log: ``for token in iterate(chats["ann"].tokens, "hi")``.
+        """Iterate over a stream or a followed log from any thread, as in
+        ``for token in iterate(chats["ada"].tokens, "hi")``.
 
-        Closing the generator, as ``break`` does, closes the source. Raises as ``run``, during the iteration.
+        Closing the generator, as ``break`` does, closes the source. The errors of ``run`` are raised during the
+        iteration.
+
+        Args:
+            function: Returns an async iterable. Usually it is a ``@stream`` method of a handle, or the ``follow``
+                method of a log.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
         """
         call = self._bound_to_node("iterate", function, arguments, keywords)
         iteration = Iteration[T](self._other_loop("iterate", "async for there, with aiterate(...)"), call)
@@ -159,7 +194,15 @@ class Background:
     async def aiterate(
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> AsyncGenerator[T, None]:
-        """``iterate`` for async code on any event loop."""
+        """Iterate over a stream or a followed log with ``async for``, on any event loop. Closing the generator closes
+        the source.
+
+        Args:
+            function: Returns an async iterable. Usually it is a ``@stream`` method of a handle, or the ``follow``
+                method of a log.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
+        """
         call = self._bound_to_node("aiterate", function, arguments, keywords)
         iteration = Iteration[T](await self._loop_soon(), call)
         try:
@@ -170,14 +213,21 @@ class Background:
             iteration.ended.cancel()
 
     def events(self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs) -> Events:
-        """Return a stream or a followed log as server-sent events: ``Response(events, headers=events.headers)``.
+        """Return a stream or a followed log as the body of a server-sent events response, for a WSGI server. Use it as
+        in ``Response(events, headers=events.headers)``.
 
-        It waits for the first item, for at most 6 s. The body has heartbeats, and lets the web server shut down.
+        The call waits up to 6 seconds for the first item, and errors before that point are raised in the caller. The
+        body includes heartbeats, and does not keep the web server from shutting down.
 
+        Args:
+            function: Returns an async iterable. Usually it is a ``@stream`` method of a handle, or the ``follow``
+                method of a log.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
         Raises:
-            as ``run``, until the response begins. NoMember: the log cannot be read.
-            UsageError: the server is uvicorn, or runs Django under ASGI, and needs ``aevents``; it is hypercorn, and
-                the source is no log; or the first item has no form in JSON.
+            NoMember: The log cannot be read.
+            UsageError: The web server is uvicorn or runs Django under ASGI, and needs ``aevents``. It is also raised if
+                the server is hypercorn and the source is not a log, or if the first item cannot be converted to JSON.
         """
         call = self._bound_to_node("events", function, arguments, keywords)
         # Under ASGI, Django would collect the endless body in a list. On the node of a test, the body ends.
@@ -188,14 +238,27 @@ class Background:
     async def aevents(
         self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> AsyncEvents:
-        """``events`` for an async route under ASGI."""
+        """Return a stream or a followed log as the body of a server-sent events response, for an async route under
+        ASGI.
+
+        The call waits up to 6 seconds for the first item, and errors before that point are raised in the caller. The
+        body includes heartbeats, and does not keep the web server from shutting down.
+
+        Args:
+            function: Returns an async iterable. Usually it is a ``@stream`` method of a handle, or the ``follow``
+                method of a log.
+            *arguments: The positional arguments for the function.
+            **keywords: The keyword arguments for the function.
+        """
         call = self._bound_to_node("aevents", function, arguments, keywords)
         return await AsyncEvents(Response(await self._loop_soon(), call))._begin()
 
     def start(self) -> None:
-        """Start the node now, if needed, so that alarms fire and other nodes reach it before the first ``run``.
+        """Start the node now unless it is running, so that alarms ring and other nodes can reach it before the first
+        ``run``.
 
-        Call it in the process that serves, so after a fork. Raises what the start of the node raises.
+        If your web server forks, call this method in the worker process, after the fork. An error in starting the node
+        is raised in the caller.
         """
         if is_preloading():
             log.warning(PRELOADED)
@@ -398,7 +461,18 @@ def _wait_for_casts(loop: asyncio.AbstractEventLoop, limit_s: float) -> None:
 async def aevents(
     function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
 ) -> AsyncEvents:
-    """``Background.aevents`` for a route whose event loop has the node, as with ``zc.running`` in the lifespan."""
+    """Return a stream or a followed log as the body of a server-sent events response. Use it in an async route whose
+    event loop runs the node, as with ``zc.running`` in the lifespan.
+
+    The call waits up to 6 seconds for the first item, and errors before that point are raised in the caller. The body
+    includes heartbeats, and does not keep the web server from shutting down.
+
+    Args:
+        function: Returns an async iterable. Usually it is a ``@stream`` method of a handle, or the ``follow`` method of
+            a log.
+        *arguments: The positional arguments for the function.
+        **keywords: The keyword arguments for the function.
+    """
     call = _bound("aevents", function, arguments, keywords)
     return await AsyncEvents(Response(asyncio.get_running_loop(), call))._begin()
 

@@ -46,7 +46,19 @@ Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRe
 
 
 class Client(Background):
-    """What ``zc.client`` returns: a lifespan, an async context manager, and a ``Background``."""
+    """A node that calls the workers of other nodes, and runs none itself. Create one with ``zc.client``.
+
+    A client is an ASGI lifespan and a plain or async context manager, and has all the methods of ``Background``.
+
+    Args:
+        *parts: The ``Workers``, ``Limit``, ``PubSub``, ``Presence``, ``Groups`` and registry objects that this program
+            uses.
+        shutdown_s: Time limit for the graceful shutdown, in seconds. Defaults to 60.
+        **node: Settings of the node, as for ``zc.run``. Without ``topologies``, the client uses ``Local``. It generates
+            a unique node name, and takes only the host from ``name``.
+    Raises:
+        ConfigError: A part has none of these types.
+    """
 
     def __init__(self, *parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> None:
         for part in parts:
@@ -81,10 +93,14 @@ class Client(Background):
             await self._end_block()
 
     def wrap(self, application: AsgiApplication) -> AsgiApplication:
-        """Return the ASGI application with this client as its lifespan, for a framework that has none, such as Django.
+        """Add this client as the lifespan of an ASGI application, for a framework that has no lifespan, such as Django.
 
-        Without a lifespan, uvicorn exits without a graceful shutdown of the client. The application gets no events of
-        the lifespan, unless it is the result of ``bus.wrap``.
+        Without a lifespan, uvicorn exits without shutting the client down gracefully.
+
+        Args:
+            application: The ASGI application. It receives no lifespan events, unless it is the result of ``bus.wrap``.
+        Returns:
+            The ASGI application to pass to the web server.
         """
         return with_lifespan(application, self._during_lifespan, is_of_bus=False)
 
@@ -205,17 +221,27 @@ async def meet_peers(node: Node) -> None:
 
 
 def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> Client:
-    """Return a client, which calls the workers of other nodes and runs none: ``FastAPI(lifespan=zc.client(chats))``.
+    """Return a client, which connects a web server or a script to the cluster. It calls the workers of other nodes, and
+    runs none itself.
 
-    Its node starts with the lifespan, with ``async with``, or at the first ``run``, so a server may fork before that.
-    It also starts while no other node is up; calls then raise NoMember. The end of a ``with`` or ``async with`` block
-    waits for its broadcasts, and raises NoConnectionError if a node may have missed one.
+    The client's node starts with the lifespan, with ``async with``, or at the first ``run``, so a web server may fork
+    before that. It starts even if no other node is up, and calls then raise ``NoMember``. Leaving its block waits for
+    its broadcasts, and raises ``NoConnectionError`` if a node may have missed one.
+
+    Example::
+
+        app = FastAPI(lifespan=zc.client(accounts))
+
+        with zc.client(accounts) as client:  # in a script
+            client.run(accounts["ada"].deposit, 5)
 
     Args:
-        parts: the ``Workers``, limits, ``PubSub``, ``Presence``, ``Groups`` and registries that this process uses.
-        shutdown_s, node: as for ``zc.run``, with the same settings. Without topologies it uses ``Local``. It makes up
-            a unique name, and takes only the host from ``name``.
+        *parts: The ``Workers``, ``Limit``, ``PubSub``, ``Presence``, ``Groups`` and registry objects that this program
+            uses.
+        shutdown_s: Time limit for the graceful shutdown, in seconds. Defaults to 60.
+        **node: Settings of the node, as for ``zc.run``. Without ``topologies``, the client uses ``Local``. It generates
+            a unique node name, and takes only the host from ``name``.
     Raises:
-        ConfigError: a part is none of these.
+        ConfigError: A part has none of these types.
     """
     return Client(*parts, shutdown_s=shutdown_s, **node)

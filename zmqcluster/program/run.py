@@ -108,25 +108,38 @@ def run(
     pace_collector: bool | None = None,
     **node: Unpack[NodeOptions],
 ) -> Any:
-    """Run ``main(*arguments)`` as the first process of a node, and return its result.
+    """Start a node in a new event loop, run ``main(*arguments)`` as its first process, and return the result.
+
+    Use it in place of ``asyncio.run``. The node shuts down gracefully when ``main`` returns, and at SIGTERM or Ctrl-C.
+
+    Example::
+
+        async def main() -> None:
+            counter = await Counter.start(0)
+            print(await counter.add(1))
+
+        zc.run(main)
 
     Args:
-        main: an async function; or a tree as for ``running``, which runs until a signal comes.
-        loop_factory: makes the event loop; by default uvloop's where that is installed, else asyncio's own.
-        shutdown_s: the time that the program has to stop, after SIGTERM, Ctrl-C or the end of ``main``; by default 60.
-            Whatever still runs then is killed.
+        main: an async function; or a supervision tree as for ``running``, which runs until a signal arrives.
+        *arguments: the arguments for ``main``.
+        loop_factory: creates the event loop; by default uvloop's if it is installed, otherwise asyncio's own.
+        shutdown_s: the seconds that the program has to stop, after SIGTERM, Ctrl-C or the end of ``main``; by default
+            60. Anything that is still running after that time is killed.
         health: the ``host:port`` on which a node with a name answers HTTP probes: /live, /startup and /ready, and
             /metrics. See docs/operation/nodes.md#probes.
         freeze: hide what exists before the node starts, such as imported modules, from the garbage collector until the
             node has stopped: see docs/reference/limits.md#garbage-collection.
         pace_collector: collect garbage less often while the node is busy. That saves CPU time, but connections and
             files that only the collector closes stay open for much longer. Off by default.
-        node: the arguments of ``Node``: name, cookie, topologies, ... If they are omitted, these, ``health``,
+        **node: the arguments of ``Node``, such as name, cookie and topologies. If they are omitted, these, ``health``,
             ``shutdown_s`` and ``pace_collector`` come from the environment or zmqcluster.toml. Without a name the node
             opens no socket. With one it also runs an inspector, for ``zc.inspect`` and ``python -m zmqcluster top``,
             unless ``services=()``.
     Raises:
-        what ``main`` raises; ProgramExited when an exit signal ended it abnormally; ConfigError, NameInUse.
+        ProgramExited: An exit signal ended ``main`` abnormally. An exception in ``main`` is raised unchanged.
+        ConfigError: An argument or a setting is invalid.
+        NameInUse: Another node has this node's name or port.
     """
     first, arguments = _supervised(main, arguments)
     given = NodeArguments(node, health)
@@ -156,17 +169,31 @@ def running(
     health: str | None = None,
     **node: Unpack[NodeOptions],
 ) -> AbstractAsyncContextManager[Node]:
-    """``run`` for a program that owns its loop and its exit, such as a web server: ``async with running(...):``.
+    """Run a node for the duration of an ``async with`` block, in a program that has its own event loop, such as a web
+    server.
 
-    During the block there is a node, which plain asyncio tasks can use: they send, call and spawn.
+    Inside the block, plain asyncio tasks can send messages, call servers and spawn processes. The tree starts before
+    the block, and shuts down gracefully after it.
+
+    Example::
+
+        async with zc.running(accounts, store="bank.db"):
+            await accounts["ada"].deposit(5)
 
     Args:
-        tree: a Supervisor or Application class, ``Workers``, or a list of children. It starts before the block, and
-            shuts down gracefully after it.
-        shutdown_s: the time that the tree and the other processes have to stop after the block.
-        health, node: as for ``run``.
+        tree: What runs on the node: a ``Supervisor`` or ``Application`` class, ``Workers``, or a list of children. By
+            default nothing is started.
+        *arguments: The arguments for that class.
+        shutdown_s: Time limit for the graceful shutdown, in seconds. Defaults to 60.
+        health: The ``host:port`` for HTTP probes and metrics, as for ``zc.run``. By default none are served.
+        **node: The arguments of ``Node``, as for ``zc.run``.
+    Returns:
+        An async context manager whose value is the ``Node``.
     Raises:
-        StartFailed, ConfigError, NameInUse: the block is not run. ProgramExited, after it: the tree had given up.
+        StartFailed: The tree failed to start. The block does not run.
+        ConfigError: An argument or a setting is invalid. The block does not run.
+        NameInUse: Another node has this node's name or port. The block does not run.
+        ProgramExited: The tree has exited, for example after too many restarts. This is raised after the block.
     """
     return running_with(NodeArguments(node, health), tree, arguments, shutdown_s)
 

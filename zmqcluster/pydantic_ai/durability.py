@@ -58,16 +58,27 @@ class SignalWaiter(ExternalEventWaiter):
 
 
 class JobDurability(durable.BaseDurabilityCapability[AgentDepsT]):
-    """In a job, makes each model request and tool call of an agent a step. Elsewhere the agent runs as without it.
+    """A Pydantic AI capability that makes an agent durable inside a job. Each model request and tool call becomes a
+    step, so it is not repeated after a crash once it has finished.
+
+    Outside a job, the agent runs as it would without this capability. Requires the extra ``zmqcluster[pydantic-ai]``.
+
+    Example::
+
+        agent = Agent(model, name="support", capabilities=[JobDurability(retries=3)])
 
     Args:
-        limit: of each model request: as for ``zc.step``, or a function of the ``RunContext`` that returns that.
-        retries: of a model request. An error that would recur, such as status 401, is not retried.
-        backoff: as for ``zc.step``. By default a retry waits as long as the provider asks for, up to an hour.
-        timeout_s: of each try of a model request.
-        event_stream_handler: gets the model's events as they arrive, and none of a step that has finished.
-        models: further instances that a run may choose by their keys.
-        name: with which the names of the steps begin. The default is that of the agent.
+        limit: The limit for each model request, as for ``zc.step``, or a function that gets the ``RunContext`` and
+            returns that limit. By default there is no limit.
+        retries: Number of further attempts after a model request has failed. Defaults to 0. An error that would recur,
+            such as status 401, is not retried.
+        backoff: A function that returns the delay before a retry, as for ``zc.step``. By default a retry waits as long
+            as the provider asks for, up to an hour.
+        timeout_s: Time limit for each attempt of a model request, in seconds. The default, None, means no limit.
+        event_stream_handler: Receives the model's events as they arrive. The events of a finished step are not
+            replayed.
+        models: Further model instances, which a run can choose by their keys.
+        name: The prefix of the steps' names. Defaults to the agent's name.
     """
 
     engine_spec = durable.DurabilityEngineSpec(

@@ -252,7 +252,9 @@ class Node:
 
     @property
     def alone_s(self) -> float:
-        """Seconds for which the topologies have looked for a first peer; 0 without topologies, or once it had one."""
+        """How long the node has been looking for its first peer, in seconds. 0 if it has no topologies, or has already
+        had a peer.
+        """
         return self._isolation.duration_s
 
     def _expect_no_peer(self) -> None:
@@ -261,13 +263,14 @@ class Node:
     # --- start and stop
 
     async def start(self) -> None:
-        """Accept connections, and begin to look for other nodes. Returns before any is found.
+        """Start accepting connections and discovering other nodes. The call returns before any node is found.
+        ``zc.run`` calls this method for you.
 
         Raises:
-            NameInUse: another node has the name or its port. Nothing was started, and a retry may succeed.
-            ConfigError: the address can't be used.
-            AlreadyRunning: this node is already running.
-            UsageError: it was stopped, or a node runs in another thread of this process.
+            NameInUse: Another node has this name or port. Nothing was started, and a retry may succeed.
+            ConfigError: The address cannot be used.
+            AlreadyRunning: This node is already running.
+            UsageError: This node has been stopped, or a node is running in another thread of this program.
         """
         if self._scheduler is not None:
             if self._scheduler.has_left:
@@ -365,7 +368,9 @@ class Node:
         )
 
     async def stop(self) -> None:
-        """Leave the cluster: other nodes get the NodeDown reason ``left``. Stop processes first. Idempotent."""
+        """Leave the cluster, so that other nodes get a ``NodeDown`` with the reason ``"left"``. Stop the node's
+        processes first. Calling this method again has no effect.
+        """
         self._check_thread("Node.stop()")
         await self._started.stop_all()
         if self._network:
@@ -390,11 +395,14 @@ class Node:
     # --- topologies
 
     async def add_topology(self, topology: Topology) -> None:
-        """Start another topology on this node, which is running.
+        """Start a further way of discovering nodes on this running node.
 
+        Args:
+            topology: The topology, such as ``zc.Static([...])``.
         Raises:
-            UsageError: the node has no name, or is not started.
-            ConfigError, NameInUse: the topology cannot be used; the node continues without it.
+            UsageError: The node has no name, or has not been started.
+            ConfigError: The topology cannot be used. The node continues without it.
+            NameInUse: The topology knows another node with this name. The node continues without the topology.
         """
         if not self.is_alive:
             raise UsageError("a topology is added to a running node with a name; give others to Node(topologies=[...])")
@@ -403,10 +411,12 @@ class Node:
         self.topologies = (*self.topologies, topology)
 
     async def remove_topology(self, topology: Topology) -> None:
-        """Stop a topology of this node. The nodes that it has found stay connected.
+        """Stop one of this node's topologies. The nodes that it has found stay connected.
 
+        Args:
+            topology: One of the objects in the node's ``topologies`` attribute.
         Raises:
-            UsageError: the node does not have it; ``topologies`` lists them.
+            UsageError: The node does not have this topology.
         """
         if topology not in self._started:
             raise UsageError(f"the node {self.name} has no such topology: {topology!r}")
@@ -422,13 +432,16 @@ class Node:
         return self.links is not None and not self.links.is_leaving
 
     def nodes(self, *kinds: NodeKind) -> list[str]:
-        """Return the names of the nodes of any of ``kinds``, sorted; by default the visible ones.
+        """Return a sorted list of node names. By default it lists the connected nodes, without this node and without
+        hidden nodes.
 
         Args:
-            kinds: ``visible`` and ``hidden`` nodes are connected; ``connected`` is both. ``this`` is this node.
-                ``known`` is this node, the connected ones, those that were connected, and those being connected to.
+            *kinds: The kinds of nodes to list. ``"visible"``, the default, and ``"hidden"`` nodes are connected, and
+                ``"connected"`` means both. ``"this"`` is this node. ``"known"`` is this node, the connected nodes,
+                those that were connected earlier, and those that are being connected.
         Raises:
-            ConfigError: there is no such kind.
+            ConfigError: There is no such kind.
+
         Source: nodes/0,1.
         """
         if wrong := [kind for kind in kinds if kind not in get_args(NodeKind)]:
@@ -451,9 +464,14 @@ class Node:
                 return up | this | ({peer.name for peer in self.links.peers.all()} if self.links else set())
 
     def state(self, node: str) -> NodeState:
-        """Return the state of ``node``: ``up``, ``stalled`` (its loop is blocked), ``suspect`` (silent) or ``down``.
+        """Return the state of a node, according to this node's failure detector.
 
-        Stalled and suspect nodes are connected: messages to them are queued or in transit. This node itself is up.
+        Args:
+            node: The name of the other node.
+        Returns:
+            ``"up"``, ``"stalled"`` if its event loop is blocked, ``"suspect"`` if it has been silent, or ``"down"``. A
+            stalled or suspect node is still connected, and messages to it are queued or in transit. This node itself is
+            always up.
         """
         if node == self.name:
             return "up"
@@ -465,17 +483,26 @@ class Node:
         return network is not None and any(peer not in network.hidden for peer in network.detector.core.suspicions)
 
     def terms(self, node: str) -> Terms | None:
-        """Return the protocol version and capabilities agreed on with ``node``; None: it is not connected."""
+        """Return the protocol version and the capabilities that this node has agreed on with another node, or None if
+        that node is not connected.
+
+        Args:
+            node: The name of the other node.
+        """
         their = self.links.up.get(node) if self.links else None
         return terms(self.links.own, their) if self.links and their else None
 
     def is_client(self, node: str | None = None) -> bool:
-        """Whether the connected ``node``, by default this one, is that of a ``zc.client``."""
+        """Return whether a node belongs to a ``zc.client``.
+
+        Args:
+            node: The name of a connected node. Defaults to this node.
+        """
         described = self if node is None else self.links.up.get(node) if self.links else None
         return described is not None and CLIENT in described.capabilities
 
     def nodes_without_clients(self) -> list[str]:
-        """Return ``nodes()`` without those of ``zc.client``."""
+        """Return a sorted list of the connected, visible nodes that do not belong to a ``zc.client``."""
         return [node for node in self.nodes() if not self.is_client(node)]
 
     def process_of(self, node: str) -> NameHolder | None:
@@ -489,18 +516,26 @@ class Node:
         return () if self._run_dirs is None else self._run_dirs.open()
 
     def last_problem(self, node: str) -> str | None:
-        """Return why the last attempt to connect to ``node`` failed, as text; None: no failure is known."""
+        """Return a text that says why the last attempt to connect to a node failed, or None if no failure is known.
+
+        Args:
+            node: The name of the other node.
+        """
         return self.links.problems.get(node) if self.links else None
 
     async def connect(self, node: str, *, timeout_s: float | None = None, endpoints: tuple[str, ...] = ()) -> bool:
-        """Connect to ``node``; return whether that worked. A node is always connected to itself.
+        """Connect to another node, and return whether that succeeded. A node is always connected to itself.
 
         Args:
-            timeout_s: by default ``Timing.setup_ms``, which is 7 s except between distant regions.
-            endpoints: where to dial the node, the preferred one first; by default they are derived from its name.
+            node: The name of the other node.
+            timeout_s: Maximum time to wait, in seconds. Defaults to ``Timing.setup_ms``, which is 7 seconds except with
+                ``Timing.wan()``.
+            endpoints: The ZeroMQ addresses at which to dial the node, with the preferred one first. By default they are
+                derived from its name.
         Raises:
-            ConfigError: ``node`` is not a node name.
-            UsageError: this node has no name, or is not started.
+            ConfigError: The name is malformed.
+            UsageError: This node has no name, or has not been started.
+
         Source: net_kernel:connect_node/1.
         """
         connections = self._checked_connections(node)
@@ -514,18 +549,26 @@ class Node:
             return False
 
     def disconnect(self, node: str) -> bool:
-        """End the session with ``node``; return whether there was one. The next message connects again."""
+        """Close the connection to another node, and return whether there was one. The next message to that node
+        connects again.
+
+        Args:
+            node: The name of the other node.
+        """
         self._check_thread("Node.disconnect()")
         return self.links is not None and self.links.disconnect(node, nodedown_reasons.DISCONNECT)
 
     def set_cookie(self, node: str, cookie: str | bytes) -> None:
-        """Use ``cookie`` for later connections to ``node``, instead of this node's own.
+        """Use a different cookie for future connections to one node. This lets nodes of two clusters connect, provided
+        that each has the other's cookie.
 
-        This lets nodes of two clusters connect. Each of the two needs the other's cookie.
-
+        Args:
+            node: The name of the other node.
+            cookie: The cookie of the other node.
         Raises:
-            UsageError: this node has no cookie itself.
-            ConfigError: ``node`` is not a node name, or the cookie is empty.
+            UsageError: This node has no cookie of its own.
+            ConfigError: The name is malformed, or the cookie is empty.
+
         Source: erlang:set_cookie/2, where it is enough that one of the two nodes knows the other's cookie.
         """
         if self.keyring is None:
@@ -538,14 +581,18 @@ class Node:
         return self.links is not None and self.links.is_wanted(node, incarnation)
 
     async def joined(self, min_nodes: int, timeout_s: float) -> None:
-        """Wait until at least ``min_nodes`` other nodes are connected. Clients do not count.
+        """Wait until enough other nodes are connected. Clients do not count.
 
-        The groups, presences and registries that run here then know the entries of those nodes, unless one is blocked.
+        The groups, presences and registries of this node then know the entries of those nodes, unless one of them is
+        blocked.
 
+        Args:
+            min_nodes: The number of other nodes to wait for.
+            timeout_s: Maximum time to wait, in seconds.
         Raises:
-            TimeoutError: fewer are connected after ``timeout_s``; the message says how many. A node without a name
-                raises this at once, because no other node can join it.
-            ConfigError: the arguments are not numbers.
+            TimeoutError: Too few nodes are connected after ``timeout_s``. A node without a name raises this
+                immediately, because no other node can join it.
+            ConfigError: An argument is not a number.
         """
         if not isinstance(min_nodes, int | float) or not isinstance(timeout_s, int | float | None):
             given = f"{min_nodes!r} and {timeout_s!r}"
@@ -575,14 +622,16 @@ class Node:
         await catch_up(self.scheduler, self.nodes_without_clients(), min(left_s, self.timing.catch_up_ms / 1000))
 
     def reasons_to_be_alone(self) -> list[str]:
-        """Return why nodes are missing, as text: which could not be reached, and which topologies found nobody."""
+        """Return a list of texts that explain why nodes are missing: which nodes were unreachable, and which topologies
+        found no node.
+        """
         problems = list(self.links.problems.items())[:PROBLEMS_MAX] if self.links else []
         asked = [getattr(topology, "nobody", None) for topology in self.topologies]
         nobody = [ask() for ask in asked if ask is not None]
         return [*(f"{peer}: {problem}" for peer, problem in problems), *filter(None, nobody)]
 
     def unreached_nodes(self) -> set[str]:
-        """Return the nodes that a topology lists and that are not connected; see ``Discovery.unreached``."""
+        """Return the names of the nodes that a topology has discovered, but that are not connected."""
         up = self.links.up if self.links else {}
         asked = [getattr(topology, "unreached", None) for topology in self.topologies]
         return {name for ask in asked if ask is not None for name in ask(up.keys())}
@@ -598,20 +647,28 @@ class Node:
         return not all(getattr(each, "has_searched", True) for each in self.topologies)
 
     def watch(self, callback: Callable[[NodeEvent], None]) -> Callable[[], None]:
-        """Call ``callback`` with each NodeUp and NodeDown of a visible node, for code outside of processes.
+        """Call a function whenever a visible node connects or disconnects. Use it in code that is not a process, and so
+        has no mailbox.
 
-        Returns a function that cancels the subscription.
+        Args:
+            callback: A plain function that gets a ``NodeUp`` or a ``NodeDown``.
+        Returns:
+            A function without arguments that cancels the subscription.
         """
         return self._subscriptions.watch(callback)
 
     def monitor_nodes(self, pid: Pid, flag: bool = True, *, node_type: NodeSelection = "visible") -> None:
-        """Send NodeUp and NodeDown to ``pid``. Each call adds a copy of every message.
+        """Subscribe a process to ``NodeUp`` and ``NodeDown`` messages. Each call adds a subscription, so two calls
+        deliver every message twice.
 
         Args:
-            flag: False ends all subscriptions of ``pid`` with the same ``node_type``.
-            node_type: which nodes to report: ``visible``, ``hidden`` or ``all``.
+            pid: A process of this node.
+            flag: True, the default, subscribes. False ends all of the process's subscriptions with the same
+                ``node_type``.
+            node_type: Which nodes to report: ``"visible"``, the default, ``"hidden"`` or ``"all"``.
         Raises:
-            ConfigError: there is no such type, or ``pid`` is a process of another node.
+            ConfigError: There is no such node type, or the process belongs to another node.
+
         Source: net_kernel:monitor_nodes/2.
         """
         if flag:
@@ -620,13 +677,17 @@ class Node:
             self._subscriptions.unsubscribe(pid, node_type)
 
     def monitor_node(self, node: str, pid: Pid, flag: bool = True) -> None:
-        """Send ``pid`` one NodeDown when ``node`` goes down, or at once if it is unreachable.
+        """Send a process one ``NodeDown`` when a node goes down, or immediately if that node is unreachable. A monitor
+        of this node itself never fires.
 
-        Each call adds one NodeDown; ``flag=False`` removes one. A monitor of this node itself never fires.
-
+        Args:
+            node: The name of the other node.
+            pid: A process of this node.
+            flag: True, the default, adds a monitor, and False removes one. Each monitor sends one message.
         Raises:
-            ConfigError: ``node`` is not a node name, or ``pid`` is a process of another node.
-            UsageError: this node has no name, or is not started.
+            ConfigError: The name is malformed, or the process belongs to another node.
+            UsageError: This node has no name, or has not been started.
+
         Source: erlang:monitor_node/2.
         """
         connections = self._checked_connections(node)
@@ -650,18 +711,28 @@ class Node:
         return self.links
 
     def publish(self, topic: str, message: Any) -> None:
-        """Send ``message`` to the subscribers of ``topic`` on all connected nodes, but not on this one. It may be lost.
+        """Send a best-effort gossip message to the subscribers on all other connected nodes. The message may be lost.
+        For application messages, use ``PubSub`` or a ``Bus``.
 
+        Args:
+            topic: The topic that receivers have passed to ``Node.subscribe``.
+            message: A small value that can be encoded.
         Raises:
-            EncodeError: the message cannot be encoded.
-            FrameTooLarge: it is too long for gossip.
+            EncodeError: The message cannot be encoded.
+            FrameTooLarge: The message is too large for gossip.
         """
         self._check_thread("Node.publish()")
         if self.gossip:
             self.gossip.publish(topic, message)
 
     def subscribe(self, topic: str, pid: Pid) -> None:
-        """Send ``pid`` a ``Gossip(node, topic, message)`` for each message that other nodes publish to ``topic``."""
+        """Subscribe a process to the gossip that other nodes send with ``Node.publish``. Each message arrives as
+        ``Gossip(node, topic, message)``.
+
+        Args:
+            topic: The topic.
+            pid: A process of this node.
+        """
         self._check_thread("Node.subscribe()")
         if self.gossip:
             self.gossip.subscribe(topic, pid)

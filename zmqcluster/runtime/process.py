@@ -72,14 +72,19 @@ spawn = core.spawn
 
 
 async def asend(dest: Destination, message: Any) -> None:
-    """``send``, then wait until the connection to the other node has room. For loops that send many messages.
+    """Send a message like ``send``, and then wait until the connection to the other node has room. Use it in loops that
+    send many messages.
 
-    A process that has filled a connection is paused at its next await anyway, until half of the queue has been sent.
-    This function is such an await, so it never raises LinkBusy in a process.
+    A process that has filled a connection is paused at its next ``await``, until half of the queue has been sent. This
+    function provides that ``await``, so it never raises ``LinkBusy`` in a process.
 
+    Args:
+        dest: The receiver: a pid, a local name, ``(name, node)``, an alias, or a name in a registry.
+        message: The message.
     Raises:
-        LinkBusy: the connection is full, and the caller is an asyncio task, which cannot be paused.
-        MailboxOverloaded: the receiver has not read for so long that its node has no room left.
+        LinkBusy: The connection is full, and the caller is a plain asyncio task, which cannot be paused.
+        MailboxOverloaded: The receiver has not read its messages for so long that its node has no room left.
+
     Source: erlang:send/3 without nosuspend.
     """
     while not core.send_or_pause(dest, message):
@@ -99,61 +104,112 @@ async def forever() -> NoReturn:
 
 
 def spawn_link(function: Callable[[*Ts], object], *arguments: *Ts, name: str | None = None) -> Pid:
-    """``spawn`` and ``link`` in one step, so the exit reason arrives however soon the process exits."""
+    """Start a process and link it to the current process in one step, so that its exit reason arrives however soon it
+    exits.
+
+    Args:
+        function: The function that the new process runs.
+        *arguments: The arguments for the function.
+        name: A local name under which the process is registered. By default it has none.
+    Returns:
+        The pid of the new process.
+    """
     return cast(Pid, core.current_scheduler().spawn(core.coroutine_of(function, arguments), link=True, name=name))
 
 
 def spawn_monitor(function: Callable[[*Ts], object], *arguments: *Ts, name: str | None = None) -> tuple[Pid, Ref]:
-    """``spawn`` and ``monitor`` in one step."""
+    """Start a process and monitor it in one step, so that ``Down`` has its exit reason however soon it exits.
+
+    Args:
+        function: The function that the new process runs.
+        *arguments: The arguments for the function.
+        name: A local name under which the process is registered. By default it has none.
+    Returns:
+        The pid of the new process, and the ref of the monitor.
+    """
     coroutine = core.coroutine_of(function, arguments)
     return cast("tuple[Pid, Ref]", core.current_scheduler().spawn(coroutine, monitor=True, name=name))
 
 
 def link(pid: Pid) -> None:
-    """Link to ``pid``: if either exits abnormally, the other gets an exit signal. A dead pid sends NoProcess."""
+    """Link the current process to another process. If either exits abnormally, the other gets an exit signal, which
+    stops it unless it traps exits.
+
+    Args:
+        pid: The other process. If it has already exited, the current process gets the exit signal ``NoProcess``.
+    """
     core.link(pid)
 
 
 def unlink(pid: Pid) -> None:
-    """Remove the link, however often ``link`` was called. No exit signal of ``pid`` arrives after this."""
+    """Remove a link, however often ``link`` was called. No exit signal arrives through that link afterwards.
+
+    Args:
+        pid: The linked process.
+    """
     core.unlink(pid)
 
 
 def monitor(dest: Destination, *, alias: MonitorAlias | None = None) -> Ref:
-    """Get ``Down(ref, object, reason)`` when the process exits, or at once if it does not exist.
+    """Watch a process: when it exits, the current process receives ``Down(ref, object, reason)``.
+
+    Unlike a link, a monitor works in one direction, and never stops the watcher. If the process does not exist,
+    ``Down`` arrives immediately.
 
     Args:
-        alias: make the ref an alias too, see ``alias``. ``explicit`` is valid until ``unalias``. ``demonitor`` is valid
-            until ``demonitor()`` or the Down. With ``reply_demonitor`` the first message also removes both.
+        dest: The process to watch: a pid, a handle or a name.
+        alias: Make the ref an alias of the current process too (see ``alias``). With ``"explicit"`` the alias is valid
+            until ``unalias``, and with ``"demonitor"`` until ``demonitor`` or the ``Down``. With ``"reply_demonitor"``,
+            the first message to the alias also removes both the alias and the monitor. By default the ref is not an
+            alias.
+    Returns:
+        The ref that identifies this monitor in ``Down`` and ``demonitor``.
+
     Source: erlang:monitor/3.
     """
     return core.monitor(dest, alias)
 
 
 def alias(mode: Alias = "explicit") -> Ref:
-    """Return an address of this process that can be revoked. Later messages to it never reach the mailbox.
+    """Create a revocable address of the current process. Messages that are sent to a revoked alias never reach the
+    mailbox.
 
     Args:
-        mode: ``explicit`` is valid until ``unalias``; ``reply`` accepts one message.
+        mode: With ``"explicit"``, the default, the alias is valid until ``unalias``. With ``"reply"`` it accepts one
+            message.
+    Returns:
+        The alias, which can be used as a destination.
+
     Source: erlang:alias/1.
     """
     return core.alias(mode)
 
 
 def unalias(ref: Ref) -> bool:
-    """Revoke an alias; return whether it was still active."""
+    """Revoke an alias of the current process.
+
+    Args:
+        ref: The alias that ``alias`` or ``monitor`` returned.
+    Returns:
+        Whether the alias was still active.
+    """
     return core.unalias(ref)
 
 
 def dictionary() -> dict[Any, Any]:
-    """Return the process dictionary of the running process: storage for libraries, private to the process."""
+    """Return a dict that is private to the current process. Libraries can keep per-process values in it, as in a
+    thread-local.
+    """
     return core.dictionary()
 
 
 def hibernate() -> None:
-    """Free the memory of the empty mailbox until the next message comes. With a message in it, do nothing.
+    """Free the memory of the current process's empty mailbox until the next message arrives. If the mailbox has a
+    message, do nothing.
 
-    In a server, call this last in a handler; ``hibernate_after_s`` of the class does it after an idle time.
+    In a server, call this function last in a handler, or set ``hibernate_after_s`` on the class to hibernate after an
+    idle time.
+
     Source: erlang:hibernate/3.
     """
     core.hibernate()
@@ -164,20 +220,43 @@ def demonitor(ref: Ref, *, flush: bool = False) -> bool: ...
 @overload
 def demonitor(ref: Ref, *, flush: bool = False, info: bool) -> bool: ...
 def demonitor(ref: Ref, *, flush: bool = False, info: bool = False) -> bool:
-    """Remove a monitor. ``flush`` also drops its Down from the mailbox; ``info`` returns whether it was active."""
+    """Remove a monitor of the current process.
+
+    Args:
+        ref: The ref that ``monitor`` returned.
+        flush: If True, also remove the monitor's ``Down`` from the mailbox, if it has already arrived. Defaults to
+            False.
+        info: If True, return whether the monitor was still active. Defaults to False.
+    Returns:
+        True, unless ``info`` is set and the monitor was no longer active.
+    """
     return core.demonitor(ref, flush=flush, info=info)
 
 
 def trap_exits(flag: bool = True) -> bool:
-    """Receive exit signals as ``Exit(pid, reason)`` messages instead of exiting; return the old setting."""
+    """Choose whether exit signals stop the current process, or arrive in its mailbox as ``Exit(pid, reason)`` messages.
+
+    Args:
+        flag: True, the default, turns exit signals into messages. False restores the normal behaviour.
+    Returns:
+        The previous setting.
+    """
     return core.trap_exits(flag)
 
 
 def exit(*arguments: Any) -> None:
-    """``exit(reason)`` terminates the running process; ``exit(pid, reason)`` sends an exit signal.
+    """Terminate the current process with ``exit(reason)``, or send an exit signal to a process with
+    ``exit(pid, reason)``.
 
-    A signal to oneself (``exit(self(), reason)``) cannot be caught, not even by code that catches every exception.
-    The table in docs/servers/processes.md shows the effect of each signal on its receiver. Source: erlang:exit/1,2.
+    A signal to the current process itself, as in ``exit(self(), reason)``, cannot be caught, not even by code that
+    catches every exception. docs/servers/processes.md shows the effect of each signal on its receiver.
+
+    Args:
+        *arguments: An exit reason such as ``Shutdown()``, or a pid followed by an exit reason.
+    Raises:
+        ConfigError: The arguments have neither form.
+
+    Source: erlang:exit/1,2.
     """
     match arguments:
         case (reason,):
@@ -223,7 +302,17 @@ def now_s() -> float:
 
 
 def send_after(delay_s: float, dest: Destination, message: Any) -> Ref:
-    """Send ``message`` after ``delay_s`` seconds, not sooner; ``cancel_timer(ref)`` prevents it."""
+    """Send a message after a delay. The timer is kept in memory; for a durable timer, use ``set_alarm``.
+
+    Args:
+        delay_s: The minimum delay, in seconds.
+        dest: The receiver: a pid, a local name, ``(name, node)``, an alias, or a name in a registry.
+        message: The message.
+    Returns:
+        The ref of the timer, for ``cancel_timer`` and ``read_timer``.
+    Raises:
+        ConfigError: ``delay_s`` is not a number of at least 0.
+    """
     if isinstance(delay_s, bool) or not isinstance(delay_s, int | float):
         raise ConfigError(f"a delay is a number of seconds of at least 0, not {delay_s!r}")
     return core.current_scheduler().send_after(delay_s, dest, message)
@@ -232,14 +321,27 @@ def send_after(delay_s: float, dest: Destination, message: Any) -> Ref:
 @message(tag="timer.TimerFired")
 @frozen
 class TimerFired:
-    """The message of ``start_timer``; ``ref`` is that of the timer."""
+    """The message that a timer of ``start_timer`` sends.
+
+    Attributes:
+        ref: The ref that ``start_timer`` returned.
+        message: The value that was passed to ``start_timer``.
+    """
 
     ref: Ref
     message: Any
 
 
 def start_timer(delay_s: float, dest: Destination, message: Any) -> Ref:
-    """``send_after`` with the message ``TimerFired(ref, message)``, so the receiver knows which timer fired.
+    """Send ``TimerFired(ref, message)`` after a delay. Unlike with ``send_after``, the receiver can tell which timer
+    has fired.
+
+    Args:
+        delay_s: The minimum delay, in seconds.
+        dest: The receiver: a pid, a local name, ``(name, node)``, an alias, or a name in a registry.
+        message: The message.
+    Returns:
+        The ref of the timer.
 
     Source: erlang:start_timer/3.
     """
@@ -250,42 +352,81 @@ def start_timer(delay_s: float, dest: Destination, message: Any) -> Ref:
 
 
 def cancel_timer(ref: Ref) -> float | None:
-    """Cancel a timer. Return the seconds left, or None if it has fired; its message may be in the mailbox."""
+    """Cancel a timer of ``send_after`` or ``start_timer``.
+
+    Args:
+        ref: The ref of the timer.
+    Returns:
+        The time that was left, in seconds. None if the timer has already fired, in which case its message may be in the
+        mailbox.
+    """
     return core.current_scheduler().cancel_timer(ref)
 
 
 def read_timer(ref: Ref) -> float | None:
-    """Return the seconds left, or None if the timer has fired or was cancelled."""
+    """Return the time until a timer fires, in seconds, or None if it has fired or was cancelled.
+
+    Args:
+        ref: The ref that ``send_after`` or ``start_timer`` returned.
+    """
     return core.current_scheduler().read_timer(ref)
 
 
 def register(name: str, pid: Pid | None = None) -> None:
-    """Give a process of this node a name; by default the running process.
+    """Give a process of this node a local name, which can then be used as a destination.
 
+    Args:
+        name: The name, which is unique on this node.
+        pid: The process. Defaults to the current process.
     Raises:
-        AlreadyRegistered: the name is taken, even by the same process.
-        NoProcessError: this node has no such living process.
+        AlreadyRegistered: The name is taken, even if by the same process.
+        NoProcessError: The process is not alive on this node.
     """
     core.current_scheduler().register(name, core.self() if pid is None else pid)
 
 
 def unregister(name: str) -> None:
-    """Free the name. Raises NotRegistered."""
+    """Remove a local name, so that another process can register it.
+
+    Args:
+        name: The name that was passed to ``register``.
+    Raises:
+        NotRegistered: No process has this name.
+    """
     core.current_scheduler().unregister(name)
 
 
 def whereis(name: str) -> Pid | None:
-    """Return the process of this node that has the name, or None."""
+    """Return the pid of the process that has a local name on this node, or None if there is no such process.
+
+    Args:
+        name: The name that was passed to ``register``, or as ``name=`` when the process was started.
+    """
     return core.current_scheduler().whereis(name)
 
 
 def is_alive(pid: Pid) -> bool:
-    """Return whether a process of this node is alive. Raises ConfigError for a remote pid; monitor that instead."""
+    """Return whether a process of this node is alive.
+
+    Args:
+        pid: The process.
+    Raises:
+        ConfigError: The process belongs to another node. Use ``monitor`` for such a process.
+    """
     return core.current_scheduler().is_alive(pid)
 
 
 def process_info(pid: Pid) -> dict[str, Any] | None:
-    """Return names, links, monitors, watchers, trap_exits, queued, status, parent and label; None after its exit."""
+    """Describe a process of this node, for debugging.
+
+    Args:
+        pid: The process.
+    Returns:
+        A dict with the keys ``names``, ``links``, ``monitors``, ``watchers``, ``trap_exits``, ``queued``, ``status``,
+        ``parent`` and ``label``. None if the process has exited.
+    Raises:
+        ConfigError: ``pid`` is not a pid of this node.
+    """
     if not isinstance(pid, Pid):
         raise ConfigError(f"process_info takes a Pid, not {pid!r}")
     if pid.node != core.current_scheduler().node:
@@ -294,5 +435,9 @@ def process_info(pid: Pid) -> dict[str, Any] | None:
 
 
 def set_label(label: Any) -> None:
-    """Describe the running process in inspections and reports."""
+    """Set the label that describes the current process in inspections and crash reports.
+
+    Args:
+        label: Any value, such as ``"session 17"``.
+    """
     core.set_label(label)

@@ -13,15 +13,21 @@ __all__ = ["StartedTopologies", "Topology", "check_topologies"]
 
 
 class Topology(Protocol):
-    """Connects a node to others, as an item of ``topologies=[...]``. To write your own, subclass ``Discovery``."""
+    """The interface of the objects in a node's ``topologies``, which connect it to other nodes. To write your own,
+    subclass ``Discovery``.
+    """
 
     any_port: bool
 
     async def start(self, node: Any) -> None:
-        """Begin to find peers for ``node``, which is a ``Node``."""
+        """Start discovering other nodes, and connecting to them.
+
+        Args:
+            node: The ``Node`` to connect.
+        """
 
     async def stop(self) -> None:
-        """Stop finding peers."""
+        """Stop discovering other nodes."""
 
 
 def check_topologies(topologies: Iterable[object]) -> None:

@@ -53,10 +53,12 @@ def wall_clock() -> WallClock:
 
 
 def now(tz: tzinfo = UTC) -> datetime:
-    """Return the current time in the time zone ``tz``, by the clock of alarms.
+    """Return the current time by the clock that alarms use.
 
-    That is ``datetime.now(tz)``, except in virtual time, which begins on 1 January 1970 at 0:00 UTC.
+    This equals ``datetime.now(tz)``, except in the virtual time of tests, which begins on 1 January 1970 at 0:00 UTC.
 
+    Args:
+        tz: The time zone of the result. Defaults to UTC.
     Raises:
         ConfigError: ``tz`` is not a time zone.
     """

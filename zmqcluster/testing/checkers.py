@@ -30,7 +30,14 @@ Violations = list[str]
 
 
 def one_process_per_id(ids: Iterable[str], running: Mapping[str, Sequence[Pid]]) -> Violations:
-    """Each of ``ids`` has exactly one live process on all nodes together, and no other id has any."""
+    """Check that each expected id has exactly one live process in the cluster, and that no other id has any.
+
+    Args:
+        ids: The ids that must be running.
+        running: For each id, its live processes on all nodes, as from ``Simulation.pids_by_id``.
+    Returns:
+        A list of violations, which is empty if the property holds.
+    """
     expected = dict.fromkeys(ids)
     found = [f"{child_id}: no process runs" for child_id in expected if not running.get(child_id)]
     for child_id, pids in running.items():
@@ -46,12 +53,14 @@ def names_resolve(
     running: Mapping[str, Sequence[Pid]],
     views: Mapping[str, Mapping[Hashable, Pid | None]],
 ) -> Violations:
-    """Each name resolves on each node to a live process of the child with this name as its id.
+    """Check that each name resolves, on every node, to a live process of the child whose id is that name.
 
     Args:
-        names: the names that must resolve.
-        running: the live processes of each id, on all nodes together.
-        views: for each node the results of its lookups, by name.
+        names: The names that must resolve.
+        running: For each id, its live processes on all nodes, as from ``Simulation.pids_by_id``.
+        views: For each node, the results of its lookups, by name.
+    Returns:
+        A list of violations, which is empty if the property holds.
     """
     found = []
     for name in names:
@@ -66,7 +75,13 @@ def names_resolve(
 
 
 def full_mesh(views: Mapping[str, Sequence[str]]) -> Violations:
-    """Each node is connected to all others; ``views`` has the connected peers of each node."""
+    """Check that every node is connected to all the others.
+
+    Args:
+        views: For each node, its connected peers, as from ``Simulation.peers``.
+    Returns:
+        A list of violations, which is empty if the property holds.
+    """
     found = []
     for node, seen in views.items():
         missing = [peer for peer in sorted(views) if peer != node and peer not in seen]
@@ -77,7 +92,14 @@ def full_mesh(views: Mapping[str, Sequence[str]]) -> Violations:
 
 
 def equal_views(what: str, views: Mapping[str, object]) -> Violations:
-    """All nodes have equal views; each is compared with that of the first node by name."""
+    """Check that all nodes have the same view of something. Each view is compared with that of the first node by name.
+
+    Args:
+        what: Names the compared thing in the violations.
+        views: For each node, any value that can be compared with ``==``.
+    Returns:
+        A list of violations, which is empty if the property holds.
+    """
     first, *others = sorted(views)
     return [f"{what}: {node} and {first} differ" for node in others if views[node] != views[first]]
 
@@ -85,7 +107,14 @@ def equal_views(what: str, views: Mapping[str, object]) -> Violations:
 def only_connected_names(
     connected: Mapping[str, Sequence[str]], views: Mapping[str, Mapping[Hashable, Pid | None]]
 ) -> Violations:
-    """No node resolves a name to a process on a node that is not connected: nodedown removes such names."""
+    """Check that no node resolves a name to a process on a node to which it is not connected.
+
+    Args:
+        connected: For each node, its connected peers, as from ``Simulation.peers``.
+        views: For each node, the results of its lookups, by name.
+    Returns:
+        A list of violations, which is empty if the property holds.
+    """
     found = []
     for node, view in views.items():
         here = {node, *connected.get(node, ())}
@@ -96,9 +125,13 @@ def only_connected_names(
 
 
 def alternating(entries: Iterable[TraceEntry]) -> Violations:
-    """From each start of a node, nodeup and nodedown of each peer alternate, and nodeup is first.
+    """Check that, from each start of a node, its events ``node_up`` and ``node_down`` for each peer alternate,
+    beginning with ``node_up``.
 
-    In a trace these events are ``start``, ``node_up b`` and ``node_down b``.
+    Args:
+        entries: The entries of a ``Trace``, in which these events are ``start``, ``node_up b`` and ``node_down b``.
+    Returns:
+        A list of violations, which is empty if the property holds.
     """
     found = []
     up: dict[tuple[str, str], bool] = {}
@@ -115,10 +148,12 @@ def alternating(entries: Iterable[TraceEntry]) -> Violations:
 
 
 def contiguous(received: Mapping[str, Sequence[int]]) -> Violations:
-    """In each session consecutively numbered messages arrived in order, without gaps and duplicates.
+    """Check that consecutively numbered messages have arrived in order in each session, without gaps or duplicates.
 
     Args:
-        received: for each session the numbers in the order of arrival.
+        received: For each session, the numbers in the order of their arrival.
+    Returns:
+        A list of violations, which is empty if the property holds.
     """
     found = []
     for session, numbers in received.items():

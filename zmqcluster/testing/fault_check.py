@@ -50,30 +50,45 @@ def check_faults(
     nodes: int = 3,
     within_s: float = 600.0,
 ) -> T:
-    """Run ``scenario`` in a simulated cluster: without faults, with a kill around each commit, and with random faults.
+    """Test a scenario in a simulated cluster: first without faults, then with a node killed around each commit, and
+    then with random faults.
 
     Call it in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
 
+    Example::
+
+        async def scenario() -> None:
+            await accounts["ada"].deposit(5)
+
+        async def invariant() -> bool:
+            return await accounts["ada"].deposit(0) == 5
+
+        check_faults(scenario, accounts, invariant=invariant)
+
     Args:
-        scenario: an async function that resets your fakes, and calls workers or uses a Bus. It gets an empty store, and
-            runs on a client that is never killed.
-        children: the ``Workers`` that it uses, or their Supervisor class, and other children that each node runs, such
-            as an ``AsyncBus`` and servers. A program need not have ``Workers``.
-        invariant: a function, async or not, that asserts or returns a bool. It may take the scenario's result. It runs
-            when the faults are over, and casts, letters, jobs, stored messages and alarms that do not repeat have been
-            handled.
-        seeds: the number of runs with random faults, or their seeds.
-        always: a plain function that is checked after each commit. It may take ``states[kind][key][attribute]``.
-        setup: is called before the nodes of each run start. It may take the ``FaultRun``, and return a context manager.
-        ignore_alarms: the names of alarms that the invariant does not wait for.
-        retry_calls: the scenario's calls wait out faults, and count once. With False they fail as in production.
-        kill_at_commits: with False, only the seeds run.
-        nodes: the number of nodes that host workers.
-        within_s: the virtual time in which a run must end. Long sleeps are skipped.
+        scenario: An async function that resets your fakes, and then calls workers or uses a Bus. It starts with an
+            empty store, and runs on a client that is never killed.
+        *children: The children that each node runs: the ``Workers`` that the scenario uses or their ``Supervisor``
+            class, an ``AsyncBus``, or other servers. A program need not have ``Workers``.
+        invariant: A plain or async function that asserts, or returns a bool. It may take the scenario's result as its
+            argument. It runs when the faults are over, and all casts, jobs, stored messages and non-repeating alarms
+            have been handled.
+        seeds: The number of runs with random faults, or a list of their seeds. Defaults to 30.
+        always: A plain function that is checked after each commit. It may take the saved states as its argument, in the
+            form ``states[kind][key][attribute]``.
+        setup: A function that is called before the nodes of each run start. It may take the ``FaultRun`` as its
+            argument, and may return a context manager that surrounds the run.
+        ignore_alarms: The names of alarms that the invariant does not wait for.
+        retry_calls: If True, the default, the scenario's calls are retried through faults, and take effect once. If
+            False, they fail as they would in production.
+        kill_at_commits: If False, skip the runs with a kill around each commit. Defaults to True.
+        nodes: The number of nodes that run the children, from 2 to 26. Defaults to 3.
+        within_s: The virtual time within which each run must end, in seconds. Defaults to 600. Long sleeps are skipped.
     Returns:
-        The result of the run without faults. An exception of that run is raised.
+        The scenario's result in the run without faults. An exception in that run is raised unchanged.
     Raises:
-        AssertionError: a run has failed; the message has the faults that it needs, and the command that replays it.
+        AssertionError: A run has failed. The message has the faults that cause the failure, and the command that
+            replays it.
     """
     __tracebackhide__ = True
     check_scenario("check_faults", scenario, children, within_s, needs_workers=False)

@@ -60,11 +60,17 @@ class FaultTest:
 
 
 class FaultRun(ScenarioRun):
-    """What ``setup`` gets. It may use ``simulation``, ``store``, ``children`` and ``faults``.
+    """One run of ``check_faults``. The ``setup`` function receives it before the nodes start.
 
     Attributes:
-        error: why the run has failed, and ``culprit`` what has raised it.
-        interruption: the error with which a fault has ended the scenario, so that the invariant was not checked.
+        simulation: The ``Simulation`` of this run.
+        store: The ``SimulatedStore`` of this run.
+        children: The children that each node runs.
+        faults: The object that injects this run's faults.
+        error: The exception with which the run has failed, or None.
+        culprit: What raised that exception.
+        interruption: The error with which a fault has ended the scenario, so that the invariant was not checked.
+            Otherwise None.
     """
 
     def __init__(self, test: FaultTest, seed: int, faults: Sequence[Fault]) -> None:

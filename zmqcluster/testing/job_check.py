@@ -99,21 +99,25 @@ def _named(value: object, names: Mapping[str, str]) -> str:
 def check_jobs(
     scenario: Callable[[], Awaitable[T]], /, *children: Any, ignore: Collection[str] = (), within_s: float = 600.0
 ) -> T:
-    """Run ``scenario`` in a simulated cluster, and again with a ``kill -9`` around each step, signal and retry.
+    """Test that jobs survive crashes. The scenario runs in a simulated cluster, first without faults, and then again
+    with a node killed around each step, signal and retry.
 
-    Every run must end with the same result of the scenario, outcome of each job, and state and rows of each worker.
-    Call it in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
+    Every run must end with the same result of the scenario, the same outcome of each job, and the same state and rows
+    in each worker. Call this function in a plain ``def`` test, without the fixtures ``node`` and ``cluster``.
 
     Args:
-        scenario: an async function that starts jobs. It gets an empty store, is never killed, and its calls count once.
-            To have effects on your fakes compared, let it reset them first, and return what they record.
-        children: the ``Workers`` that it uses, and other children that each node runs.
-        ignore: attributes, fields and keys that may differ, at any depth: ``"paid_at"``, or ``"payment.at"``.
-        within_s: the virtual time in which the scenario and its jobs must end. Long waits of jobs are skipped.
+        scenario: An async function that starts jobs. It starts with an empty store and is never killed, and its calls
+            take effect once. To compare the effects on your fakes too, let it reset them first, and return what they
+            have recorded.
+        *children: The ``Workers`` that the scenario uses, and any other children that each node runs.
+        ignore: The attributes, fields and keys that may differ between runs, at any depth, such as ``"paid_at"`` or
+            ``"payment.at"``.
+        within_s: The virtual time within which the scenario and its jobs must end, in seconds. Defaults to 600. Long
+            waits of jobs are skipped.
     Returns:
-        The result of the run without a kill. An exception of that run is raised.
+        The scenario's result in the run without faults. An exception in that run is raised unchanged.
     Raises:
-        AssertionError: a run differs; the message names the boundary and the difference.
+        AssertionError: A run has a different outcome. The message names the point of the kill, and the difference.
     """
     check_scenario("check_jobs", scenario, children, within_s)
     if isinstance(ignore, str):

@@ -21,10 +21,11 @@ else:
 
 
 class NodeMixin(Base):
-    """Gives each test a new node in virtual time, with an empty store: ``class Tests(NodeMixin, TestCase)``.
+    """A mixin for unittest and Django test cases that gives each test a new node in virtual time, with an empty store.
+    Use it as in ``class Tests(NodeMixin, TestCase)``.
 
-    From ``setUp`` until the last cleanup, ``zc.client`` and ``zc.Background`` use that node. It runs in the test's
-    thread while the test waits for it, so its workers see the transaction of Django's ``TestCase``.
+    From ``setUp`` until the last cleanup, ``zc.client`` and ``zc.Background`` use that node. The node runs in the
+    test's thread while the test waits for it, so its workers see the transaction of Django's ``TestCase``.
     """
 
     def run(self, result: TestResult | None = None) -> TestResult | None:

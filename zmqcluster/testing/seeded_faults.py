@@ -17,7 +17,24 @@ Span = tuple[float, float]  # from, to: uniformly distributed
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """Latencies and faults of the network: probabilities from 0 to 1, times in milliseconds."""
+    """The latencies and faults of a simulated network.
+
+    Times are ranges ``(from, to)`` in milliseconds, from which the simulation draws at random. Probabilities are from 0
+    to 1.
+
+    Attributes:
+        latency_ms: The latency of a connection.
+        gossip_ms: The latency of a gossip message, such as a heartbeat.
+        gossip_loss: The probability that a gossip message is lost.
+        gossip_twice: The probability that a gossip message is duplicated. Real transports do not do this.
+        gossip_overtakes: The probability that a gossip message overtakes an earlier one. Real transports do not do
+            this.
+        retry_ms: The time between two attempts to connect.
+        notice_ms: The time from the end of a partition until an old connection resumes or breaks.
+        outlives_cut: The probability that an old connection resumes after a partition.
+        gives_up: The probability that the kernel ends a connection during a partition.
+        gives_up_ms: The time after which the kernel does so.
+    """
 
     latency_ms: Span = (0.2, 2.0)
     gossip_ms: Span = (0.2, 5.0)

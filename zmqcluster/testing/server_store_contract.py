@@ -60,11 +60,22 @@ class ServerContractBase(ContractBase):
     """How the tests of a contract put a proxy between a store and its server."""
 
     def server_address(self, database: Any) -> ServerAddress:
-        """Return where the server of ``database`` listens: host and port, or the path of a Unix socket."""
+        """Override this method to return where the database server listens: a host and a port, or the path of a Unix
+        socket.
+
+        Args:
+            database: The result of ``create_database``.
+        """
         raise NotImplementedError(f"{type(self).__name__} needs the method server_address(database)")
 
     def open_store_at(self, database: Any, host: str, port: int) -> Store:
-        """Return a store as ``open_store`` does, which connects to ``host`` and ``port``: a proxy of the server."""
+        """Override this method to return a store like ``open_store``, but one that connects through the test's proxy.
+
+        Args:
+            database: The result of ``create_database``.
+            host: The address of the proxy.
+            port: The port of the proxy.
+        """
         raise NotImplementedError(f"{type(self).__name__} needs the method open_store_at(database, host, port)")
 
     def _open_behind_proxy(self) -> tuple[Store, FaultProxy]:
@@ -125,7 +136,12 @@ class ServerStoreContract(StoreContract, ServerContractBase):
     """
 
     def crash_server(self, database: Any) -> None:
-        """Kill the server, so that it loses what is only in its memory, and start it. Without it a test is skipped."""
+        """Override this method to kill the database server, so that it loses what is only in its memory, and to start
+        it again. Otherwise the test that needs it is skipped.
+
+        Args:
+            database: The result of ``create_database``.
+        """
         raise SkipTest(f"{type(self).__name__} has no method crash_server(database)")
 
     @rule

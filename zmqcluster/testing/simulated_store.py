@@ -65,12 +65,17 @@ class CommitFault:
 
 
 class SimulatedStore(MemoryStore):
-    """A store for ``Simulation(store=...)``. A request and its answer each take a random time up to ``latency_s``.
+    """An in-memory store with latency and injectable faults, for ``Simulation(store=...)``.
 
+    Args:
+        seed: Seeds the store's latencies and faults. Defaults to 0.
+        latency_s: The longest time that a request or its answer takes, in seconds. The actual times are random.
     Attributes:
-        away: the short names of the nodes that cannot reach the store. Requests in flight fail too.
-        loss_share: this share of all requests loses its answer, and as many are executed after they have timed out.
-        on_commit: functions that are called with each ``Commit`` when it is applied, before its node has the answer.
+        away: The set of short names of the nodes that cannot reach the store. Their requests in flight fail too.
+        loss_share: The share of requests, from 0 to 1, whose answer is lost. The same share is executed only after the
+            request has timed out.
+        on_commit: A list of functions that are called with each ``Commit`` when it is applied, before its node has the
+            answer.
     """
 
     def __init__(self, seed: int = 0, *, latency_s: float = LATENCY_S) -> None:
@@ -115,12 +120,19 @@ class SimulatedStore(MemoryStore):
         delay_s: float = 0.0,
         reconnect_s: float = 0.0,
     ) -> CommitFault:
-        """Let one commit fail: the next one to arrive, or the next one for which ``when`` is true.
+        """Make one future commit fail.
 
         Args:
-            failure: "kill before" and "kill after" kill its node. With "lost answer" it is applied, and its node gets
-                an error after ``delay_s``. With "late" its node gets an error, and it is applied after ``delay_s``.
-            reconnect_s: the next commit of that node takes so much longer to arrive.
+            failure: ``"kill before"`` and ``"kill after"`` kill the committing node before or after the commit is
+                applied. With ``"lost answer"`` the commit is applied, and the node gets an error after ``delay_s``.
+                With ``"late"`` the node gets an error, and the commit is applied after ``delay_s``.
+            when: A predicate that gets each ``Commit``, and selects the one that fails. By default the next commit
+                fails.
+            delay_s: The delay for ``"lost answer"`` and ``"late"``, in seconds. Defaults to 0.
+            reconnect_s: Extra time that the same node's next commit takes to arrive, in seconds. Defaults to 0.
+        Raises:
+            ConfigError: An argument is invalid.
+            UsageError: The store has not been passed to a ``Simulation``.
         """
         if failure not in get_args(Failure):
             raise ConfigError(f"a commit fails with one of {get_args(Failure)}, not {failure!r}")

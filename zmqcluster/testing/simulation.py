@@ -98,7 +98,11 @@ class Machine:
 
 
 def note(event: str) -> None:
-    """Add ``event`` to the trace, if this process runs in a simulation."""
+    """Add an event to the trace of the current simulation. Outside a simulation, do nothing.
+
+    Args:
+        event: The text of the event.
+    """
     add = scheduler().node_local.get(NOTE)
     if add is not None:
         add(event)
@@ -113,14 +117,32 @@ def replay_line(seed: int) -> str:
 
 
 class Simulation:
-    """A cluster. ``nodes`` is a number, for the names a, b, c ..., or a list of short names; none is started yet.
+    """A deterministic cluster of real nodes on a simulated network, in virtual time. The same seed always gives the
+    same run.
 
-    Methods take the short name of a node or its full name, as in ``zc.nodes()`` and pids: ``b@10.0.0.2:7100``.
+    No node runs until you call ``start``. Methods accept a node's short name, or its full name as in ``zc.nodes()`` and
+    pids, such as ``b@10.0.0.2:7100``.
+
+    Example::
+
+        with Simulation(seed=1, nodes=2) as cluster:
+            cluster.start("a")
+            cluster.start("b")
+            assert cluster.run_on("a", lambda: zc.connect(cluster.full_name("b")))
+            cluster.crash("b")
+            cluster.eventually(lambda: cluster.node("a").nodes() == [], within_ms=5000)
 
     Args:
-        clients: short names of further nodes, which are like those of ``zc.client``: they call workers and run none.
-        hosts: groups of short names. The nodes of a group have one address; each other node has its own.
-        store: the store of all nodes. A ``SimulatedStore`` can have faults.
+        seed: Seeds all random choices, such as latencies and lost packets. Defaults to 0.
+        nodes: The number of nodes, which are then named a, b, c and so on, or a list of short names. Defaults to 5.
+        clients: The short names of further nodes that behave like those of ``zc.client``: they call workers, and run
+            none.
+        hosts: Groups of short names. The nodes of a group share one address. By default each node has its own.
+        conditions: The latencies and faults of the network. Defaults to ``Conditions()``.
+        timing: The ``Timing`` of all nodes. Defaults to ``Timing.local()``.
+        cookie: The cookie of all nodes.
+        copy_messages: If True, also encode and decode the messages within a node, as for ``Node``. Defaults to False.
+        store: The store that all nodes share. Pass a ``SimulatedStore`` to inject faults into it.
     """
 
     def __init__(
@@ -176,14 +198,16 @@ class Simulation:
 
     @property
     def clocks(self) -> dict[str, float]:
-        """The seconds by which the clock of each node is ahead; see ``set_clock``."""
+        """How far each node's wall clock is ahead of virtual time, in seconds. ``set_clock`` changes it."""
         return {name: machine.clock_offset_s for name, machine in self._machines.items()}
 
     def node(self, name: str) -> Node:
-        """Return the running node ``name``.
+        """Return the ``Node`` object of a running node.
 
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
         Raises:
-            UsageError: it does not run.
+            UsageError: The node is not running.
         """
         node = self._machine(name).node
         if node is None:
@@ -195,7 +219,12 @@ class Simulation:
         return {self.full_name(name): self.node(name).nodes() for name in self.running}
 
     def pids_by_id(self, server: type[S], id_of: Callable[[S], str]) -> dict[str, list[Pid]]:
-        """Return the live servers of a class on all nodes, by id, for ``checkers.one_process_per_id``."""
+        """Return the pids of the live servers of one class on all nodes, by id, for ``checkers.one_process_per_id``.
+
+        Args:
+            server: The ``GenServer`` class.
+            id_of: A function that gets a server's state, and returns its id.
+        """
         found: dict[str, list[Pid]] = {}
         for name in self.running:
             scheduler = self.node(name).scheduler
@@ -216,17 +245,25 @@ class Simulation:
         return found
 
     def full_name(self, name: str) -> str:
-        """Return the full name of a node, as in its pids."""
+        """Return the full name of a node, as it appears in the node's pids.
+
+        Args:
+            name: The node's short name.
+        """
         return self._machine(name).full_name
 
     # --- nodes
 
     def start(self, name: str, main: Main | None = None) -> Node:
-        """Start the node ``name``, and ``main`` as a process of it; return when both are started.
+        """Start a node and its main program, and return the ``Node`` once both have started.
 
         Args:
-            main: as for ``zc.run``: a function, or a Supervisor or Application class. On a client it starts
-                ``workers.client_spec()`` in place of the ``Workers``.
+            name: The node's short name, such as ``"a"``, or its full name.
+            main: A function, or a ``Supervisor`` or ``Application`` class, as for ``zc.run``. On a client, each
+                ``Workers`` is replaced by its ``client_spec()``. Defaults to the node's previous program, if it had
+                one.
+        Raises:
+            UsageError: The node is already running.
         """
         machine = self._machine(name)
         if machine.node is not None:
@@ -257,16 +294,24 @@ class Simulation:
         self.timing = replace(self.timing, **changes)
 
     def restart(self, name: str) -> Node:
-        """Restart a stopped node with its last ``main``, as the next incarnation."""
+        """Start a stopped or crashed node again with its previous program, as a new incarnation, and return the
+        ``Node``.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+        """
         return self.start(name)
 
     def stop(self, name: str, *, wait: bool = True) -> None:
-        """Shut the node down gracefully, as SIGTERM does: programs stop, servers run ``terminate``, peers are notified.
+        """Shut a node down gracefully, as SIGTERM does: its programs stop, its servers run ``terminate``, and its peers
+        are notified.
 
         Args:
-            wait: with False, return at once. The node is among ``running`` until it has stopped.
+            name: The node's short name, such as ``"a"``, or its full name.
+            wait: If False, return immediately. The node then stays in ``running`` until it has stopped. Defaults to
+                True.
         Raises:
-            UsageError: no node runs there, or it is the node of the test that calls this.
+            UsageError: The node is not running, or the calling test itself runs on that node.
         """
         machine = self._machine(name)
         node = self.node(name)
@@ -280,7 +325,11 @@ class Simulation:
             self._finish(machine, machine.stopped, STOP_MS_MAX)
 
     def has_program(self, name: str) -> bool:
-        """Return whether a program of the node still runs."""
+        """Return whether any program that ``start`` or ``spawn`` has started on a node is still running.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+        """
         return any(map(self.node(name).scheduler.is_alive, self._machine(name).programs))
 
     def end_programs(self) -> None:
@@ -290,7 +339,13 @@ class Simulation:
                 _tell_to_end(self.node(name), pid)
 
     def crash(self, name: str) -> None:
-        """Kill the node, as kill -9 does. Raises as ``stop``."""
+        """Kill a node without any cleanup, as ``kill -9`` does.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+        Raises:
+            UsageError: The node is not running, or the calling test itself runs on that node.
+        """
         self.node(name)
         machine = self._machine(name)
         self._check_caller(machine, "crash")
@@ -298,19 +353,31 @@ class Simulation:
         machine.on_exit()
 
     def stall(self, name: str) -> None:
-        """Stop the node until ``resume``, as SIGSTOP does."""
+        """Freeze a node completely until ``resume``, as SIGSTOP does. Its heartbeats stop too.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+        """
         machine = self._machine(name)
         machine.is_paused = machine.node is not None
         self.network.stall(machine.full_name, machine.cell)
 
     def block(self, name: str) -> None:
-        """Block the event loop of the node until ``resume``; its heartbeats continue."""
+        """Block a node's event loop until ``resume``. Its heartbeats continue.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+        """
         machine = self._machine(name)
         machine.is_paused = machine.node is not None
         self.network.block(machine.full_name, machine.cell)
 
     def resume(self, name: str) -> None:
-        """End a stall or a block."""
+        """Let a node continue after ``stall`` or ``block``.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+        """
         machine = self._machine(name)
         machine.is_paused = False
         self.network.resume(machine.full_name, machine.cell)
@@ -318,30 +385,49 @@ class Simulation:
     # --- network
 
     def cut(self, one: Iterable[str], other: Iterable[str], *, one_way: bool = False) -> None:
-        """Cut the network between the nodes ``one`` and ``other``, or with ``one_way`` only from one to other."""
+        """Partition the network between two groups of nodes, until ``heal``.
+
+        Args:
+            one: The names of the nodes on one side.
+            other: The names of the nodes on the other side.
+            one_way: If True, only drop the traffic from ``one`` to ``other``. Defaults to False.
+        """
         self.network.cut(map(self.full_name, one), map(self.full_name, other), one_way=one_way)
 
     def reset(self, dialler: str, acceptor: str) -> None:
-        """Break the connections that one node has dialled to another; each node of a pair has dialled its own."""
+        """Break the connections that one node has opened to another. Each node of a pair opens its own connections.
+
+        Args:
+            dialler: The name of the node that opened the connections.
+            acceptor: The name of the node that accepted them.
+        """
         self.network.reset(self.full_name(dialler), self.full_name(acceptor))
 
     def weather(self, **changes: Any) -> None:
-        """Replace fields of the current ``Conditions``; ``heal`` does not undo this."""
+        """Change the latencies and fault rates of the network. ``heal`` does not undo this.
+
+        Args:
+            **changes: New values for fields of ``Conditions``, such as ``gossip_loss=0.5``.
+        """
         self.network.change_conditions(**changes)
 
     def heal(self) -> None:
-        """Undo all cuts."""
+        """End all network partitions that ``cut`` has created."""
         self.network.heal()
 
     # --- time
 
     def set_clock(self, name: str, offset_s: float) -> None:
-        """Set the wall clock of a node, running or not, ``offset_s`` ahead of virtual time. A restart keeps it.
+        """Set a node's wall clock ahead of virtual time. The node need not be running, and the offset survives
+        restarts.
 
-        ``zc.now()``, alarms, delayed sends and sleeps of jobs use that clock; timeouts do not.
+        ``zc.now()``, alarms, delayed messages and the sleeps of jobs use this clock. Timeouts do not.
 
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+            offset_s: How far the clock is ahead, in seconds. A negative value sets it back.
         Raises:
-            ConfigError: the clock would be before 1970, when virtual time begins.
+            ConfigError: The clock would be before 1970, when virtual time begins.
         """
         machine = self._machine(name)
         if not isinstance(offset_s, int | float) or not math.isfinite(offset_s):
@@ -354,23 +440,36 @@ class Simulation:
             self.at(name, wall_clock).set_ahead(offset_s)
 
     def run_ms(self, ms: float) -> None:
-        """Run the cluster for ``ms`` of virtual time."""
+        """Run the cluster for a period of virtual time.
+
+        Args:
+            ms: The period, in milliseconds.
+        """
         self.loop.run_ms(ms)
 
     def eventually(self, predicate: Callable[[], object], within_ms: float, *, step_ms: float = 50.0) -> None:
-        """Run until ``predicate()`` is true, checking every ``step_ms``.
+        """Run the cluster until a condition is true.
 
+        Args:
+            predicate: A function without arguments that checks the condition.
+            within_ms: Maximum virtual time to run, in milliseconds.
+            step_ms: Virtual time between two checks, in milliseconds. Defaults to 50.
         Raises:
-            AssertionError: it was not true within ``within_ms``; the message shows its last value.
+            AssertionError: The condition did not become true in time. The message shows the predicate's last value.
         """
         if not self.loop.run_until(predicate, within_ms, step_ms=step_ms):
             raise AssertionError(f"not true within {within_ms} virtual ms; last value: {predicate()!r}")
 
     def holds(self, violations: Callable[[], list[str]], within_ms: float, *, step_ms: float = 50.0) -> None:
-        """Run until ``violations()`` is empty; see ``checkers``.
+        """Run the cluster until a checker reports no violations.
 
+        Args:
+            violations: A function without arguments that returns a list of violations, as the functions in ``checkers``
+                do.
+            within_ms: Maximum virtual time to run, in milliseconds.
+            step_ms: Virtual time between two checks, in milliseconds. Defaults to 50.
         Raises:
-            AssertionError: there were violations after ``within_ms``; the message lists them.
+            AssertionError: There were still violations after ``within_ms``. The message lists them.
         """
         if not self.loop.run_until(lambda: not violations(), within_ms, step_ms=step_ms):
             found = violations()
@@ -381,12 +480,17 @@ class Simulation:
     @overload
     def run_on(self, name: str, work: Callable[[], T], within_ms: float = START_MS_MAX) -> T: ...
     def run_on(self, name: str, work: Callable[[], Any], within_ms: float = START_MS_MAX) -> Any:
-        """Run the function ``work``, async or not, as a process of the node; return its result or raise its exception.
+        """Run a function as a process of a node, and run the cluster until the function returns. Its result is
+        returned, and its exception is raised in the caller.
 
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+            work: A plain or async function without arguments.
+            within_ms: Maximum virtual time to run, in milliseconds. Defaults to 10,000.
         Raises:
-            UsageError: the node does not run.
-            ServerExited: an exit signal ended the process.
-            AssertionError: it is not done within ``within_ms``.
+            UsageError: The node is not running.
+            ServerExited: An exit signal ended the process.
+            AssertionError: The function did not return in time.
         """
         self.node(name)
         outcome: asyncio.Future[Any] = self.loop.create_future()
@@ -407,12 +511,14 @@ class Simulation:
         return outcome.result()
 
     def spawn(self, name: str, function: Callable[..., object], *arguments: Any) -> Pid:
-        """Start a process on the node that runs ``function(*arguments)``; return its pid at once.
+        """Start a process on a node, and return its pid immediately.
 
-        A tree that cannot start fails the test at its end; see ``check_starts``.
+        If a supervision tree fails to start, the test fails at its end, through ``check_starts``.
 
         Args:
-            function: as for ``zc.run``: a function, or a Supervisor or Application class.
+            name: The node's short name, such as ``"a"``, or its full name.
+            function: A function, or a ``Supervisor`` or ``Application`` class, as for ``zc.run``.
+            *arguments: The arguments for the function or class.
         """
         machine = self._machine(name)
         self.node(name)
@@ -432,7 +538,15 @@ class Simulation:
             raise errors[0]
 
     def at(self, name: str, function: Callable[[], T]) -> T:
-        """Call a plain function as code of the node, so that lookups return the view of that node."""
+        """Call a plain function as if it ran on a node, so that lookups return that node's view, and return its result.
+        Virtual time does not advance.
+
+        Args:
+            name: The node's short name, such as ``"a"``, or its full name.
+            function: A plain function without arguments. For an async function, use ``run_on``.
+        Raises:
+            UsageError: The node is not running, or the function is async.
+        """
         result = call_outside(partial(self.node(name).scheduler.context.copy().run, function))
         if inspect.iscoroutine(result):
             result.close()

@@ -67,11 +67,21 @@ class ContractBase:
     """A test that takes longer fails with TimeoutError."""
 
     def create_database(self, folder: Path) -> Any:
-        """Create an empty database; return what ``open_store`` needs of it. ``folder`` is empty, and removed later."""
+        """Override this method to create an empty database, and return whatever ``open_store`` needs in order to open
+        it.
+
+        Args:
+            folder: An empty directory, which is removed after the test.
+        """
         raise NotImplementedError(f"{type(self).__name__} needs the method create_database(folder)")
 
     def open_store(self, database: Any) -> Store:
-        """Return a new store for ``database``, as each node has one. The test closes it."""
+        """Override this method to return a new store object for a database, as each node would have. The test closes
+        the store.
+
+        Args:
+            database: The result of ``create_database``.
+        """
         raise NotImplementedError(f"{type(self).__name__} needs the method open_store(database)")
 
     async def _run(self: Contract, test: Callable[[Contract, Store], Awaitable[None]]) -> None:
@@ -107,7 +117,12 @@ class StoreContract(ContractBase):
     """
 
     async def remove_tombstones(self, database: Any) -> None:
-        """Override this if the store removes the rows of forgotten servers after a while: remove them now."""
+        """If your store eventually removes the rows of forgotten servers, override this method to remove them
+        immediately.
+
+        Args:
+            database: The result of ``create_database``.
+        """
 
     # --- identity and load
 

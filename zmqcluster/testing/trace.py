@@ -29,24 +29,41 @@ class TraceEntry(NamedTuple):
 
 
 class Trace:
-    """The events of one run."""
+    """The events of one simulation, in the order in which they happened. It is available as ``simulation.trace``.
+
+    Attributes:
+        entries: The events, each with its virtual time ``at_ms``, its ``node``, and its text ``event``.
+    """
 
     def __init__(self, now_ms: Callable[[], float]) -> None:
         self._now_ms = now_ms
         self.entries: list[TraceEntry] = []
 
     def add(self, node: str, event: str) -> None:
-        """Record that ``event`` happened now on ``node``."""
+        """Record an event at the current virtual time.
+
+        Args:
+            node: The short name of the node on which the event happened.
+            event: The text of the event.
+        """
         self.entries.append(TraceEntry(self._now_ms(), node, event))
 
     def of(self, node: str) -> list[TraceEntry]:
-        """Return the events of one node."""
+        """Return the events of one node.
+
+        Args:
+            node: The short name of the node.
+        """
         return [entry for entry in self.entries if entry.node == node]
 
     def digest(self) -> str:
-        """Return a hash of the trace."""
+        """Return a hash of all events in the trace. Two runs with the same seed have the same hash."""
         return hashlib.sha256("\n".join(map(str, self.entries)).encode()).hexdigest()[:16]
 
     def tail(self, count: int = 40) -> str:
-        """Return the last events as lines, for the message of a failing test."""
+        """Return the most recent events as text, one on each line, for the message of a failing test.
+
+        Args:
+            count: The number of events. Defaults to 40.
+        """
         return "\n".join(map(str, self.entries[-count:]))

@@ -69,7 +69,16 @@ class LoopRun:
 
 
 class VirtualLoop(asyncio.BaseEventLoop):
-    """An asyncio loop in virtual time. Tasks, ``asyncio.timeout``, TaskGroups and the core run in it unchanged."""
+    """An asyncio event loop in virtual time. When nothing is ready to run, its clock jumps to the next timer.
+
+    Tasks, ``asyncio.timeout``, task groups and nodes run in it unchanged. It has no sockets or subprocesses, and
+    ``run_in_executor`` calls its function immediately, so every run is deterministic.
+
+    Args:
+        start_s: The initial value of ``loop.time()``, in seconds. Defaults to 0.
+        turns_max: The number of loop iterations without any advance of the clock after which ``Livelock`` is raised.
+            Defaults to 100,000.
+    """
 
     is_virtual = True  # a scheduler on such a loop counts its turns instead of timing them
 
@@ -97,21 +106,38 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return [timer for timer in self._callbacks.timers if not timer.cancelled()]
 
     def cell(self, name: str) -> Context:
-        """Return a context whose callbacks belong to the cell ``name``."""
+        """Return a ``contextvars.Context`` whose callbacks belong to a cell, which is a group of callbacks that can be
+        suspended together. A simulation gives each node a cell.
+
+        Args:
+            name: The name of the cell.
+        """
         context = copy_context()
         context.run(CELL.set, name)
         return context
 
     def suspend(self, name: str) -> None:
-        """Run no callback of the cell from now on; what becomes due is kept for ``resume``."""
+        """Stop running the callbacks of a cell. Callbacks that become due are kept until ``resume``.
+
+        Args:
+            name: The name that was passed to ``cell``.
+        """
         self._callbacks.suspend(name)
 
     def resume(self, name: str) -> None:
-        """Run the cell again, first what became due meanwhile."""
+        """Run the callbacks of a suspended cell again, beginning with those that became due meanwhile.
+
+        Args:
+            name: The name that was passed to ``cell``.
+        """
         self._callbacks.resume(name)
 
     def advance(self, seconds: float) -> None:
-        """Move the clock without running anything."""
+        """Move the virtual clock forward without running any callback, as if the loop had been blocked.
+
+        Args:
+            seconds: The time to skip.
+        """
         self._callbacks.advance(seconds)
 
     def create_task(self, coro: Any, *, context: Context | None = None, **options: Any) -> asyncio.Task[Any]:
@@ -146,15 +172,22 @@ class VirtualLoop(asyncio.BaseEventLoop):
     # --- running
 
     def run_ms(self, ms: float) -> None:
-        """Run the callbacks that fall due in the next ``ms`` virtual milliseconds, and all that follow without delay.
+        """Run the loop for a period of virtual time, including all callbacks that follow at its end without a delay.
 
+        Args:
+            ms: The period, in milliseconds.
         Raises:
-            Exception: the first unhandled exception of a callback; all other callbacks were run.
+            Exception: A callback raised an exception. The first one is raised after all other callbacks have run.
         """
         self._run_until_over(LoopRun(), ms)
 
     def run_for(self, future: asyncio.Future[Any], within_ms: float) -> bool:
-        """Run until ``future`` is done, for at most ``within_ms``; return whether it is done."""
+        """Run the loop until a future is done or the time is up, and return whether the future is done.
+
+        Args:
+            future: The future or task.
+            within_ms: Maximum virtual time to run, in milliseconds.
+        """
         if not future.done():
             run = LoopRun()
             future.add_done_callback(run.end, context=self._no_cell)
@@ -163,7 +196,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return future.done()
 
     def run_until(self, predicate: Callable[[], object], within_ms: float, *, step_ms: float = STEP_MS) -> bool:
-        """Check ``predicate()`` every ``step_ms`` until it is true, for at most ``within_ms``; return whether it is."""
+        """Run the loop until a condition is true or the time is up, and return whether the condition is true.
+
+        Args:
+            predicate: A function without arguments that checks the condition.
+            within_ms: Maximum virtual time to run, in milliseconds.
+            step_ms: Virtual time between two checks, in milliseconds. Defaults to 5.
+        """
         deadline = self.time() + within_ms / 1000
         while not predicate():
             left_ms = (deadline - self.time()) * 1000
@@ -173,10 +212,12 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return True
 
     def run(self, main: Coroutine[Any, Any, T]) -> T:
-        """Run ``main`` to its end and return its result.
+        """Run a coroutine to its end in virtual time, and return its result.
 
+        Args:
+            main: The coroutine.
         Raises:
-            Deadlock: ``main`` waits for an event that cannot happen.
+            Deadlock: The coroutine waits for something that can never happen.
         """
         result = self.run_until_complete(main)
         self._raise_failure()

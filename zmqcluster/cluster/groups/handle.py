@@ -160,14 +160,23 @@ def deliver_event(core: Memberships, scope: str, event: Joined | Left) -> None:
 
 
 class Groups:
-    """Cluster-wide groups of processes: join a group, list its members, pick one, or send to all of them.
+    """Named groups of processes across the cluster. You can list a group's members, pick one to balance the load, or
+    send to all of them.
 
-    List it in the children of a supervisor to start the replica of this node.
-    A group is any hashable value that can be sent, compared exactly: 1, 1.0 and True are three groups. It exists while
-    it has members. Methods raise UsageError on a node where the scope does not run.
+    List the object among the children of a supervisor to start this node's replica. A group is identified by any
+    hashable value that can be encoded, and exists while it has members. Groups are compared exactly, so 1, 1.0 and True
+    are three different groups. Methods raise ``UsageError`` on a node where the replica is not running.
+
+    Example::
+
+        groups = zc.Groups("services")
+        await zc.Supervisor.start_link([groups])
+        groups.join("counters", (await Counter.start(0)).pid)
+        await Counter.at(groups.pick("counters")).add(1)  # on any node
 
     Args:
-        labels: this node's labels, for ``pick(near="region")``: ``["region=eu"]``.
+        scope: The name of this set of groups, which must be the same on all nodes that share them.
+        labels: This node's labels, such as ``["region=eu"]``, for ``pick(near="region")``. Defaults to none.
     """
 
     __slots__ = ("_arguments", "_key", "_name", "scope")
@@ -184,23 +193,35 @@ class Groups:
         self._arguments = (self._name, listed) if listed else (self._name,)
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         return ChildSpec(self._name, GroupsServer, self._arguments, name=self._name)
 
     async def start_link(self) -> Groups:
-        """Start the replica without a supervisor, linked to the running process. Raises AlreadyStarted."""
+        """Start this node's replica without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+        """
         await start_server(GroupsServer, self._arguments, {}, name=self._name, link=True)
         return self
 
     # --- members
 
     def join(self, group: Any, pids: Pids | None = None) -> None:
-        """Add processes of this node, by default the running one, to ``group``; a member joins once more.
+        """Add processes of this node to a group. A process that is already a member joins once more.
 
-        This node sees it when this returns, others a moment later. A process that has exited does not join.
+        This node sees the change when the call returns, and other nodes a moment later. A process that has exited does
+        not join.
 
+        Args:
+            group: The group.
+            pids: One process of this node, or several. Defaults to the current process.
         Raises:
-            ConfigError: one of ``pids`` is not a process of this node, or ``group`` is not hashable; nobody has joined.
-            EncodeError: ``group`` cannot be sent.
+            ConfigError: A process belongs to another node, or the group is not hashable. No process has joined.
+            EncodeError: The group cannot be encoded.
         """
         core, own = self._core(), self._own(pids)
         _check_hashable(group)
@@ -211,10 +232,13 @@ class Groups:
             driver.on_joined(self._name)
 
     def leave(self, group: Any, pids: Pids | None = None) -> bool:
-        """Undo one ``join`` of each of these processes; return whether any of them was a member.
+        """Remove processes from a group, undoing one ``join`` for each, and return whether any of them was a member.
 
+        Args:
+            group: The group.
+            pids: One process of this node, or several. Defaults to the current process.
         Raises:
-            ConfigError: one of ``pids`` is not a process of this node; nobody has left.
+            ConfigError: A process belongs to another node. No process has left.
         """
         core, own = self._core(), self._own(pids)
         has_left, effects = core.leave(group, own)
@@ -223,11 +247,20 @@ class Groups:
         return has_left
 
     def get_members(self, group: Any) -> list[Pid]:
-        """Return the members on all nodes, once per join, as far as this node knows."""
+        """Return the pids of a group's members on all nodes, according to this node's replica. A process is listed once
+        for each ``join``.
+
+        Args:
+            group: The group.
+        """
         return self._core().members(group)
 
     def get_local_members(self, group: Any) -> list[Pid]:
-        """Return the members that are processes of this node."""
+        """Return the pids of a group's members on this node.
+
+        Args:
+            group: The group.
+        """
         return self._core().local_members(group)
 
     def which_groups(self) -> list[Any]:
@@ -239,18 +272,22 @@ class Groups:
         return self._core().local_groups()
 
     def pick(self, group: Any, *, key: Any = None, near: str | None = None) -> Pid:
-        """Return one member of ``group``, by default each in turn. Members on a node that stops are left out.
+        """Return the pid of one member of a group, by default in round-robin order. Members on a node that is shutting
+        down are left out.
+
+        The call takes constant time, except for the first one after the group has changed.
 
         Args:
-            key: any value that can be sent. The hash ring then chooses: the same member on every node, and when a
-                member joins or leaves, only its keys move.
-            near: the name of a label. It chooses among the members whose node has this node's value of that label,
-                and among all if there is none. If this node has no such label, the log says so once.
+            group: The group.
+            key: Any value that can be encoded, to choose the member by consistent hashing. Every node then picks the
+                same member for a key, and when a member joins or leaves, only that member's keys move.
+            near: The name of a label, such as ``"region"``. Prefer the members whose node has the same value for that
+                label as this node, and choose among all members if there is none. If this node lacks the label, that is
+                logged once.
         Raises:
-            NoMember: this node knows of no member that can be picked; retry after one has joined.
+            NoMember: This node knows no member that can be picked. Retry after one has joined.
             ConfigError: ``near`` is not the name of a label.
-            EncodeError: ``group`` or ``key`` cannot be sent.
-        Cost: O(1), and O(members) for the first pick after a change of the group.
+            EncodeError: The group or the key cannot be encoded.
         """
         name = group if type(group) is str else encode_key(group)
         core = get_node_local(self._key) or self._core()
@@ -271,13 +308,20 @@ class Groups:
     # --- broadcast
 
     def broadcast(self, group: Any, message: Any) -> int:
-        """Send ``message`` to all members, once per join; return their number, as far as this node knows.
+        """Send a message to all members of a group, once for each ``join``.
 
-        Each node that has members gets one message and delivers it to the members it has at that moment.
+        Each node with members receives one copy, and delivers it to the members that it has at that moment.
 
+        Args:
+            group: The group.
+            message: The message.
+        Returns:
+            The number of members, according to this node's replica.
         Raises:
-            EncodeError, FrameTooLarge: the message cannot be sent; nobody gets it.
-            LinkBusy: all receivers are too far behind, and this code cannot be paused; nobody gets it.
+            EncodeError: The message cannot be encoded. No process receives it.
+            FrameTooLarge: The message is too large. No process receives it.
+            LinkBusy: All receivers are too far behind, and the caller cannot be paused. No process receives the
+                message.
         """
         core, name = self._core(), group if type(group) is str else encode_key(group)
         nodes = core.view.get(name, {})
@@ -290,7 +334,12 @@ class Groups:
         return count
 
     def local_broadcast(self, group: Any, message: Any) -> int:
-        """Send ``message`` to the members on this node; return their number."""
+        """Send a message to the members of a group on this node, and return their number.
+
+        Args:
+            group: The group.
+            message: The message.
+        """
         members = self.get_local_members(group)
         current_scheduler().routes[self._name].deliver(encode_key(group), message)
         return len(members)
@@ -298,14 +347,18 @@ class Groups:
     # --- monitors
 
     def monitor(self, group: Any) -> tuple[Ref, list[Pid]]:
-        """Return a ref and the members; later changes arrive as ``Joined(ref, ...)`` and ``Left(ref, ...)``.
+        """Subscribe the current process to the changes of a group, which arrive as ``Joined`` and ``Left`` messages.
 
-        No change is missed or reported twice, so the members plus the events are the members at any time. A process
-        that falls too far behind gets ``Lagged`` instead of events, and has to monitor again. A process may call
-        this more than once; each call has its own ref and events.
+        No change is missed or reported twice, so the returned members and the messages together always give the current
+        members. A process that falls too far behind receives ``Lagged`` instead, and must call ``monitor`` again. Each
+        call creates a separate monitor.
 
+        Args:
+            group: The group.
+        Returns:
+            The ref of the monitor, and a list of the current members.
         Raises:
-            NotInProcess: the caller is not a process, so it has no mailbox for the events.
+            NotInProcess: The caller is not a process, so it has no mailbox for the messages.
         """
         core = self._core()
         encode_key(group)  # raises before there is a ref
@@ -315,14 +368,23 @@ class Groups:
         return ref, members
 
     def monitor_scope(self) -> tuple[Ref, dict[Any, list[Pid]]]:
-        """Like ``monitor``, for all groups of the scope; returns a ref and {group: members}."""
+        """Subscribe the current process to the changes of all groups, as ``monitor`` does for one group.
+
+        Returns:
+            The ref of the monitor, and a dict with the current members of each group.
+        """
         core, ref = self._core(), alias()
         members = core.monitor_scope(ref, current_pid())
         notify_replica(self._name)
         return ref, members
 
     def demonitor(self, ref: Ref) -> bool:
-        """Remove a monitor of the running process and drop its queued events; return whether the monitor existed."""
+        """Remove a group monitor of the current process, drop its queued messages, and return whether the monitor
+        existed.
+
+        Args:
+            ref: The ref that ``monitor`` or ``monitor_scope`` returned.
+        """
         if not self._core().demonitor(ref, current_pid()):
             return False
         unalias(ref)

@@ -67,15 +67,21 @@ def publish_diff(pubsub: PubSub | None, diff: PresenceDiff) -> None:
 
 
 class Presence:
-    """Tracks who is online at a topic, such as users or devices, with metadata and across all nodes.
+    """Tracks who is online in a topic, such as users or devices, with metadata and across all nodes.
 
-    List it in the children of a supervisor to start the replica of this node.
+    List the object among the children of a supervisor to start this node's replica. Each presence belongs to a process,
+    and ends when that process exits. Topics and keys are strings. Methods raise ``UsageError`` on a node where the
+    replica is not running.
+
+    Example::
+
+        presence.track("room:1", "ada", {"typing": False})
+        assert list(presence.list("room:1")) == ["ada"]
 
     Args:
-        scope: the same on all participating nodes.
-        pubsub: its subscribers to a topic receive the diffs of that topic. List it before this in the children.
-
-    Topics and keys are strings. Methods raise UsageError on a node where the scope does not run.
+        scope: The name of this ``Presence``, which must be the same on all participating nodes.
+        pubsub: A ``PubSub`` whose subscribers to a topic receive a ``PresenceDiff`` for each change of that topic. List
+            it before this object among the children. By default changes are not published.
     """
 
     __slots__ = ("_key", "_name", "pubsub", "scope")
@@ -89,27 +95,39 @@ class Presence:
         self.scope = scope
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         return ChildSpec(self._name, PresenceServer, (self._name, self.pubsub), name=self._name)
 
     async def start_link(self) -> Presence:
-        """Start the replica without a supervisor, linked to the running process. Raises AlreadyStarted."""
+        """Start this node's replica without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+        """
         await start_server(PresenceServer, (self._name, self.pubsub), {}, name=self._name, link=True)
         return self
 
     # --- write: processes of this node
 
     def track(self, topic: str, key: str, meta: Any = None, pid: Pid | None = None) -> int:
-        """Track a process, by default the running one, at ``topic`` under ``key``; return the ref of this presence.
-
-        This node sees it when this returns, others a moment later.
+        """Mark a process as present in a topic. This node sees the change when the call returns, and other nodes a
+        moment later.
 
         Args:
-            meta: metadata that others see; keep it small, because every node stores it.
+            topic: The topic, such as a chat room.
+            key: Who is present, such as a user's id.
+            meta: Metadata that others can see. Keep it small, because every node stores it. Defaults to None.
+            pid: The process. Defaults to the current process.
+        Returns:
+            The ref of this presence, as in ``Tracked.ref``.
         Raises:
-            AlreadyTracked: the process is present at this topic and key.
-            NoProcessError: the process has exited.
-            ConfigError: the process is on another node, or topic or key is not a string.
-            EncodeError: ``meta`` cannot be sent.
+            AlreadyTracked: The process is already present under this topic and key.
+            NoProcessError: The process has exited.
+            ConfigError: The process belongs to another node, or the topic or the key is not a string.
+            EncodeError: The metadata cannot be encoded.
         """
         core, own = self._core(), _own(pid)
         _check_names(topic, key)
@@ -120,13 +138,19 @@ class Presence:
         return ref
 
     def update(self, topic: str, key: str, meta: Any, pid: Pid | None = None) -> int:
-        """Change the metadata of a presence; return its new ref. Subscribers get a leave and a join in one diff.
+        """Change the metadata of a presence. Subscribers receive one ``PresenceDiff`` with a leave and a join.
 
         Args:
-            meta: the new metadata, or a function of the old metadata that returns it and is called at once.
+            topic: The topic, such as a chat room.
+            key: Who is present, such as a user's id.
+            meta: The new metadata, or a function that is called immediately with the old metadata and returns the new.
+            pid: The process. Defaults to the current process.
+        Returns:
+            The new ref of the presence.
         Raises:
-            NotTracked: the process is not present at this topic and key.
-            ConfigError, EncodeError: as for ``track``; nothing was changed.
+            NotTracked: The process is not present under this topic and key.
+            ConfigError: The process belongs to another node. Nothing was changed.
+            EncodeError: The metadata cannot be encoded. Nothing was changed.
         """
         change = meta if callable(meta) else lambda _: meta
         ref, effects = self._core().update(topic, key, _own(pid), change)
@@ -134,24 +158,46 @@ class Presence:
         return ref
 
     def untrack(self, topic: str, key: str, pid: Pid | None = None) -> bool:
-        """Remove the presence of a process at ``topic`` under ``key``; return whether there was one."""
+        """Remove one presence of a process, and return whether it existed.
+
+        Args:
+            topic: The topic, such as a chat room.
+            key: Who is present, such as a user's id.
+            pid: The process. Defaults to the current process.
+        """
         was_there, effects = self._core().untrack(topic, key, _own(pid))
         if was_there:
             self._written(effects)
         return was_there
 
     def untrack_all(self, pid: Pid | None = None) -> None:
-        """Remove all presences of a process, as if it had exited."""
+        """Remove all presences of a process, as if it had exited.
+
+        Args:
+            pid: The process. Defaults to the current process.
+        """
         self._written(self._core().untrack_all(_own(pid)))
 
     # --- read
 
     def list(self, topic: str) -> dict[str, TrackedList]:
-        """Return the presences at ``topic`` on all nodes, by key, as far as this node knows."""
+        """Return who is present in a topic on all nodes, according to this node's replica.
+
+        Args:
+            topic: The topic.
+        Returns:
+            A dict that maps each key to a list of ``Tracked``, with one entry for each process.
+        """
         return self._core().present(topic)
 
     def get_by_key(self, topic: str, key: str) -> TrackedList:
-        """Return the presences at ``topic`` under ``key``; an empty list if there are none."""
+        """Return a list of ``Tracked``, with one entry for each process that is present under a topic and key. The list
+        may be empty.
+
+        Args:
+            topic: The topic, such as a chat room.
+            key: Who is present, such as a user's id.
+        """
         return self._core().get_by_key(topic, key)
 
     def __repr__(self) -> str:

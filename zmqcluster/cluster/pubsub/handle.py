@@ -46,15 +46,25 @@ registry_of = lru_cache(256)(partial(Registry, keys="duplicate"))  # creating a 
 
 
 class PubSub:
-    """Sends a message to all processes of the cluster that have subscribed to a topic.
+    """Publish/subscribe between the processes of a cluster. For programs that do not use processes, see ``Bus``.
 
-    List it in the children of a supervisor to start it on this node. A topic is a string. A pattern has tokens
-    between dots, where ``*`` stands for one token, and a final ``>`` for one or more: ``ticks.*.eur``, ``ticks.>``.
-    Methods raise UsageError on a node where the scope does not run.
+    List the object among the children of a supervisor to start it on this node. A topic is a string, which dots divide
+    into tokens. In a pattern, ``*`` matches one token and a final ``>`` matches one or more, as in ``ticks.*.eur`` and
+    ``ticks.>``. Methods raise ``UsageError`` on a node where this ``PubSub`` is not running.
+
+    Example::
+
+        pubsub = zc.PubSub("market")
+        await zc.Supervisor.start_link([pubsub])
+        async with pubsub.listen("ticks") as messages:
+            pubsub.broadcast("ticks", 1.07)
+            assert await anext(messages) == 1.07
 
     Args:
-        routed: this node gets only the topics and patterns that it subscribes to, instead of the whole scope.
-            ``listen`` then waits for the publishers, and ``subscribe`` gets ``Lagged`` for what they skip meanwhile.
+        scope: The name of this ``PubSub``, which must be the same on all nodes that share its topics.
+        routed: If True, this node receives only the topics and patterns that it subscribes to, instead of all messages
+            of the scope. ``listen`` then waits until the publishers know the subscription, and ``subscribe`` reports
+            the messages that were skipped until then as ``Lagged``. Defaults to False.
     """
 
     __slots__ = ("_name", "_subscribers", "routed", "scope")
@@ -68,10 +78,18 @@ class PubSub:
         self.routed = routed
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         return ChildSpec(self._name, PubSubTree, self._arguments(), name=self._name)
 
     async def start_link(self) -> PubSub:
-        """Start the subscriptions without a supervisor, linked to the running process. Raises AlreadyStarted."""
+        """Start this ``PubSub`` on this node without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+        """
         await start_server(PubSubTree, self._arguments(), {}, name=self._name, link=True)
         return self
 
@@ -81,13 +99,16 @@ class PubSub:
     # --- subscriptions
 
     def subscribe(self, topic: str | None = None, *, pattern: str | None = None) -> None:
-        """Subscribe the running process to ``topic`` or ``pattern``; each call adds a subscription.
+        """Subscribe the current process, which then receives the messages in its mailbox. Each call adds a
+        subscription.
 
-        For a pattern, each message arrives as ``(topic, message)``, and a loss as ``(pattern, Lagged)``. Code that is
-        not a process uses ``listen``.
-
+        Args:
+            topic: The topic. Give either ``topic`` or ``pattern``.
+            pattern: A pattern of topics. Each message then arrives as ``(topic, message)``, and a gap as
+                ``(pattern, Lagged)``.
         Raises:
-            ConfigError: the pattern is malformed.
+            ConfigError: The pattern is malformed.
+            NotInProcess: The caller is not a process. Use ``listen`` there.
         """
         try:
             self._subscribe(MailboxSubscription.checked(topic, pattern))
@@ -98,28 +119,41 @@ class PubSub:
     def listen(
         self, topic: str | None = None, *, pattern: str | None = None, backlog_max: int | None = None
     ) -> Listener:
-        """Subscribe in any asyncio task: ``async with pubsub.listen(topic) as messages: async for … in messages``.
+        """Subscribe from any asyncio task, for the duration of an ``async with`` block. Read the messages with
+        ``async for``.
 
-        A listener that falls behind gets ``Lagged`` in place of the lost messages, like every subscriber.
+        A listener that falls behind receives ``Lagged`` in place of the lost messages.
 
         Args:
-            pattern: in place of ``topic``. Each item is then ``(topic, message)``, and a loss ``(pattern, Lagged)``.
-            backlog_max: how many messages may wait for this listener. Further ones are lost until it has read half of
-                them. By default only the node's budget of memory bounds them.
+            topic: The topic. Give either ``topic`` or ``pattern``.
+            pattern: A pattern of topics. Each item is then ``(topic, message)``, and a gap is ``(pattern, Lagged)``.
+            backlog_max: Maximum number of unread messages. Further messages are lost until the listener has read half
+                of them. By default only the node's memory budget limits the backlog.
         Raises:
-            ConfigError: the pattern is malformed, or ``backlog_max`` is not a positive int.
+            ConfigError: The pattern is malformed, or ``backlog_max`` is not a positive int.
         """
         subscription = MailboxSubscription.checked(topic, pattern, backlog_max)
         return Listener(subscription.topic, partial(self._subscribe_and_wait, subscription))
 
     def unsubscribe(self, topic: str | None = None, *, pattern: str | None = None) -> None:
-        """Remove all subscriptions of the running process to ``topic``, or to exactly ``pattern``; it may have none."""
+        """Remove all of the current process's subscriptions to a topic or a pattern. If there are none, nothing
+        happens.
+
+        Args:
+            topic: The topic. Give either ``topic`` or ``pattern``.
+            pattern: Exactly the pattern that was passed to ``subscribe``.
+        """
         self._topics()
         if pattern is not None or isinstance(topic, str):
             self._subscribers.unregister(MailboxSubscription.checked(topic, pattern).key)
 
     def subscribers(self, topic: str) -> list[Pid]:
-        """Return the subscribers of ``topic`` on this node, also those by a pattern, once per subscription."""
+        """Return the pids of a topic's subscribers on this node, once for each subscription. Subscriptions to matching
+        patterns are included.
+
+        Args:
+            topic: The topic.
+        """
         if not isinstance(topic, str):
             return []
         return [pid for subscribers in self._topics().receivers_of(topic) for pid in subscribers.pids]
@@ -147,11 +181,16 @@ class PubSub:
     # --- broadcasts
 
     def broadcast(self, topic: str, message: Any) -> None:
-        """Send ``message`` to all subscribers of ``topic`` on all connected nodes.
+        """Send a message to all subscribers of a topic, on this node and all connected nodes.
 
+        Args:
+            topic: The topic.
+            message: The message.
         Raises:
-            EncodeError, FrameTooLarge: the message cannot be sent; nobody gets it.
-            LinkBusy: all receivers are too far behind, and this code cannot be paused; nobody gets it.
+            EncodeError: The message cannot be encoded. No process receives it.
+            FrameTooLarge: The message is too large. No process receives it.
+            LinkBusy: All receivers are too far behind, and the caller cannot be paused. No process receives the
+                message.
         """
         topics = current_scheduler().routes.get(self._name) or self._topics()  # saves a call for each message
         try:
@@ -161,7 +200,18 @@ class PubSub:
             raise
 
     def broadcast_from(self, topic: str, message: Any, sender: Pid | None = None) -> None:
-        """Like ``broadcast``, but not to ``sender``, by default the running process."""
+        """Send a message to all subscribers of a topic except its sender, on this node and all connected nodes.
+
+        Args:
+            topic: The topic.
+            message: The message.
+            sender: The process that does not receive the message. Defaults to the current process.
+        Raises:
+            EncodeError: The message cannot be encoded. No process receives it.
+            FrameTooLarge: The message is too large. No process receives it.
+            LinkBusy: All receivers are too far behind, and the caller cannot be paused. No process receives the
+                message.
+        """
         try:
             self._topics().broadcast(topic, message, current_pid() if sender is None else sender)
         except LinkBusy as busy:
@@ -169,18 +219,33 @@ class PubSub:
             raise
 
     def local_broadcast(self, topic: str, message: Any) -> None:
-        """Send ``message`` to the subscribers on this node."""
+        """Send a message to the subscribers of a topic on this node only.
+
+        Args:
+            topic: The topic.
+            message: The message.
+        """
         self._topics().deliver(topic, message)
 
     def local_broadcast_from(self, topic: str, message: Any, sender: Pid | None = None) -> None:
-        """Like ``local_broadcast``, but not to ``sender``, by default the running process."""
+        """Send a message to the subscribers of a topic on this node only, except its sender.
+
+        Args:
+            topic: The topic.
+            message: The message.
+            sender: The process that does not receive the message. Defaults to the current process.
+        """
         self._topics().deliver(topic, message, current_pid() if sender is None else sender)
 
     def direct_broadcast(self, node: str, topic: str, message: Any) -> None:
-        """Send ``message`` to the subscribers on ``node``; if that is not connected, the message is dropped.
+        """Send a message to the subscribers of a topic on one node.
 
+        Args:
+            node: The name of the node. If that node is not connected, the message is dropped.
+            topic: The topic.
+            message: The message.
         Raises:
-            ConfigError: ``node`` is not a node name.
+            ConfigError: The node's name is malformed.
         """
         scheduler = current_scheduler()
         driver = scheduler.node_local.get(BROADCAST_DRIVER)

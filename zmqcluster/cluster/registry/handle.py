@@ -43,22 +43,32 @@ _MISSING: Final = object()
 
 
 class ClusterRegistry:
-    """Process names that resolve on every node. During a partition each side may have its own process for a name.
+    """Gives processes names that resolve on every node of the cluster.
 
-    List it in the children of a supervisor to start the replica of this node.
-    A key is any value that can be sent, compared exactly: 1, 1.0 and True are three keys. Methods raise UsageError on a
-    node where the registry does not run.
+    List the object among the children of a supervisor to start this node's replica. The registry is eventually
+    consistent: during a network partition, each side may have its own process for a name. If that is unacceptable, use
+    ``StrongRegistry``.
+
+    A key is any value that can be encoded. Keys are compared exactly, so 1, 1.0 and True are three different keys.
+    Methods raise ``UsageError`` on a node where the registry is not running. All arguments except ``scope`` are used
+    only when the replica starts.
+
+    Example::
+
+        names = zc.ClusterRegistry("names")
+        await zc.Supervisor.start_link([names])
+        await Counter.start(0, name=names.via("visits"))
+        await Counter.at(names.via("visits")).add(1)  # on any node
 
     Args:
-        scope: names the registry. A node may run several.
-        listeners: local names of processes of this node. They get ``Registered`` and ``Unregistered`` messages for the
-            names of all nodes.
-        meta: the initial metadata, see ``put_meta``.
-        resolve: called when two processes hold a key after a partition, with the key and their two entries, the earlier
-            registration first. Returns the pid that keeps the key; the other gets ``NameConflict``. If it returns None,
-            both lose the key and neither gets the signal. By default the first keeps it. Use one function on all nodes.
-
-    All arguments but ``scope`` are used only when the replica starts.
+        scope: The name of the registry. A node may run several registries.
+        listeners: The local names of processes on this node that receive ``Registered`` and ``Unregistered`` messages
+            for the names of all nodes. Defaults to none.
+        meta: The initial metadata, as for ``put_meta``. Defaults to none.
+        resolve: A function that resolves a conflict when two processes hold a key after a partition. It gets the key
+            and the two entries, with the earlier registration first, and returns the pid that keeps the key. The other
+            process gets the exit signal ``NameConflict``. If the function returns None, both lose the key, and neither
+            gets the signal. Use the same function on all nodes. By default the earlier registration wins.
     """
 
     __slots__ = ("_key", "_name", "_options", "scope")
@@ -84,38 +94,63 @@ class ClusterRegistry:
             encode((key, value))
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         options = {name: value for name, value in self._options.items() if value}
         return ChildSpec(self._name, RegistryServer, (self.scope,), options, name=self._name)
 
     async def start_link(self) -> ClusterRegistry:
-        """Start the replica without a supervisor, linked to the running process. Raises AlreadyStarted."""
+        """Start this node's replica without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+        """
         await start_server(RegistryServer, (self.scope,), self._options, name=self._name, link=True)
         return self
 
     # --- write
 
     def register(self, key: Any, pid: Pid | None = None, value: Any = None, *, rank: int = 0) -> Awaitable[None]:
-        """Register ``pid``, by default the running process, under ``key``; must be awaited.
+        """Register a process under a cluster-wide name. The call must be awaited.
 
+        Args:
+            key: The name: any value that can be encoded.
+            pid: The process. Defaults to the current process.
+            value: A value that ``lookup`` returns together with the pid. Defaults to None.
+            rank: Used by cluster supervisors to decide conflicts between their children. Leave it at 0.
         Raises:
-            AlreadyRegistered: a process has the name, possibly this one.
-            EncodeError: the key or the value cannot be sent.
-            NoProcessError: ``pid`` has exited.
-            NoConnectionError: the node of ``pid`` cannot be reached; the name may be registered.
-            CallTimeout: the node of ``pid`` did not answer; the name may still be registered.
+            AlreadyRegistered: A process already has the name. That may be the same process.
+            EncodeError: The key or the value cannot be encoded.
+            NoProcessError: The process has exited.
+            NoConnectionError: The process's node is unreachable. The name may have been registered.
+            CallTimeout: The process's node did not answer in time. The name may still be registered.
         """
         return register_name(self._key, key, current_pid() if pid is None else pid, value, rank)
 
     def unregister(self, key: Any, pid: Pid | None = None) -> Awaitable[None]:
-        """Remove ``key`` of ``pid``, by default the running process; must be awaited. Raises NotRegistered."""
+        """Remove a cluster-wide name from a process. The call must be awaited.
+
+        Args:
+            key: The name.
+            pid: The process. Defaults to the current process.
+        Raises:
+            NotRegistered: The process does not hold the name.
+        """
         return unregister_name(self._key, key, current_pid() if pid is None else pid)
 
     def update_value(self, key: Any, function: Callable[[Any], Any]) -> tuple[Any, Any]:
-        """Set the running process's value for ``key`` to ``function(value)``; return it and the old value.
+        """Change the value that the current process has registered under a name.
 
+        Args:
+            key: A key that the current process holds.
+            function: Gets the current value, and returns the new one.
+        Returns:
+            The new value and the old value.
         Raises:
-            NotHeld: this process does not hold the key.
-            EncodeError: the new value cannot be sent; nothing was changed.
+            NotHeld: The current process does not hold the key.
+            EncodeError: The new value cannot be encoded. Nothing was changed.
         """
         names = self._names()
         before = names.value_of(key, current_pid())
@@ -130,7 +165,12 @@ class ClusterRegistry:
     # --- read: this node's memory
 
     def lookup(self, key: Any) -> tuple[Pid, Any] | None:
-        """Return the process registered under ``key`` and its value, as far as this node knows; sends no message."""
+        """Return the pid and the value that are registered under a name, or None. The answer comes from this node's
+        replica, so it needs no network traffic, but may be slightly out of date.
+
+        Args:
+            key: The name.
+        """
         scheduler = current_scheduler()
         try:
             names = scheduler.node_local[self._key]
@@ -140,15 +180,22 @@ class ClusterRegistry:
         return None if entry is None else (entry[PID], entry[VALUE])
 
     def whereis(self, key: Any) -> Pid | None:
-        """Return the process registered under ``key``, as far as this node knows."""
+        """Return the pid that is registered under a name according to this node's replica, or None.
+
+        Args:
+            key: The name.
+        """
         found = self.lookup(key)
         return None if found is None else found[0]
 
     async def wait_for(self, key: Any, timeout_s: float | None = DEFAULT_TIMEOUT_S) -> Pid:
-        """Return the process registered under ``key``, as soon as this node knows one.
+        """Wait until this node knows a process that is registered under a name, and return its pid.
 
+        Args:
+            key: The name.
+            timeout_s: Maximum time to wait, in seconds. Defaults to 5. None means no limit.
         Raises:
-            NameTimeout: no process registered it within ``timeout_s``. It is a TimeoutError.
+            NameTimeout: No process has registered the name in time. This is a subclass of ``TimeoutError``.
         """
         await let_others_run(current_scheduler())
         found = self.whereis(key)
@@ -170,11 +217,19 @@ class ClusterRegistry:
                 awaited.pop(name, None)
 
     def via(self, key: Any) -> RegistryVia:
-        """Return ``key`` as a destination, also for the ``name=`` of a server."""
+        """Return a name in a form that is accepted as a destination, and as the ``name=`` of a server.
+
+        Args:
+            key: The name.
+        """
         return RegistryVia(self.scope, key)
 
     def keys(self, pid: Pid | None = None) -> list[Any]:
-        """Return the keys of ``pid``, by default the running process, as far as this node knows."""
+        """Return a list of the names that a process holds, according to this node's replica.
+
+        Args:
+            pid: The process. Defaults to the current process.
+        """
         names = self._names()
         holder = current_pid() if pid is None else pid
         scheduler = current_scheduler()
@@ -182,24 +237,47 @@ class ClusterRegistry:
         return [] if has_exited else names.keys_of(holder)
 
     def count(self) -> int:
-        """Return the number of names, as far as this node knows."""
+        """Return the number of registered names, according to this node's replica."""
         names = self._names()
         return names.count() - len(stale_names(names, names.view))
 
     def match(self, key: Any, pattern: Any, where: Callable[[Any], object] | None = None) -> list[Entry]:
-        """Return the entry of ``key`` in a list if its value matches, else an empty list; see ``Registry.match``."""
+        """Return a list with the entry of a name if its value matches a pattern, and otherwise an empty list. The entry
+        has a ``pid`` and a ``value``.
+
+        Args:
+            key: The exact name, not a pattern.
+            pattern: A pattern for the value, as for ``receive``: a type, a tuple of patterns, ``...`` for anything, a
+                predicate, or a value.
+            where: A further predicate, which is called with the value. By default there is none.
+        """
         check_pattern(pattern)
         found = self.lookup(key)
         return [Entry(*found)] if found is not None and accepts(pattern, where, found[1]) else []
 
     def count_match(self, key: Any, pattern: Any, where: Callable[[Any], object] | None = None) -> int:
-        """Return the number of entries that ``match`` returns."""
+        """Return 1 if a name is registered with a value that matches a pattern, and otherwise 0.
+
+        Args:
+            key: The exact name, not a pattern.
+            pattern: A pattern for the value, as for ``receive``: a type, a tuple of patterns, ``...`` for anything, a
+                predicate, or a value.
+            where: A further predicate, which is called with the value. By default there is none.
+        """
         return len(self.match(key, pattern, where))
 
     def select(
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> list[Row]:
-        """Return all rows that match the three patterns and for which ``where`` is true. Cost: O(names)."""
+        """Search this node's replica, and return the matching rows. Each row has a ``key``, a ``pid`` and a ``value``.
+        The time grows with the number of names.
+
+        Args:
+            key: A pattern for the key, as for ``receive``. The default, ``...``, matches anything.
+            pid: A pattern for the process. By default any process matches.
+            value: A pattern for the value. By default any value matches.
+            where: A further predicate, which is called with each row. By default there is none.
+        """
         names = self._names()
         view = names.view
         if stale := stale_names(names, view):
@@ -209,30 +287,51 @@ class ClusterRegistry:
     def count_select(
         self, *, key: Any = ..., pid: Any = ..., value: Any = ..., where: Callable[[Row], object] | None = None
     ) -> int:
-        """Return the number of rows that ``select`` returns."""
+        """Search this node's replica, and return the number of matching rows.
+
+        Args:
+            key: A pattern for the key, as for ``receive``. The default, ``...``, matches anything.
+            pid: A pattern for the process. By default any process matches.
+            value: A pattern for the value. By default any value matches.
+            where: A further predicate, which is called with each row. By default there is none.
+        """
         return len(self.select(key=key, pid=pid, value=value, where=where))
 
     # --- metadata: values of the registry itself, the same on all nodes
 
     def get_meta(self, key: Any, default: Any = _MISSING) -> Any:
-        """Return the value that ``put_meta`` stored on any node. Without one, return ``default`` or raise NoMeta."""
+        """Return a value that ``put_meta`` has stored with the registry, on any node.
+
+        Args:
+            key: The key of the metadata, which is separate from the keys of processes.
+            default: The result if nothing is stored under the key.
+        Raises:
+            NoMeta: Nothing is stored under the key, and no default is given.
+        """
         value = self._names().meta.get(encode_key(key), default)
         if value is _MISSING:
             raise NoMeta(key)
         return value
 
     def put_meta(self, key: Any, value: Any) -> None:
-        """Store a value with the registry itself. Other nodes see it a moment later; the last write wins.
+        """Store a value with the registry itself. Other nodes see it a moment later, and the last write wins.
 
+        Args:
+            key: The key of the metadata, which is separate from the keys of processes.
+            value: The value, which replaces any earlier one.
         Raises:
-            EncodeError: the key or the value cannot be sent.
+            EncodeError: The key or the value cannot be encoded.
         """
         encode(value)
         self._names_at_present().put_meta(key, value)
         notify_replica(self._name)
 
     def delete_meta(self, key: Any) -> None:
-        """Delete a value on all nodes."""
+        """Delete a value that ``put_meta`` has stored, on all nodes.
+
+        Args:
+            key: The key of the metadata, which is separate from the keys of processes.
+        """
         self._names_at_present().delete_meta(key)
         notify_replica(self._name)
 

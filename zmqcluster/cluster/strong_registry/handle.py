@@ -87,21 +87,33 @@ class StrongRegistryState:
 
 
 class StrongRegistry:
-    """Names of processes that are never held twice, also during a partition: a majority of nodes decides.
+    """Provides process names and locks that are never held twice, even during a network partition, because a majority
+    of nodes decides.
 
-    List it among the children of a supervisor to start this node's replica.
-    A key is any value that can be sent, compared exactly: 1, 1.0 and True are three keys. Methods raise UsageError on a
-    node where the registry does not run.
+    List the object among the children of a supervisor to start this node's replica.
+
+    A key is any value that can be encoded. Keys are compared exactly, so 1, 1.0 and True are three different keys.
+    Methods raise ``UsageError`` on a node where the registry is not running. All arguments except ``scope`` are used
+    only when the replica starts.
+
+    Example::
+
+        locks = zc.StrongRegistry("locks", voters=["a@10.0.0.1:7100", "b@10.0.0.2:7100", "c@10.0.0.3:7100"])
+        await zc.Supervisor.start_link([locks])
+        async with locks.lock("payroll") as token:
+            await run_payroll(token)
 
     Args:
-        scope: names the registry. A node may run several.
-        voters: the full names of 3 or 5 nodes, the same on all nodes. They come from the configuration, because a node
-            cannot know which others exist. If omitted, this node votes alone, and refuses once it meets another.
-        watchdog: exit the OS process with status 75 if its lease expires while its event loop is blocked, because then
-            nothing else can stop the holders. Heartbeats renew the lease for ``hung_ms`` of the node's timing.
-        backend: an ``Etcd`` that decides instead of voters, the same on all nodes.
-
-    All arguments except ``scope`` are read only when the replica starts.
+        scope: The name of the registry. A node may run several registries.
+        voters: The full names of 3 or 5 nodes. The list must be the same on all nodes, and must come from your
+            configuration, because a node cannot know which other nodes exist. By default this node votes alone, and
+            refuses requests once it connects to another node.
+        watchdog: If True, the default, exit the operating system process with status 75 when the node's lease expires
+            while its event loop is blocked, because nothing else can then stop the holders. Heartbeats renew the lease
+            for ``hung_ms`` of the node's ``Timing``.
+        backend: An ``Etcd`` cluster that decides instead of voters. It must be the same on all nodes.
+    Raises:
+        ConfigError: An argument is invalid, or both ``voters`` and ``backend`` are given.
     """
 
     __slots__ = ("_key", "_name", "_options", "_voters", "scope")
@@ -124,10 +136,18 @@ class StrongRegistry:
         self._options: dict[str, Any] = {"watchdog": bool(watchdog), "backend": backend}
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         return ChildSpec(self._name, StrongRegistryServer, (self.scope, self._voters), self._options, name=self._name)
 
     async def start_link(self) -> StrongRegistry:
-        """Start the replica without a supervisor, linked to the running process. Raises AlreadyStarted."""
+        """Start this node's replica without a supervisor, linked to the current process.
+
+        Returns:
+            This object.
+        Raises:
+            AlreadyStarted: It is already running on this node.
+        """
         await start_server(StrongRegistryServer, (self.scope, self._voters), self._options, name=self._name, link=True)
         return self
 
@@ -136,43 +156,56 @@ class StrongRegistry:
     def register(
         self, key: Any, pid: Pid | None = None, value: Any = None, *, wait: bool = False, timeout_s: float | None = None
     ) -> Coroutine[Any, Any, int]:
-        """Register ``pid``, by default the running process, as ``key``; return its fencing token. Must be awaited.
+        """Register a process under a name that no other process in the cluster can hold at the same time.
 
-        The token is greater than that of every earlier holder. If the node loses the majority, the process gets the
-        exit signal ``NameLost``, and is killed a moment later.
+        If the process's node loses the majority, the process gets the exit signal ``NameLost``, and is killed a moment
+        later.
 
         Args:
-            value: returned by ``lookup`` together with the pid.
-            wait: wait until the name is free, instead of raising AlreadyRegistered.
-            timeout_s: by default a few seconds more than voters are silent after a start; with ``wait`` there is none.
+            key: The name: any value that can be encoded.
+            pid: The process. Defaults to the current process.
+            value: A value that ``lookup`` returns together with the pid. Defaults to None.
+            wait: If True, wait until the name is free instead of raising ``AlreadyRegistered``. Defaults to False.
+            timeout_s: Maximum time to wait, in seconds. The default is a few seconds longer than the time for which a
+                voter stays silent after its start. With ``wait``, there is no limit by default.
+        Returns:
+            A fencing token, which is greater than the token of every earlier holder of the name.
         Raises:
-            AlreadyRegistered: another process holds the name.
-            NoQuorum: no majority of the voters has answered in time; the process does not hold the name.
-            VotersDiffer: another node has a different list of voters.
-            EncodeError: the key or the value cannot be sent.
-            NoProcessError: ``pid`` has exited.
-            NoConnectionError: the node of ``pid`` cannot be reached.
+            AlreadyRegistered: Another process holds the name.
+            NoQuorum: No majority of the voters answered in time. The process does not hold the name.
+            VotersDiffer: Another node has a different list of voters.
+            EncodeError: The key or the value cannot be encoded.
+            NoProcessError: The process has exited.
+            NoConnectionError: The process's node is unreachable.
         """
         encode(value)
         return self._claim("register", encode_key(key), _holder(pid), timeout_s, value, wait)
 
     def unregister(self, key: Any, pid: Pid | None = None) -> Awaitable[None]:
-        """Release ``key``; return when others can acquire it. Must be awaited.
+        """Release a name, and wait until other processes can acquire it. The call must be awaited.
 
+        Args:
+            key: The name.
+            pid: The process. Defaults to the current process.
         Raises:
-            NotRegistered: the process does not hold it.
-            NoQuorum: the process no longer holds it, but others can acquire it only a few seconds later.
+            NotRegistered: The process does not hold the name.
+            NoQuorum: The process no longer holds the name, but others can acquire it only a few seconds later.
         """
         holder = _holder(pid)
         return self._call("unregister", holder.node, (encode_key(key), holder))
 
     async def locate(self, key: Any, *, timeout_s: float | None = None) -> tuple[Pid, int] | None:
-        """Return the holder of ``key`` and its fencing token, as a majority confirms them; None if nobody holds it.
+        """Ask a majority of the voters who holds a name. The lookup is linearizable: it sees every registration that
+        returned before it began.
 
-        The lookup is linearizable: it sees every registration that returned before it.
-
+        Args:
+            key: The name.
+            timeout_s: Maximum time to wait, in seconds. The default is the same as for ``register``.
+        Returns:
+            The holder's pid and its fencing token, or None if no process holds the name.
         Raises:
-            NoQuorum, VotersDiffer: no majority has answered in time; VotersDiffer means that a retry may not help.
+            NoQuorum: No majority of the voters answered in time.
+            VotersDiffer: Another node has a different list of voters, so a retry may not help.
         """
         found = await self._call("locate", current_scheduler().node, (encode_key(key), _ms(timeout_s)))
         return None if found is None else tuple(found)
@@ -180,14 +213,21 @@ class StrongRegistry:
     # --- locks: names in a separate namespace
 
     def lock(self, key: Any, *, wait: bool = True, timeout_s: float | None = None) -> AbstractAsyncContextManager[int]:
-        """Hold the lock ``key`` for the block, which gets its fencing token.
+        """Hold a cluster-wide lock for the duration of an ``async with`` block.
 
-        The running process is stopped if the node loses the majority, as the holder of a name does.
+        If this node loses the majority, the current process gets the exit signal ``NameLost``, and is killed a moment
+        later.
 
+        Args:
+            key: The name of the lock.
+            wait: If True, the default, wait until the lock is free.
+            timeout_s: Maximum time to wait, in seconds. With ``wait``, there is no limit by default.
+        Returns:
+            An async context manager whose value is the lock's fencing token.
         Raises:
-            AlreadyRegistered: another process has the lock, and this one does not ``wait``, or has waited for
-                ``timeout_s``. By default it waits indefinitely.
-            NoQuorum, VotersDiffer: as ``register``.
+            AlreadyRegistered: Another process holds the lock, and ``wait`` is False or the timeout has expired.
+            NoQuorum: No majority of the voters answered in time.
+            VotersDiffer: Another node has a different list of voters, so a retry may not help.
         """
         return self._hold_lock(lock_name(key), current_pid(), wait, timeout_s)
 
@@ -203,27 +243,57 @@ class StrongRegistry:
     async def trans(
         self, key: Any, function: Callable[[], Awaitable[T] | T], *, wait: bool = True, timeout_s: float | None = None
     ) -> T:
-        """Return what ``function`` returns, called while the lock ``key`` is held. Source: global:trans."""
+        """Call a function while the current process holds a cluster-wide lock, and return the function's result.
+
+        Args:
+            key: The name of the lock.
+            function: A plain or async function without arguments.
+            wait: If True, the default, wait until the lock is free.
+            timeout_s: Maximum time to wait, in seconds. With ``wait``, there is no limit by default.
+        Raises:
+            AlreadyRegistered: Another process holds the lock, and ``wait`` is False or the timeout has expired.
+            NoQuorum: No majority of the voters answered in time.
+            VotersDiffer: Another node has a different list of voters, so a retry may not help.
+
+        Source: global:trans.
+        """
         async with self.lock(key, wait=wait, timeout_s=timeout_s):
             return cast(T, await maybe_await(function()))
 
     def set_lock(
         self, key: Any, requester: Any = None, *, wait: bool = True, timeout_s: float | None = None
     ) -> Coroutine[Any, Any, int]:
-        """Lock ``key`` for the running process; return the fencing token. Raises as ``lock``.
+        """Acquire a cluster-wide lock for the current process, until it calls ``del_lock`` or exits.
 
-        The lock is reentrant: a process must unlock it as many times as it has locked it.
+        The lock is reentrant: a process must release it as many times as it has acquired it.
 
         Args:
-            requester: the processes of this node that pass the same value share the lock. It is free when all of them
-                have unlocked it or exited. By default the lock is not shared.
+            key: The name of the lock.
+            requester: Processes of this node that pass the same value share the lock, which is free when all of them
+                have released it or exited. By default the lock is not shared.
+            wait: If True, the default, wait until the lock is free.
+            timeout_s: Maximum time to wait, in seconds. With ``wait``, there is no limit by default.
+        Returns:
+            The lock's fencing token.
+        Raises:
+            AlreadyRegistered: Another process holds the lock, and ``wait`` is False or the timeout has expired.
+            NoQuorum: No majority of the voters answered in time.
+            VotersDiffer: Another node has a different list of voters, so a retry may not help.
+
         Source: global:set_lock, where processes of different nodes may share a lock too.
         """
         asked_by = None if requester is None else encode_key(requester)
         return self._claim("set_lock", lock_name(key), current_pid(), timeout_s, asked_by, wait)
 
     def del_lock(self, key: Any, requester: Any = None) -> Awaitable[None]:
-        """Undo one ``set_lock`` of the running process. Raises NotRegistered if it does not hold the lock."""
+        """Undo one ``set_lock`` of the current process. The call must be awaited.
+
+        Args:
+            key: The name of the lock.
+            requester: The ``requester`` that was passed to ``set_lock``. Defaults to None.
+        Raises:
+            NotRegistered: The current process does not hold the lock.
+        """
         me = current_pid()
         asked_by = None if requester is None else encode_key(requester)
         return self._call("del_lock", me.node, (lock_name(key), me, asked_by))
@@ -231,33 +301,55 @@ class StrongRegistry:
     # --- read: this node's memory
 
     def lookup(self, key: Any) -> tuple[Pid, Any] | None:
-        """Return the holder of ``key`` and its value, as far as this node knows; sends no message."""
+        """Return the pid and the value that are registered under a name, or None. The answer comes from this node's
+        replica, so it needs no network traffic, but may be slightly out of date. For a confirmed answer, use
+        ``locate``.
+
+        Args:
+            key: The name.
+        """
         entry = current_scheduler().live_entry(self._held().view, encode_key(key))
         return None if entry is None else (entry[PID], entry[VALUE])
 
     def whereis(self, key: Any) -> Pid | None:
-        """Return the holder of ``key``, as far as this node knows."""
+        """Return the pid that is registered under a name according to this node's replica, or None.
+
+        Args:
+            key: The name.
+        """
         found = self.lookup(key)
         return None if found is None else found[0]
 
     def via(self, key: Any, *, wait: bool = False) -> StrongVia:
-        """Return ``key`` as a destination and as ``name=`` of a server, whose start waits for it with ``wait``."""
+        """Return a name in a form that is accepted as a destination, and as the ``name=`` of a server.
+
+        Args:
+            key: The name.
+            wait: If True, a server that is started under this name waits until the name is free. Defaults to False.
+        """
         return StrongVia(self.scope, key, wait)
 
     def keys(self, pid: Pid | None = None) -> list[Any]:
-        """Return the names of ``pid``, by default the running process, as far as this node knows. Cost: O(names)."""
+        """Return a list of the names that a process holds, according to this node's replica. The time grows with the
+        number of names.
+
+        Args:
+            pid: The process. Defaults to the current process.
+        """
         holder = current_pid() if pid is None else pid
         held = self._held()
         stale = stale_names(held, held.view)
         return [decode_key(name) for name, entry in held.view.items() if entry[PID] == holder and name not in stale]
 
     def count(self) -> int:
-        """Return the number of names, as far as this node knows."""
+        """Return the number of registered names, according to this node's replica."""
         held = self._held()
         return len(held.view) - len(stale_names(held, held.view))
 
     def state(self) -> StrongRegistryState:
-        """Return which voters answer this node, and which names it holds."""
+        """Return this node's view of the registry: the voters, which of them answer this node, and the names that this
+        node holds.
+        """
         held = self._held()
         strong, now_ms = held.strong, current_scheduler().lease_clock_ms()
         silent_ms = 0 if strong.voter is None else max(0, strong.voter.silent_until_ms - now_ms)

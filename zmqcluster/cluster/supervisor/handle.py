@@ -96,12 +96,15 @@ RETRY_S = 0.02  # delay before a retry, while a child is moving between nodes
 
 @message(tag="children.state")
 class ChildState(NamedTuple):
-    """A child of a ClusterSupervisor: where it runs, as far as this node knows.
+    """Describes a child of a ``ClusterSupervisor`` according to this node's replica, as returned by
+    ``which_children(details=True)``.
 
     Attributes:
-        node: where it runs, or ran last.
-        pid: its process; None while none runs.
-        why: its last exit reason, if it has failed or waits for a node that can start it; otherwise empty.
+        id: The id of the child.
+        node: The node on which the child runs, or ran last.
+        state: The child's state, such as ``"running"`` or ``"failed"``.
+        pid: The child's process, or None while it is not running.
+        why: The last exit reason, if the child has failed or waits for a node that can start it. Otherwise empty.
     """
 
     id: str
@@ -133,20 +136,32 @@ class ManyOptions(TypedDict, total=False):
 
 
 class ClusterSupervisor:
-    """Runs each of its children once in the cluster. If a node is lost, its children fail over to the others.
+    """A distributed supervisor, which runs each of its children on one node of the cluster. If a node is lost, its
+    children fail over to the other nodes.
 
-    List it among the children of a supervisor to start this node's replica.
+    List the object among the children of a supervisor to start this node's replica.
+
+    Example::
+
+        supervisor = zc.ClusterSupervisor("counters")
+        await zc.Supervisor.start_link([supervisor])
+        counter = await supervisor.ensure("visits", Counter, 0)
 
     Args:
-        scope: the supervisor's name; the same on all nodes that run these children.
-        distribution: strategy that chooses the node of each child; the same on all nodes.
-        hosts: whether this node runs children. If not, it only calls them, as a web server does.
-        labels: this node's labels, for ``OnLabels`` and custom strategies: ``["gpu", "eu"]``.
-        weight: this node's share, for ``LeastLoaded`` and ``UniformRandom``: weight 2 gets twice as many children.
-        max_children: the most children that this node runs; other nodes get the rest.
-        redistribute: whether running children move from this node to a node that has joined, if placement chooses that
-            node for them. Each stops here and starts there, ten at a time.
-        backoff: growing delays between the restarts of a child that crashes on this node.
+        scope: The supervisor's name, which must be the same on all nodes that share its children.
+        distribution: The placement strategy, which chooses the node of each child. It must be the same on all nodes.
+            Defaults to ``Uniform()``.
+        hosts: If False, this node runs no children and only calls them, as a web server does. Defaults to True.
+        labels: This node's labels, such as ``["gpu", "eu"]``, for ``OnLabels`` and custom strategies. Defaults to none.
+        weight: This node's share of the children, for ``LeastLoaded`` and ``UniformRandom``. A node with weight 2 gets
+            twice as many children as a node with the default weight, 1.
+        max_children: Maximum number of children on this node. Other nodes get the rest. By default there is no limit.
+        redistribute: If True, running children move from this node to a node that joins, if the strategy chooses that
+            node for them. Each child stops here and starts there, ten at a time. Defaults to False.
+        backoff: A ``Backoff`` that delays the restarts of a child that crashes on this node. By default children
+            restart immediately.
+    Raises:
+        ConfigError: An argument is invalid.
     """
 
     __slots__ = ("_host", "_key", "_name", "distribution", "scope")
@@ -187,10 +202,11 @@ class ClusterSupervisor:
         return self._host.backoff
 
     def child_spec(self, *, revives: bool = False) -> ChildSpec:
-        """Return how a supervisor starts the replica of this node.
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
 
         Args:
-            revives: whether ``ensure`` starts a child again that exceeded its restart limit, as ``Workers`` does.
+            revives: If True, ``ensure`` starts a child again after it has exceeded its restart limit, as ``Workers``
+                does. Defaults to False.
         """
         host = replace(self._host, revives=revives)
         return ChildSpec(
@@ -223,25 +239,41 @@ class ClusterSupervisor:
         max_seconds: float = 5.0,
         timeout_s: float = 5.0,
     ) -> Any:
-        """Start the child ``child_id`` unless it runs; return a handle to its name if that is a Via, else to its pid.
+        """Start a child somewhere in the cluster, unless it is already running.
 
-        A running child is left unchanged, whatever its arguments were. When this returns, the name resolves on this
-        node, unless the child was lost or terminated meanwhile, and the child survives the loss of any one node.
+        A running child is left unchanged, whatever its arguments were. When the call returns, the child survives the
+        loss of any one node, and its name resolves on this node, unless the child has been lost or terminated
+        meanwhile.
 
         Args:
-            args, kwargs: passed to the server's init, at every start and on every node.
-            restart: ``permanent``, ``transient`` or ``temporary``; a temporary child is not moved from a lost node.
+            child_id: Identifies the child within this supervisor.
+            server: The ``GenServer`` class. Every node that may run the child must have imported it.
+            *args: The positional arguments for the server's ``init``, at every start and on every node.
+            kwargs: The keyword arguments for the server's ``init``.
+            name: A name in a registry, such as ``registry.via(key)``, or a local name. By default the child has none.
+            restart: ``"permanent"``, the default, ``"transient"`` or ``"temporary"``, as for ``ChildSpec``. A temporary
+                child does not fail over when its node is lost.
+            shutdown_s: How long the child may take to stop before it is killed, in seconds. Defaults to 5.
+            max_restarts: The number of restarts of this child allowed within ``max_seconds``. Defaults to 3.
+            max_seconds: The period in which restarts are counted, in seconds. Defaults to 5.
+            timeout_s: Maximum time to wait, in seconds. Defaults to 5.
+        Returns:
+            A handle to the server. If ``name`` is a name in a registry, the handle uses that name, and so survives
+            restarts. Otherwise it uses the current pid.
         Raises:
-            StartFailed: its first init failed, on three nodes if there are as many, or its name is taken, which is
-                certain after one to three seconds; there is no such child. The reason is that of the first node.
-            RestartsExceeded: the child has failed; ``terminate`` it before you start it again.
-            CallTimeout: no member answered in time; the child may still start. This happens if the event loop is
-                blocked on the node that must start it, or on all other members, one of which must store its record.
-            ConfigError, EncodeError: the child cannot be started on another node.
-            MaxChildren: every node runs its ``max_children``.
-            NoMember: no node that can run the child was found within ``timeout_s``.
-            NoQuorum: the distribution is ``UniformQuorum``, and this node is cut off from the majority.
-            UsageError: the supervisor does not run on this node.
+            StartFailed: The child's first ``init`` failed, on three nodes if there are that many, or its name is taken,
+                which takes one to three seconds to confirm. The child does not exist. The reason is that of the first
+                node.
+            RestartsExceeded: The child has exceeded its restart limit. Call ``terminate`` before you start it again.
+            CallTimeout: No node answered in time, but the child may still start. This happens if the event loop is
+                blocked on the node that must start the child, or on all the other nodes, one of which must store the
+                child's record.
+            ConfigError: An argument is invalid, or the class cannot be started on another node.
+            EncodeError: The arguments cannot be encoded.
+            MaxChildren: Every node already runs its ``max_children``.
+            NoMember: No node that can run the child was found in time.
+            NoQuorum: The strategy is ``UniformQuorum``, and this node is cut off from the majority.
+            UsageError: The supervisor is not running on this node.
         """
         await let_others_run(current_scheduler())
         child_id, supervisor = checked_id(child_id), self._with_quorum()
@@ -264,15 +296,20 @@ class ClusterSupervisor:
         name: Callable[[str], Via] | None = None,
         **options: Unpack[ManyOptions],
     ) -> dict[str, S]:
-        """Ensure many children of one class at once; return a handle to each, by id.
+        """Start many children of one class concurrently, except those that are already running.
 
         Args:
-            children: by id, the arguments of the server's init: ``{"DON-7": ("DON-7",)}``.
-            name: returns the name of a child: ``names.via``.
-            options: passed to ``ensure`` for each child.
+            server: The ``GenServer`` class.
+            children: Maps each child's id to the arguments for its ``init``, as in ``{"DON-7": ("DON-7",)}``.
+            name: A function that returns the name for a child's id, such as ``registry.via``. By default the children
+                have no names.
+            **options: ``restart``, ``shutdown_s``, ``max_restarts``, ``max_seconds`` and ``timeout_s``, as for
+                ``ensure``.
+        Returns:
+            A dict that maps each id to a handle.
         Raises:
-            ExceptionGroup: some did not start, each with the exception of ``ensure`` and a note with its id. The others
-                run.
+            ExceptionGroup: Some children did not start. The group has the error of ``ensure`` for each, with the
+                child's id in a note. The other children are running.
         """
         await let_others_run(current_scheduler())  # there may be no children to wait for
         found: dict[str, S] = {}
@@ -284,11 +321,15 @@ class ClusterSupervisor:
         return {child_id: found[child_id] for child_id in children}
 
     async def terminate(self, child_id: str, *, timeout_s: float = 5.0) -> bool:
-        """Stop the child permanently; return whether it existed. Its process has exited when this returns.
+        """Stop a child permanently, wait until its process has exited, and return whether the child existed.
 
+        Args:
+            child_id: The id of the child.
+            timeout_s: Maximum time to wait, in seconds. Defaults to 5.
         Raises:
-            CallTimeout: no member answered in time; the child may still stop.
-            NoQuorum: as ``ensure``; the majority may run the child.
+            CallTimeout: No node answered in time. The child may still stop.
+            NoQuorum: The strategy is ``UniformQuorum``, and this node is cut off from the majority, which may be
+                running the child.
         """
         child_id = checked_id(child_id)
         self._with_quorum()
@@ -303,18 +344,25 @@ class ClusterSupervisor:
     @overload
     def which_children(self, *, details: Literal[True]) -> list[ChildState]: ...
     def which_children(self, *, details: bool = False) -> list[tuple[str, str, str]] | list[ChildState]:
-        """Return (id, node, state) of every child, sorted, as far as this node knows; with details a ChildState.
+        """Return a sorted list of all children in the cluster, according to this node's replica.
 
-        Cost: O(children), in one step of the event loop. ``count`` is cheaper.
+        The call blocks the event loop for a time that grows with the number of children. ``count`` is cheaper.
+
+        Args:
+            details: If True, each item is a ``ChildState``. By default it is a tuple ``(id, node, state)``.
         """
         return self._supervisor().requests.which_children(ChildState if details else None)
 
     def count(self) -> int:
-        """Return the number of children, as far as this node knows."""
+        """Return the number of children in the cluster, according to this node's replica."""
         return self._supervisor().requests.count()
 
     def where(self, child_id: str) -> Pid | None:
-        """Return the pid of the child, as far as this node knows; None while no process runs."""
+        """Return the pid of a child according to this node's replica, or None while the child is not running.
+
+        Args:
+            child_id: The id of the child.
+        """
         return _alive(self._supervisor().requests.whereis(child_id))
 
     def members(self) -> list[str]:

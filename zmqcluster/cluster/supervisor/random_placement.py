@@ -10,7 +10,7 @@ __all__ = ["UniformRandom"]
 
 
 class UniformRandom:
-    """Chooses any member, in proportion to the weights."""
+    """A placement strategy that chooses a node at random, in proportion to the nodes' weights."""
 
     is_steady = False
 

@@ -116,11 +116,21 @@ async def _ensure_until_it_exists(singleton: Singleton) -> None:
 
 
 class Singleton:
-    """A child of ``workers`` that every node ensures when it starts, and retries with a backoff if it has failed.
+    """Runs one instance of a server in the cluster. List it among the children of a supervisor on every node.
+
+    Each node starts the server unless it is already running, and retries with a backoff if the server has failed.
+
+    Example::
+
+        supervisor = zc.ClusterSupervisor("singletons")
+        await zc.Supervisor.start_link([supervisor, zc.Singleton(supervisor, "visits", Counter, 0)])
 
     Args:
-        workers: the cluster supervisor; list it before the singleton.
-        options: passed to ``ClusterSupervisor.ensure``.
+        workers: The ``ClusterSupervisor`` that runs the server. List it before the singleton.
+        child_id: The server's id in that supervisor.
+        server: The ``GenServer`` class.
+        *args: The arguments for the server's ``init``.
+        **options: Keyword arguments for ``ClusterSupervisor.ensure``, such as ``name``.
     """
 
     __slots__ = ("_arguments", "_options", "_workers", "id")
@@ -134,7 +144,9 @@ class Singleton:
         self._options = options
 
     async def ensure(self) -> Any:
-        """Start the server unless it runs; return a handle to it. Raises as ``ClusterSupervisor.ensure``."""
+        """Start the server unless it is already running, and return a handle to it. Raises the same errors as
+        ``ClusterSupervisor.ensure``.
+        """
         return await self._workers.ensure(self.id, *self._arguments, **self._options)
 
     def _spec(self) -> ReplicatedChildSpec:
@@ -143,6 +155,8 @@ class Singleton:
         return make_spec(self.id, server, tuple(args), **options)
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         scope = self._workers.scope
         return ChildSpec(f"{scope}:{self.id}", SingletonStarter, (self, scope), restart="transient")
 

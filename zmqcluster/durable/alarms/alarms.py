@@ -83,22 +83,31 @@ TRACES_MAX = 100  # of one server: a trace takes several times the room of its a
 def set_alarm(
     name: str, after_s: float | None = None, *, at: datetime | None = None, every_s: float | None = None
 ) -> None:
-    """Schedule ``Alarm(name)`` for the running server's ``handle_info``, on whichever node the server runs by then.
+    """Set a durable timer, which sends ``Alarm(name)`` to the current server's ``handle_info``, on whichever node it
+    runs by then.
 
-    A sleeping worker of ``Workers`` is started for its alarm, at most 5 s late. If the handler raises, or the server
-    exits before it returns, the alarm rings again. An alarm replaces an earlier one of the same name. In ``init`` it
-    does not move an alarm that is due or being retried, or, unless ``at`` is given, one that repeats with the same
-    ``every_s``.
+    A sleeping worker is started for its alarm, at most 5 seconds late. If the handler raises an exception, or the
+    server exits before the handler returns, the alarm rings again.
+
+    An alarm replaces an earlier alarm of the same name, with two exceptions in ``init``: an alarm that is due or being
+    retried is not moved, and neither is one that repeats with the same ``every_s``, unless ``at`` is given.
+
+    Example::
+
+        zc.set_alarm("reminder", after_s=3600)
+        zc.set_alarm("report", every_s=86_400)
 
     Args:
-        after_s: seconds until the alarm first rings. If negative, the alarm rings at once.
-        at: the first time, as an aware datetime. If it is in the past, a repeating alarm starts with its next scheduled
-            time, and any other alarm rings at once.
-        every_s: repeat with this period until cancelled, by default starting after one period. Missed times ring only
-            once. A period of whole days keeps the local time of ``at`` across daylight saving time.
+        name: The name of the alarm, which is unique within this server.
+        after_s: Time until the alarm first rings, in seconds. If it is negative, the alarm rings immediately.
+        at: The time when the alarm first rings, as an aware datetime. If it is in the past, a repeating alarm starts
+            with its next scheduled time, and any other alarm rings immediately.
+        every_s: Repeat the alarm with this period, in seconds, until it is cancelled. Without ``after_s`` or ``at``, it
+            first rings after one period. Several missed times ring only once. A period of whole days keeps the local
+            time of ``at`` across daylight saving time. By default the alarm rings once.
     Raises:
-        ConfigError: no time is given, or both ``after_s`` and ``at``, or one is invalid. The alarm stays as it was.
-        CommitTooLarge: the alarms alone would exceed the limit of a state. This one is not set.
+        ConfigError: No time is given, both ``after_s`` and ``at`` are given, or one is invalid. The alarm is unchanged.
+        CommitTooLarge: The alarms alone would exceed the size limit of a state. This alarm is not set.
     """
     alarms = own_state("set_alarm()").feature(Alarms)
     clock = wall_clock()
@@ -116,14 +125,22 @@ def set_alarm(
 
 
 def cancel_alarm(name: str) -> None:
-    """Cancel an alarm of the running server, if it is set. A repeating alarm stops repeating."""
+    """Cancel an alarm of the current durable server. A repeating alarm stops repeating.
+
+    Args:
+        name: The name that was passed to ``set_alarm``. If no such alarm is set, nothing happens.
+    """
     own_state("cancel_alarm()").feature(Alarms).cancel(name)
 
 
 def get_alarm(name: str) -> datetime | None:
-    """Return when an alarm of the running server rings next, in UTC; None if it is not set.
+    """Return when an alarm of the current durable server rings next.
 
-    In the alarm's own handler, the result is the time after the current ring.
+    Args:
+        name: The name that was passed to ``set_alarm``.
+    Returns:
+        The time in UTC, or None if the alarm is not set. In the alarm's own handler, this is the time of the ring after
+        the current one.
     """
     wake_ms = own_state("get_alarm()").feature(Alarms).next_ms(name)
     return None if wake_ms is None else time_of(wake_ms)

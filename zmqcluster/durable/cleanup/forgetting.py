@@ -69,21 +69,29 @@ class ForgetCaller(NamedTuple):
 
 
 async def forget(kind: str, name: str, *, mail: bool = False) -> bool:
-    """Delete the saved state of a server, with its Logs and Tables; return whether there was one.
+    """Delete the saved state of a durable server, including its logs and tables.
 
-    When this returns, the running instance has stopped if its node is reachable, and the next message starts from the
-    defaults. A server that forgets itself stops after the current handler, whose changes are not saved; its rows
-    are removed in the background. Messages of ``on_commit`` and ``enqueue`` that wait for it are still delivered.
+    When the call returns, the running instance has stopped if its node is reachable, and the next message starts the
+    server with its default state. Pending messages of ``on_commit`` and ``enqueue`` are still delivered, unless
+    ``mail`` is set.
 
-    With ``mail=True`` its inbox is emptied in the same commit. Messages from other workers, also delayed and parked
-    ones, return to their senders as ``Undelivered``. The others are deleted, and their number is logged.
+    A server that forgets itself stops after the current handler, whose changes are not saved, and its rows are removed
+    in the background. If a server or one of its jobs forgets that server, the deletion behaves like any other change:
+    it waits for the store during an outage, and a stale instance deletes nothing and stops.
 
-    If a server forgets itself, or its job does, the deletion is like any of its changes: it waits for the store during
-    an outage, and a stale instance deletes nothing, and stops here.
-
+    Args:
+        kind: The name that the server's class has as ``durable=``.
+        name: The key of the server.
+        mail: If True, empty the server's inbox in the same commit. Messages from other workers, including delayed and
+            parked ones, return to their senders as ``Undelivered``. All other messages are deleted, and their number is
+            logged. Defaults to False.
+    Returns:
+        True if the server had a saved state.
     Raises:
-        ConfigError: this node has no store. OSError: the store is unreachable; the state may have been deleted.
-        UsageError: a server forgets itself in the handler of a letter, or the state is that of a Limit in use.
+        ConfigError: This node has no store.
+        OSError: The store is unreachable. The state may have been deleted.
+        UsageError: A server forgets itself while it handles a message of ``on_commit`` or ``enqueue``, or the state
+            belongs to a ``Limit`` that is in use.
     """
     writer = current_writer()
     key = Key(kind, name)

@@ -67,16 +67,28 @@ Found = tuple[bytes, str, dict[str, Any] | None]  # the key and the name of a hi
 
 
 class Index:
-    """An index in the body of a durable class: ``by_customer = zc.Index("customer", "placed")``.
+    """A secondary index, which finds durable servers by the values of their attributes. Declare it in the class body.
 
-    Its entries commit with the state, so whoever has the reply to a change finds it. A server that was never saved is
-    not found. The nodes index the states that are already saved, once all of them have the declaration.
+    Index entries are committed together with the state, so a caller that has received the reply to a change also finds
+    that change in the index. A server that has never been saved is not found. States that were saved earlier are
+    indexed in the background, once all nodes have the declaration.
+
+    Example::
+
+        class Order(zc.GenServer, durable="orders"):
+            customer: str = ""
+            by_customer = zc.Index("customer")
+
+        async for key, state in Order.by_customer.find("ada"):
+            print(key, state["customer"])
 
     Args:
-        attributes: the names of annotated attributes, in the order of sorting. A StateMachine also has "state".
-        columns: further attributes, for reports. The SQL view ``zmqcluster_index`` shows them with ``attributes``.
+        *attributes: The names of annotated attributes, in sort order. A ``StateMachine`` can also index ``"state"``.
+        columns: The names of further attributes, for reports. The SQL view ``zmqcluster_index`` shows them beside
+            ``attributes``. Defaults to none.
     Raises:
-        ConfigError: when the class is defined, if it lacks an attribute, or if a type cannot be ordered.
+        ConfigError: The class lacks one of the attributes, or its type cannot be ordered. This is raised when the class
+            is defined.
     """
 
     def __init__(self, *attributes: str, columns: Sequence[str] = ()) -> None:
@@ -99,22 +111,38 @@ class Index:
         limit: int | None = None,
         after: str | None = None,
     ) -> Hits:
-        """Iterate over the keys and saved states that match, in the order of the index. It wakes no worker.
+        """Iterate over the servers that match, in the order of the index, without waking any worker.
 
-        A long loop is no snapshot: a worker whose entry moves meanwhile may be missed, or appear twice.
+        The iteration is not a snapshot: a worker whose entry moves meanwhile may be missed, or appear twice.
 
         Args:
-            values: of the first attributes.
-            start, stop: bounds of the next attribute, with ``start <= value < stop``.
-            after: the ``cursor`` of the result before, for the next page.
+            *values: The values that the first attributes of the index must have.
+            start: The lowest value of the next attribute. By default there is no lower bound.
+            stop: Only include values of the next attribute that are below this one. By default there is no upper bound.
+            reverse: If True, iterate in descending order. Defaults to False.
+            limit: Maximum number of results. The default, None, means no limit.
+            after: The ``cursor`` attribute of an earlier result, in order to fetch the next page.
+        Returns:
+            An async iterator of pairs: the key of a server, and its saved state as a dict.
         Raises:
-            UsageError: a value or a bound has the wrong type, or the cursor is not one of this query.
-            IndexNotReady: its backfill has not ended. OSError: the store is unreachable.
+            UsageError: A value or a bound has the wrong type, or the cursor belongs to a different query.
+            IndexNotReady: The states that were saved earlier have not all been indexed yet.
+            OSError: The store is unreachable.
         """
         return Hits(*self._query(values, start, stop), reverse, limit, after)
 
     async def count(self, *values: object, start: object = None, stop: object = None) -> int:
-        """Return how many servers ``find`` would yield. It reads no state, and raises as ``find`` does."""
+        """Return the number of servers that ``find`` would yield, without reading their states.
+
+        Args:
+            *values: The values that the first attributes of the index must have.
+            start: The lowest value of the next attribute. By default there is no lower bound.
+            stop: Only include values of the next attribute that are below this one. By default there is no upper bound.
+        Raises:
+            UsageError: A value or a bound has the wrong type.
+            IndexNotReady: The states that were saved earlier have not all been indexed yet.
+            OSError: The store is unreachable.
+        """
         reader = IndexReader(*self._query(values, start, stop))
         await reader.check_times()
         return await reader.count()

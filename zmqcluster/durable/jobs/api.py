@@ -72,14 +72,28 @@ def job(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> J
 @overload
 def job(*, limit: JobLimit = None) -> JobDecorator: ...
 def job(function: Any = ..., /, *, limit: JobLimit = None) -> Any:
-    """Make an async method of a durable class a job: work beside the mailbox, which resumes after any loss.
+    """Decorate an async method of a durable class as a job: background work that resumes after a crash or a failover.
 
-    A handler begins it with ``self.method.start(...)``. Its first argument is a handle to the server, not the state.
-    After a loss it runs again from its top, and each ``step`` that has finished returns its saved result.
+    A handler starts the job with ``self.method.start(...)``, and the server keeps handling messages while the job runs.
+    The job's first argument is a handle to the server, not its state. After an interruption the job runs again from its
+    beginning, and each ``step`` that has finished returns its saved result.
+
+    Example::
+
+        class Order(zc.GenServer, durable="orders"):
+            @zc.call
+            def place(self, amount: int) -> str:
+                return self.fulfil.start(amount)
+
+            @zc.job
+            async def fulfil(order, amount: int) -> None:
+                await zc.step("charge", charge_card, amount, retries=5)
+                await zc.sleep("cooling off", 3600)
 
     Args:
-        limit: the whole job runs under a permit of this ``Limit``. For a group, a priority or a cost, pass a function
-            of the job's arguments: ``limit=lambda tenant, *_: exports(group=tenant)``.
+        function: The async method. Omit it in order to pass options, as in ``@zc.job(limit=exports)``.
+        limit: A ``Limit`` whose permit the whole job holds. For a group, a priority or a cost, pass a function of the
+            job's arguments: ``limit=lambda tenant, *_: exports(group=tenant)``. By default there is no limit.
     """
     return partial(JobMethod, limit=limit) if function is ... else JobMethod(function, limit)
 
@@ -284,22 +298,36 @@ async def step(
     timeout_s: float | None = None,
     limit: HasTerms | PermitTerms | None = None,
 ) -> Any:
-    """Run ``function(*arguments)`` at least once, and return when its result or its exception is committed.
+    """Run a function as a step of the current job, at least once, and commit its result or its exception.
 
-    On a later attempt of the job the step with this name returns that result, or raises that exception, without
-    running. A plain ``def`` runs in a thread. A call to a worker in a step counts once.
+    When the job resumes, a finished step returns its saved result, or raises its saved exception, without running
+    again. A call to a worker inside a step takes effect exactly once.
+
+    Example::
+
+        receipt = await zc.step("charge", charge_card, amount, retries=5, retry_on=ConnectionError)
 
     Args:
-        retries: how often an exception is retried: at once, then after 2 s, 4 s, and so on up to 5 minutes. If
-            the exception carries a longer ``Retry-After``, the step waits for that, up to an hour.
-        retry_on: which exceptions are retried: a class, a tuple of classes, or a function that gets the exception.
-        backoff: gets the exception and the number of the failed try, from 1. It returns the seconds until the next
-            try, or None for the default. If it fails, that is logged, and the default applies.
-        timeout_s: of each try, which then raises TimeoutError. A thread cannot be interrupted, and keeps running.
-        limit: a ``Limit``, or ``limit(group=..., priority=..., cost=...)``. Each try first waits for a permit.
+        name: The name under which the result is saved. It must be unique within the job.
+        function: An async function, or a plain function, which runs in a thread.
+        *arguments: The arguments for the function.
+        retries: Number of attempts after the first. Defaults to 0. The first retry is immediate, and the next ones wait
+            2 seconds, 4 seconds, and so on up to 5 minutes. If the exception carries a longer ``Retry-After``, the step
+            waits that long, up to an hour.
+        retry_on: Which exceptions are retried: a class, a tuple of classes, or a predicate that gets the exception.
+            Defaults to ``Exception``.
+        backoff: A function that gets the exception and the number of the failed attempt, starting at 1. It returns the
+            seconds until the next attempt, or None for the default wait. If it fails, the failure is logged and the
+            default applies.
+        timeout_s: Time limit for each attempt, in seconds, after which the attempt fails with ``TimeoutError``. A
+            thread cannot be interrupted, and keeps running. The default, None, means no limit.
+        limit: A ``Limit``, or ``limit(group=..., priority=..., cost=...)``. Each attempt first waits for a permit. By
+            default there is no limit.
+    Returns:
+        The result of the function.
     Raises:
-        UsageError: this is no job, or it has used the name already.
-        EncodeError: the function has run, and its result cannot be stored.
+        UsageError: The caller is not a job, or the job has already used this name.
+        EncodeError: The function has run, but its result cannot be stored.
     """
     if isinstance(function, CoroutineType):
         function.close()
@@ -327,9 +355,18 @@ def check_tries(retries: int, timeout_s: float | None, backoff: Backoff | None) 
 
 
 async def sleep(name: str, delay_s: float | None = None, /) -> None:
-    """Wait in a job until ``delay_s`` after the first time that it got here. ``name`` is unique among its steps.
+    """Pause the current job durably: the delay counts from the first time that the job reached this call, across
+    crashes.
 
-    A sleep of more than a minute ends the attempt, so the worker may sleep too. The job then resumes at its top.
+    During a sleep of more than a minute the job leaves memory, so that its worker can sleep too. The job then resumes
+    from its beginning, and skips its finished steps.
+
+    Args:
+        name: A name that is unique among the job's steps.
+        delay_s: The duration, in seconds. It is required.
+    Raises:
+        UsageError: The caller is not a job.
+        ConfigError: ``delay_s`` is missing or invalid.
     """
     steps = current_steps("zc.sleep(), unlike asyncio.sleep(),")
     if delay_s is None or not _is_seconds(delay_s):
@@ -338,14 +375,21 @@ async def sleep(name: str, delay_s: float | None = None, /) -> None:
 
 
 async def wait(name: str, /, *, timeout_s: float | None = None) -> Any:
-    """Wait in a job for the signal ``name``, and return its value. A signal that has come before is kept.
+    """Pause the current job until it receives a signal, which is sent with ``worker.method.signal(name, value)``.
 
-    Like a sleep, a wait of more than a minute ends the attempt, and costs nothing meanwhile. A job with many steps
-    first stays in memory for a while after each signal.
+    A signal that has arrived before this call is not lost. During a wait of more than a minute the job leaves memory,
+    and uses no resources. A job with many steps first stays in memory for a while after each signal.
 
+    Args:
+        name: The name of the signal.
+        timeout_s: Maximum time to wait, in seconds, counted from the first time that the job reached this call. The
+            default, None, means no limit.
+    Returns:
+        The value that was sent with the signal.
     Raises:
-        TimeoutError: no signal has come within ``timeout_s`` of the first time that the job got here. A later one is
-            not taken, unless the job waits for that name again.
+        TimeoutError: No signal arrived in time. A later signal is not accepted, unless the job waits for that name
+            again.
+        UsageError: The caller is not a job.
     """
     steps = current_steps("zc.wait(), unlike asyncio.wait(),")
     if timeout_s is not None and not _is_seconds(timeout_s):
@@ -358,14 +402,26 @@ def _is_seconds(value: object) -> bool:
 
 
 def current_job() -> CurrentJob:
-    """Return the ``id`` of the running job, the ``key`` of its worker, its ``attempt``, and the ``retry`` of a step."""
+    """Return information about the current job.
+
+    Returns:
+        A named tuple with the job's ``id``, the ``key`` of its worker, its ``attempt``, which starts at 1 and increases
+        each time that the job resumes, and ``retry``, which is 0 in the first attempt of a step.
+    Raises:
+        UsageError: The caller is not a job.
+    """
     attempt = current_steps("zc.current_job()").attempt
     running = STEP.get()
     return CurrentJob(attempt.id, attempt.key.name, attempt.number, 0 if running is None else running.retry)
 
 
 def step_key() -> str:
-    """Return an idempotency key for an outside service: the same each time that this step runs, and for no other."""
+    """Return an idempotency key for an external service. The key is the same each time that the current step runs, and
+    differs from the key of every other step.
+
+    Raises:
+        UsageError: The caller is not the function of a step.
+    """
     running = STEP.get()
     if running is None:
         raise UsageError("zc.step_key() is for the function of a step: call it inside that, not in its arguments")

@@ -116,13 +116,10 @@ def command(in_handler: Callable[Concatenate[Any, P], R_co]) -> CommandProperty[
 
 
 class BoundJob(Generic[P, R_co]):
-    """The jobs of one method of one server.
+    """Controls the jobs of one ``@zc.job`` method of one server.
 
-    Args:
-        method: the JobMethod.
-        state: the SavedState, if this is an attribute of the server's ``self``.
-        bind: if this is an attribute of a handle, a function that returns the server's call with a given name.
-        is_restarted: whether ``bind`` reaches the next instance of a server that has ended.
+    In a handler, this object is ``self.method``. From outside it is ``worker.method``, and all its methods must be
+    awaited.
     """
 
     __slots__ = ("_bind", "_is_restarted", "_method", "_state")
@@ -143,11 +140,15 @@ class BoundJob(Generic[P, R_co]):
 
     @property
     def start(self) -> StartCommand[P]:
-        """``start(*arguments)`` begins a job if, and only if, the change is committed. It returns the job's id.
+        """``start(*arguments, **keywords)`` starts a job with these arguments, and returns the job's id.
+
+        In a handler, the job starts if and only if the handler's change is committed.
 
         Raises:
-            UsageError: the arguments do not fit. EncodeError: one cannot be stored.
-            TooManyJobs, CommitTooLarge: a bound is reached. No job was started.
+            UsageError: The arguments do not fit the method. No job was started.
+            EncodeError: An argument cannot be stored. No job was started.
+            TooManyJobs: The server has too many jobs. No job was started.
+            CommitTooLarge: The commit would be too large. No job was started.
         """
         start: StartCommand[P] = self._command("start", BoundJob._start)
         return start
@@ -159,9 +160,16 @@ class BoundJob(Generic[P, R_co]):
 
     @command
     def signal(self, name: str, value: object = None, *, job_id: str | None = None) -> bool:
-        """End ``zc.wait(name)`` in one job, or in all of this method. Return whether a job has taken the signal.
+        """Send a signal, which ends ``zc.wait(name)`` in a job. A job that has not reached that wait yet keeps the
+        signal.
 
-        One that has not waited for that name yet keeps it. A False that the caller drops is logged.
+        Args:
+            name: The name of the signal.
+            value: The value that ``zc.wait`` returns. Defaults to None.
+            job_id: The id of the job. The default, None, selects all jobs of this method.
+        Returns:
+            Whether a job has accepted the signal. If the result is False and the caller ignores it, a warning is
+            logged.
         """
         state = self._own_state("signal", ON_HANDLE)
         is_taken = commands.signal(state, self._method.name, name, value, job_id)
@@ -171,32 +179,53 @@ class BoundJob(Generic[P, R_co]):
 
     @command
     def cancel(self, job_id: str | None = None) -> Awaitable[None]:
-        """End an unfinished job, or all of this method. It runs no further step or call.
+        """Cancel an unfinished job, so that it runs no further step or call. This also works for a job whose start is
+        still a stored message.
 
-        It also reaches a job whose start is still a stored message.
+        Args:
+            job_id: The id of the job. The default, None, selects all jobs of this method.
         """
         commands.cancel_in_handler(self._own_state("cancel", ON_HANDLE), self._method.name, job_id)
         return CancelResult()
 
     @command
     def accept(self, job_id: str | None = None) -> bool:
-        """Resume held jobs with their saved steps, whatever arguments these have now; False if there is none."""
+        """Resume a job that is held because the arguments of a finished step have changed. The job keeps its saved
+        results.
+
+        Args:
+            job_id: The id of the job. The default, None, selects all jobs of this method.
+        Returns:
+            False if there is no such job.
+        """
         return commands.accept(self._own_state("accept", ON_HANDLE), self._method.name, job_id)
 
     @command
     def retry(self, job_id: str, *, from_step: str | None = None, force: bool = False) -> Awaitable[bool]:
-        """Continue a failed job; False if there is none. A handler awaits it too.
+        """Resume a failed job. This method must also be awaited in a handler.
 
+        Args:
+            job_id: The id of the job.
+            from_step: The name of the step from which the job runs again. It is required if other steps have finished
+                after the failed one.
+            force: If True, retry even though the idempotency key of a step may have expired. Defaults to False.
+        Returns:
+            False if there is no such failed job.
         Raises:
-            UsageError: it needs ``from_step``, because steps have finished after the failed one; or ``force``, because
-                a step's key may have expired. The job stays failed.
+            UsageError: The retry needs ``from_step`` or ``force``. The job stays failed.
         """
         check_awaited(f"{self._method.name}.retry")
         return commands.retry(self._own_state("retry", ON_HANDLE), self._method.name, job_id, from_step, force)
 
     @command
     def discard(self, job_id: str) -> Awaitable[bool]:
-        """Delete a failed job that needs no repair; False if there is none. A handler awaits it too."""
+        """Delete a failed job that needs no repair. This method must also be awaited in a handler.
+
+        Args:
+            job_id: The id of the job.
+        Returns:
+            False if there is no such failed job.
+        """
         check_awaited(f"{self._method.name}.discard")
         return commands.discard(self._own_state("discard", ON_HANDLE), self._method.name, job_id)
 
@@ -210,7 +239,7 @@ class BoundJob(Generic[P, R_co]):
     # --- in a handler
 
     def unfinished(self) -> builtins.list[JobInfo]:
-        """Return the jobs of this method that have not ended, the oldest first. Callers use ``list``."""
+        """In a handler, return the jobs of this method that have not ended, oldest first. On a handle, use ``list``."""
         state = self._own_state("unfinished", f"write await worker.{self._method.name}.list()")
         return infos_of(state.extra_fields, self._is_own)
 
@@ -234,18 +263,26 @@ class BoundJob(Generic[P, R_co]):
         return None if self._bind is None else getattr(self._bind(CANCEL), "called_worker", None)
 
     async def list(self) -> builtins.list[JobInfo]:
-        """Return the jobs of this method that have not ended, the oldest first. Handlers use ``unfinished``."""
+        """On a handle, return the jobs of this method that have not ended, oldest first. In a handler, use
+        ``unfinished``.
+        """
         name = self._method.name
         jobs: builtins.list[JobInfo] = await self._call(LIST, f"write self.{name}.unfinished()")(name)
         return jobs
 
     async def result(self, job_id: str, *, timeout_s: float | None = None) -> R_co:
-        """Wait for the end of a job, through failovers, and return its result. It is kept for at least a day.
+        """Wait until a job has ended, even across failovers, and return its result. Results are retained for at least a
+        day.
 
+        Args:
+            job_id: The id of the job.
+            timeout_s: Maximum time to wait, in seconds. The default, None, means no limit.
         Raises:
-            JobFailed, JobCancelled: so it has ended. NoSuchJob: the id is unknown, or its outcome is no longer kept.
-            CallTimeout: it has not ended within ``timeout_s``, and continues.
-            RestartsExceeded: its worker fails to start. The job resumes when it does.
+            JobFailed: The job has failed.
+            JobCancelled: The job was cancelled.
+            NoSuchJob: The id is unknown, or the job's outcome is no longer retained.
+            CallTimeout: The job has not ended within ``timeout_s``. It continues to run.
+            RestartsExceeded: The job's worker fails to start. The job resumes once the worker starts.
         """
         check_id(job_id)
         steps = STEPS.get()

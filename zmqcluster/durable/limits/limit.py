@@ -41,17 +41,27 @@ GROUP_LENGTH_MAX = 200
 
 
 class Limit(HasTerms):
-    """A limit on the steps or the jobs that name it as ``limit=``, for the whole cluster.
+    """A cluster-wide concurrency limit or rate limit for the steps and jobs that pass it as ``limit=``.
 
-    Like ``Workers``, it belongs among the children of a supervisor, on each node that runs such jobs.
+    List the limit among the children of a supervisor, on each node that runs such jobs. To give a step or job a group
+    (such as a tenant), a priority or a cost, call the limit: ``limit=mails(group=tenant, priority=1, cost=3)``.
+
+    Example::
+
+        mails = zc.Limit("mails", running=10, rate=(100, 60))
+
+        await zc.step("send", send_mail, address, limit=mails)  # in a job
 
     Args:
-        name: under which it is stored.
-        running: how many may run at once. 0 pauses them.
-        running_per_group: how many of one group may.
-        rate: ``(count, period_s)``: no period has tries whose costs sum to more. They begin at an even pace.
-        ordered: a job that waits for a retry keeps its group's turn, but no slot of ``running``. It needs
-            ``running_per_group=1``.
+        name: The name under which the limit is stored: 1 to 100 ASCII letters, digits and ``_ . : / -``.
+        running: Maximum number of steps or jobs that run at the same time. 0 pauses them. By default there is no limit.
+        running_per_group: Maximum number that run at the same time in one group. By default there is no limit.
+        rate: A pair ``(count, period_s)``. The costs of the attempts that begin in any ``period_s`` seconds add up to
+            at most ``count``, and the attempts begin at an even pace. By default there is no rate limit.
+        ordered: If True, a job that waits for a retry blocks the later jobs of its group, but does not count towards
+            ``running``. Requires ``running_per_group=1``. Defaults to False.
+    Raises:
+        ConfigError: An argument is invalid.
     """
 
     def __init__(
@@ -97,20 +107,32 @@ class Limit(HasTerms):
         return PermitTerms(self.name, _checked_group(group), int(priority), cost)
 
     async def set(self, **settings: Unpack[LimitSettings]) -> None:
-        """Replace settings of the code, through restarts and deploys, until ``reset``. What runs is not stopped."""
+        """Override the settings in the code, across restarts and deployments, until ``reset`` is called. Steps and jobs
+        that are already running are not stopped.
+
+        Args:
+            **settings: New values for ``running``, ``running_per_group`` or ``rate``, as for the constructor.
+        Raises:
+            ConfigError: A setting is unknown or invalid.
+        """
         await self._workers[self._key].override(checked_settings(settings), [])
 
     async def reset(self, *names: str) -> None:
-        """Return to the settings of the code: to the named ones, or to all."""
+        """Remove overrides that ``set`` has made, so that the settings in the code apply again.
+
+        Args:
+            *names: The settings to reset, such as ``"running"``. By default all are reset.
+        """
         named = checked_settings(dict.fromkeys(names))
         await self._workers[self._key].override({}, list(named or self._declared))
 
     async def status(self) -> LimitStatus:
-        """Return the holders, the backlog, the oldest wait and the settings."""
+        """Return a ``LimitStatus`` with the limit's current permit holders, backlog, longest wait and settings."""
         return await self._workers[self._key].report()
 
     def child_spec(self) -> ChildSpec:
-        """Return the child spec that runs the limit on this node."""
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         # A supervisor calls this before it starts any child. From now on the limit counts as running here, so the jobs
         # of earlier children wait for it, and are not held.
         with suppress(NotInProcess):
@@ -119,7 +141,9 @@ class Limit(HasTerms):
         return ChildSpec(f"limit:{self.name}", LimitSupervisor, arguments)
 
     def client_spec(self) -> ChildSpec:
-        """Return the child spec for the node of ``zc.client``."""
+        """Return the ``ChildSpec`` for the node of ``zc.client``, which can query and change the limit but does not
+        host it.
+        """
         return self._workers.client_spec()
 
     def __repr__(self) -> str:

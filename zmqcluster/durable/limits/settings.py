@@ -109,7 +109,16 @@ def _check_rate(name: str, value: Any) -> None:
 @message(tag="limit.holder")
 @dataclass(frozen=True, slots=True)
 class LimitHolder:
-    """A job of the worker ``kind`` and ``key`` that has a permit: for ``step``, or for all of it if that is empty."""
+    """A job that holds a permit of a ``Limit``.
+
+    Attributes:
+        kind: The ``durable=`` name of the class of the job's worker.
+        key: The key of the job's worker.
+        job_id: The id of the job.
+        step: The name of the step that holds the permit. Empty if the whole job holds it.
+        group: The group in which the permit was requested. Empty if there is none.
+        held_s: How long the permit has been held, in seconds.
+    """
 
     kind: str
     key: str
@@ -122,13 +131,18 @@ class LimitHolder:
 @message(tag="limit.status")
 @dataclass(frozen=True, slots=True)
 class LimitStatus:
-    """A limit at one moment.
+    """The state of a ``Limit`` at one moment, as returned by ``Limit.status``.
 
     Attributes:
-        holders: how many permits are given out. ``oldest_holders`` describes the first 100.
-        backlog: how many requests wait. The first of them has waited for ``oldest_wait_s``.
-        settings: ``running``, ``running_per_group`` and ``rate``, as they are in force; and ``ordered`` if it is set.
-        declared: the same, as the code has them. ``overrides`` are those that ``set`` has replaced.
+        name: The name of the limit.
+        holders: The number of permits that are held.
+        backlog: The number of requests that wait for a permit.
+        oldest_wait_s: How long the oldest of these requests has waited, in seconds.
+        settings: The values of ``running``, ``running_per_group`` and ``rate`` that are in force, and ``ordered`` if it
+            is set.
+        declared: The same settings as they are written in the code.
+        overrides: The settings that ``Limit.set`` has overridden.
+        oldest_holders: The 100 oldest holders of permits.
     """
 
     name: str

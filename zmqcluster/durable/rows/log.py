@@ -43,10 +43,12 @@ class LogMark(NamedTuple):
 
 
 class Position(ResumePosition):
-    """The position of an item that ``follow`` has returned. It is an ``int``, but ``str()`` adds a mark of the log.
+    """The position of an item that ``Log.follow`` has returned. It is an ``int`` whose ``str()`` also identifies the
+    log.
 
-    ``follow(after=...)`` takes it or its text, and detects by the mark that the log was forgotten or restored since.
-    To save it or to send it in a message, use ``str(position)``; ``int(position)`` is the number alone.
+    Pass the position or its text to ``follow(after=...)``, which can then detect that the log has been forgotten or
+    restored from a backup. To save a position or send it in a message, use ``str(position)``. ``int(position)`` is the
+    number alone.
     """
 
     _mark: LogMark | None = None
@@ -85,10 +87,20 @@ def parse_position(after: object) -> tuple[int | None, LogMark | None]:
 
 
 class Log(Collection, Generic[T]):
-    """A list that only grows at its end, as an attribute of a durable server: ``turns: zc.Log[Turn]``.
+    """A persistent, append-only list that can grow large. Declare it as an attribute of a durable server.
 
-    Each item has a position, which counts from 0 and never changes, also after ``trim``. Writes are not awaited, and
-    are committed together with the other attributes. Reads are awaited, and return copies.
+    Each item has a position, which counts from 0 and never changes, even after ``trim``. Writes are not awaited, and
+    are committed together with the server's other attributes. Reads are awaited, and return copies.
+
+    Example::
+
+        class Chat(zc.GenServer, durable="chats"):
+            turns: zc.Log[str]
+
+            @zc.call
+            async def say(self, text: str) -> list[str]:
+                self.turns.append(text)
+                return await self.turns.last(20)
     """
 
     __slots__ = ()
@@ -97,13 +109,13 @@ class Log(Collection, Generic[T]):
 
     @property
     def start(self) -> int:
-        """The position of the first item that is not trimmed."""
+        """The position of the first item that has not been trimmed."""
         start: int = self._source.head(self._name)[START]
         return start
 
     @property
     def end(self) -> int:
-        """The position that the next item gets."""
+        """The position that the next appended item will get."""
         end: int = self._source.head(self._name)[END]
         return end
 
@@ -111,10 +123,15 @@ class Log(Collection, Generic[T]):
         return self.end - self.start
 
     def append(self, item: T) -> int:
-        """Add ``item`` as it is now; return its position.
+        """Add an item to the end of the log.
 
+        Args:
+            item: The item. It is encoded during the call, so later changes to it are not saved.
+        Returns:
+            The position of the item.
         Raises:
-            StateNotEncodable, CommitTooLarge: it cannot be encoded, or is too large. The log is unchanged.
+            StateNotEncodable: The item cannot be encoded. The log is unchanged.
+            CommitTooLarge: The item is too large. The log is unchanged.
         """
         encoded = self._encoded(item)
         head = self._source.head(self._name)
@@ -124,12 +141,20 @@ class Log(Collection, Generic[T]):
         return position
 
     def extend(self, items: Iterable[T]) -> None:
-        """Append each of ``items``."""
+        """Append several items. If ``append`` raises an error for one of them, the earlier items stay in the log.
+
+        Args:
+            items: The items, in the order in which they are appended.
+        """
         for item in items:
             self.append(item)
 
     def trim(self, *, keep: int) -> None:
-        """Remove all but the last ``keep`` items. Many are deleted from the store in steps, after the commit."""
+        """Remove the oldest items. If there are many, they are deleted from the store in steps, after the commit.
+
+        Args:
+            keep: The number of newest items to keep. 0 empties the log.
+        """
         head = self._source.head(self._name)
         start = head[START]
         new_start = head[END] - _checked("keep", keep)
@@ -148,16 +173,30 @@ class Log(Collection, Generic[T]):
     @overload
     def get(self, position: int, default: D) -> Coroutine[Any, Any, T | D]: ...
     def get(self, position: int, default: object = None) -> Coroutine[Any, Any, object]:
-        """Return the item at ``position``, or ``default`` if it is trimmed or not yet there."""
+        """Return one item of the log.
+
+        Args:
+            position: The position of the item.
+            default: The result if the item has been trimmed or does not exist yet. Defaults to None.
+        """
         return self._source.expect_await(self._get(_checked("a position", position), default))
 
     def slice(self, start: int = 0, stop: int | None = None) -> Coroutine[Any, Any, list[T]]:
-        """Return the items with ``start <= position < stop`` that exist."""
+        """Return a list of the existing items with ``start <= position < stop``.
+
+        Args:
+            start: The first position. Defaults to 0.
+            stop: The position after the last item. Defaults to the end of the log.
+        """
         stop = self.end if stop is None else min(self.end, _checked("stop", stop))
         return self._source.expect_await(self._slice(_checked("start", start), stop))
 
     def last(self, count: int) -> Coroutine[Any, Any, list[T]]:
-        """Return the last ``count`` items, or all if there are fewer; the oldest first."""
+        """Return a list of the newest items, with the oldest of them first.
+
+        Args:
+            count: The number of items. If the log has fewer, all are returned.
+        """
         return self._source.expect_await(self._last(_checked("count", count)))
 
     def __aiter__(self) -> AsyncIterator[T]:
@@ -165,14 +204,22 @@ class Log(Collection, Generic[T]):
         return _Items(self)
 
     def follow(self, after: int | str | None = None) -> AsyncIterator[tuple[Position, T]]:
-        """On a handle of ``Workers``: iterate over the committed items and their positions, and wait for new ones.
+        """Iterate over the committed items of a worker's log, and wait for new ones. Call it on a handle, as in
+        ``workers[key].turns.follow()``.
 
-        Each item comes once and in order, whatever happens to the worker, which is neither started nor kept awake.
+        Each item arrives once and in order, even across crashes and failovers. Following neither starts the worker nor
+        keeps it awake.
 
         Args:
-            after: the last position that the reader has seen, or its text. None or "": begin with the oldest item.
+            after: The last position that the reader has seen, or its text. With None, the default, or ``""``, the
+                iteration begins with the oldest item.
+        Returns:
+            An async iterator of pairs: a ``Position`` and its item.
         Raises:
-            BadPosition: at once. LogTrimmed, LogReplaced: during the iteration, which cannot continue without a gap.
+            BadPosition: ``after`` is not a valid position. This is raised immediately.
+            LogTrimmed: Unread items have been trimmed, so the iteration cannot continue without a gap.
+            LogReplaced: The log has been forgotten or restored, so the iteration cannot continue.
+            UsageError: The call is on the server's own ``self``.
         """
         raise UsageError(
             f"follow() is for readers outside of the server, whose own handler would wait forever: call it there on a "
@@ -180,9 +227,10 @@ class Log(Collection, Generic[T]):
         )
 
     def take_old_value(self) -> Any:
-        """In ``code_change``: return the list that an older version has saved under this name, and remove it.
+        """Remove and return the list that an older version of the class has saved under this attribute's name.
 
-        ``self.turns.extend(self.turns.take_old_value())`` moves it into the log. It is empty if there is none.
+        Use it in ``code_change``: ``self.turns.extend(self.turns.take_old_value())`` moves the list into the log. If no
+        list was saved, the result is empty.
         """
         return self._take_old_value([])
 

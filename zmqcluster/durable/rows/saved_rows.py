@@ -24,12 +24,23 @@ __all__ = ["SavedLog", "SavedTable", "saved_collections", "states"]
 
 
 async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]:
-    """Iterate over the saved states of a kind, by name: ``async for name, state in zc.states("donors")``.
+    """Iterate over the saved states of a durable class in key order, without waking any server.
 
-    A Log or a Table in a state is a read-only view, which loads its rows only when you read them.
+    A ``Log`` or ``Table`` in a state is a read-only view, which loads its rows only when you read them.
 
+    Example::
+
+        async for key, state in zc.states("accounts"):
+            print(key, state["balance"])
+
+    Args:
+        kind: The name that the class has as ``durable=``.
+        after: Only include keys that sort after this one. By default the iteration starts with the first key.
+    Returns:
+        An async iterator of pairs: a key, and the saved attributes as a dict.
     Raises:
-        ConfigError: this node has no store. OSError: the store is unreachable.
+        ConfigError: This node has no store.
+        OSError: The store is unreachable.
     """
     if not isinstance(kind, str):
         raise ConfigError(f"states() takes the name that a class has as durable=, not {kind!r}")

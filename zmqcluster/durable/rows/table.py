@@ -75,10 +75,20 @@ class _Bounds(NamedTuple):
 
 
 class Table(Collection, Generic[K, V]):
-    """A dict that is ordered by key, as an attribute of a durable server: ``orders: zc.Table[str, Order]``.
+    """A persistent dict that is ordered by key and can grow large. Declare it as an attribute of a durable server.
 
-    A key is a str, int, bytes, UUID, date or datetime, or a tuple of these. Writes are not awaited, and are committed
-    together with the other attributes. Reads are awaited, and return copies.
+    A key is a str, int, bytes, UUID, date or datetime, or a tuple of these. Write with ``table[key] = value`` and
+    ``del table[key]``. Writes are not awaited, and are committed together with the server's other attributes. Reads are
+    awaited, and return copies.
+
+    Example::
+
+        class Shop(zc.GenServer, durable="shops"):
+            stock: zc.Table[str, int]
+
+            @zc.call
+            async def restock(self, item: str, count: int) -> None:
+                self.stock[item] = await self.stock.get(item, 0) + count
     """
 
     __slots__ = ()
@@ -94,7 +104,11 @@ class Table(Collection, Generic[K, V]):
         self._put(self._source.head(self._name)[COLLECTION], encode_table_key(key), None, None)
 
     def update(self, entries: Mapping[K, V] | Iterable[tuple[K, V]]) -> None:
-        """Set each of ``entries``."""
+        """Set several entries, replacing the values of keys that already exist.
+
+        Args:
+            entries: A mapping, or an iterable of ``(key, value)`` pairs.
+        """
         for key, value in dict(entries).items():
             self[key] = value
 
@@ -112,50 +126,88 @@ class Table(Collection, Generic[K, V]):
     @overload
     def get(self, key: K, default: D) -> Coroutine[Any, Any, V | D]: ...
     def get(self, key: K, default: object = None) -> Coroutine[Any, Any, object]:
-        """Return the value of ``key``, or ``default``."""
+        """Return a copy of the value of a key.
+
+        Args:
+            key: The key to look up.
+            default: The result if the key is not in the table. Defaults to None.
+        """
         return self._source.expect_await(self._get(encode_table_key(key), default))
 
     def contains(self, key: K) -> Coroutine[Any, Any, bool]:
-        """Return whether ``key`` has a value."""
+        """Return whether a key is in the table.
+
+        Args:
+            key: The key to look up.
+        """
         return self._source.expect_await(self._contains(encode_table_key(key)))
 
     def count(self, *, prefix: Prefix | None = None) -> Coroutine[Any, Any, int]:
-        """Return the number of entries, or of those with ``prefix``. The store counts them, one by one."""
+        """Return the number of entries. The store counts them one by one, so the time grows with their number.
+
+        Args:
+            prefix: Only include keys that begin with this text, these bytes, or the elements of this tuple. By default
+                all keys are included.
+        """
         return self._source.expect_await(self._count(self._bounds(prefix, None, None)))
 
     def items(
         self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
     ) -> AsyncIterator[tuple[K, V]]:
-        """Iterate over the entries by key. Entries that are added meanwhile may be left out.
+        """Iterate over the ``(key, value)`` pairs with ``async for``, in key order. Entries that are added meanwhile
+        may be missed.
 
         Args:
-            prefix: only keys that begin with this text, these bytes, or the elements of this tuple.
-            start, stop: only keys with ``start <= key < stop``.
-            reverse: begin with the highest key.
+            prefix: Only include keys that begin with this text, these bytes, or the elements of this tuple. By default
+                all keys are included.
+            start: The lowest key to include. By default there is no lower bound.
+            stop: Only include keys below this one. By default there is no upper bound.
+            reverse: If True, begin with the highest key. Defaults to False.
         Raises:
-            UsageError: a prefix or a bound has another type than the keys.
+            UsageError: The prefix or a bound has a different type than the keys.
         """
         return _Entries(self, self._bounds(prefix, start, stop), reverse, self._item)
 
     def keys(
         self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
     ) -> AsyncIterator[K]:
-        """Iterate over the keys of ``items``."""
+        """Iterate over the keys with ``async for``, in order. Keys that are added meanwhile may be missed.
+
+        Args:
+            prefix: Only include keys that begin with this text, these bytes, or the elements of this tuple. By default
+                all keys are included.
+            start: The lowest key to include. By default there is no lower bound.
+            stop: Only include keys below this one. By default there is no upper bound.
+            reverse: If True, begin with the highest key. Defaults to False.
+        Raises:
+            UsageError: The prefix or a bound has a different type than the keys.
+        """
         return _Entries(self, self._bounds(prefix, start, stop), reverse, self._key)
 
     def values(
         self, *, prefix: Prefix | None = None, start: K | None = None, stop: K | None = None, reverse: bool = False
     ) -> AsyncIterator[V]:
-        """Iterate over the values of ``items``."""
+        """Iterate over the values with ``async for``, in key order. Entries that are added meanwhile may be missed.
+
+        Args:
+            prefix: Only include keys that begin with this text, these bytes, or the elements of this tuple. By default
+                all keys are included.
+            start: The lowest key to include. By default there is no lower bound.
+            stop: Only include keys below this one. By default there is no upper bound.
+            reverse: If True, begin with the highest key. Defaults to False.
+        Raises:
+            UsageError: The prefix or a bound has a different type than the keys.
+        """
         return _Entries(self, self._bounds(prefix, start, stop), reverse, self._decoded)
 
     def __aiter__(self) -> AsyncIterator[K]:
         return self.keys()
 
     def take_old_value(self) -> Any:
-        """In ``code_change``: return the dict that an older version has saved under this name, and remove it.
+        """Remove and return the dict that an older version of the class has saved under this attribute's name.
 
-        ``self.orders.update(self.orders.take_old_value())`` moves it into the table. It is empty if there is none.
+        Use it in ``code_change``: ``self.orders.update(self.orders.take_old_value())`` moves the dict into the table.
+        If no dict was saved, the result is empty.
         """
         return self._take_old_value({})
 

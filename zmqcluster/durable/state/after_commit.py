@@ -40,23 +40,27 @@ P = ParamSpec("P")
 
 
 def after_commit(function: Callable[P, object], /, *arguments: P.args, **keywords: P.kwargs) -> None:
-    """Call ``function(*arguments, **keywords)`` when the change of the running handler is committed.
+    """Call a function after the change of the current handler has been committed.
 
-    Unlike ``saved``, it also works in a call with ``once``, and in a message of ``on_commit`` or ``enqueue``. If the
-    change is discarded, the function is not called. It runs **at most once**: it is not retried if it raises, and it is
-    lost if the node dies or does not learn of the commit. Use a job for what must happen.
+    Unlike ``saved``, this also works in a call with ``once``, and in a message of ``on_commit`` or ``enqueue``. If the
+    change is discarded, the function is not called. The function runs **at most once**: it is not retried if it raises
+    an exception, and it is lost if the node dies or does not learn of the commit. Use a job for work that must happen.
 
-    The function may be async. It runs on the event loop in a process of its own, so pass it values, not ``self``; for
-    blocking code write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for it. A node
-    that stops gives it 5 s after the servers have stopped.
+    The function runs on the event loop, in a process of its own, so pass it values and not ``self``. For blocking code,
+    write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for the function. A node that
+    shuts down gives it 5 seconds after the servers have stopped.
 
     The functions of one server start in the order of its commits, and what they send or broadcast arrives in the order
-    in which they do so. A function that awaits something first may be overtaken by the next one.
+    of sending. A function that first awaits something may be overtaken by the next one.
 
+    Args:
+        function: A plain or async function.
+        *arguments: The positional arguments for the function.
+        **keywords: The keyword arguments for the function.
     Raises:
-        UsageError: the caller is not a handler of a durable server.
-        ConfigError: ``function`` cannot be called.
-        TooManyCallbacks: the node runs 50,000 already.
+        UsageError: The caller is not a handler of a durable server.
+        ConfigError: ``function`` is not callable.
+        TooManyCallbacks: The node is already running 50,000 such functions.
     """
     if not callable(function):
         if inspect.iscoroutine(function):

@@ -229,10 +229,13 @@ def own_state(function: str) -> SavedState:
 
 
 def own_key() -> str:
-    """Return the key of the running durable server: ``"aisha"`` in the worker that others call as ``donors["aisha"]``.
+    """Return the key of the current durable server: ``"aisha"`` in the worker that others call as ``donors["aisha"]``.
 
-    Its state is saved under this key. Outside of ``Workers`` it is the id of the child of a cluster supervisor, or the
-    name with which the server was started.
+    The server's state is saved under this key. For a server that is not part of ``Workers``, the key is its id in a
+    cluster supervisor, or the name with which it was started.
+
+    Raises:
+        UsageError: The caller is neither a durable server nor one of its jobs.
     """
     is_server = current_scheduler().server_of(current_pid()) is not None
     key: Key | None = None if is_server else dictionary().get(OWN_KEY)
@@ -240,12 +243,14 @@ def own_key() -> str:
 
 
 async def saved() -> None:
-    """Wait until the store has this server's state: its changes are committed, and no other instance has a later one.
+    """Wait until the current durable server's changes are committed, and confirm that no other instance has a newer
+    state.
 
-    Await it before a side effect, or a read that must not be stale. A stale instance exits here.
+    Await it before a side effect, or before a read that must not be stale. If this instance is stale, it exits during
+    the call.
 
     Raises:
-        UsageError: the method was called with ``once``, whose change is committed together with its reply. Use
+        UsageError: The method was called with ``once``, so its change must be committed together with its reply. Use
             ``after_commit`` there.
     """
     await own_state("saved()").save_now(current_scheduler().server_of(current_pid()))

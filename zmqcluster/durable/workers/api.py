@@ -50,17 +50,45 @@ CLASS_SETTINGS = (
 
 
 class Workers(HandleSource, Generic[S]):
-    """The workers of a durable server class, by key.
+    """Provides one durable server, called a worker, for each key. Each worker runs on one node of the cluster.
+
+    List this object among the children of a supervisor. ``workers[key]`` returns a handle to a worker, and a call or
+    cast on that handle starts the worker if it is not running.
+
+    On a handle, ``worker.method.once(key)(...)`` makes a call safe to retry, ``worker.method.enqueue(...)`` saves the
+    message in the database for later delivery, and ``worker.method.on_commit(...)`` sends the message together with the
+    commit of another worker.
+
+    Example::
+
+        class Account(zc.GenServer, durable="accounts"):
+            balance: int = 0
+
+            @zc.call
+            def deposit(self, amount: int) -> int:
+                self.balance += amount
+                return self.balance
+
+        accounts = zc.Workers(Account)
+        await zc.Supervisor.start_link([accounts])
+        assert await accounts["ada"].deposit(5) == 5
 
     Args:
-        server: the class. It is started without arguments, because a worker may start at any time, on any node.
-        start: keys whose workers start without a call, such as ``["nightly"]`` for a schedule that ``init`` sets.
-            They never sleep, and start again after they have stopped or were forgotten.
-        shards: for very many workers, the number of groups in which they are placed, such as 1024. A node then knows
-            only its own workers. ``names`` and ``supervisor`` list the shards.
-        max_awake: how many workers each node keeps in memory. Above it, those that have been idle longest sleep.
-        supervisor: their supervisor, if it needs options: ``ClusterSupervisor("donors", redistribute=True)``.
-        options: passed to ``ClusterSupervisor.ensure``, such as ``shutdown_s``. Set ``sleep_after_s`` on the class.
+        server: The durable ``GenServer`` class. Its ``init`` gets no arguments, because a worker may start at any time,
+            on any node. To let idle workers sleep, set ``sleep_after_s`` on this class.
+        start: Keys whose workers start without a call, such as ``["nightly"]`` for a schedule that ``init`` sets. These
+            workers never sleep, and start again after they have stopped or were forgotten. Defaults to none.
+        shards: For very many workers, the number of groups in which they are placed, such as 1024. A node then knows
+            only its own workers, and the attributes ``names`` and ``supervisor`` list shards. By default each worker is
+            placed separately.
+        max_awake: Maximum number of workers that each node keeps in memory. Beyond that, the workers that have been
+            idle longest go to sleep. By default there is no limit.
+        supervisor: The supervisor of the workers, if it needs options, as in
+            ``ClusterSupervisor("donors", redistribute=True)``. By default one is created.
+        **options: ``restart``, ``shutdown_s``, ``max_restarts``, ``max_seconds`` and ``timeout_s``, as for
+            ``ClusterSupervisor.ensure``.
+    Raises:
+        ConfigError: The class is not durable, its ``init`` requires arguments, or an option is invalid.
     """
 
     def __init__(
@@ -100,6 +128,8 @@ class Workers(HandleSource, Generic[S]):
         super().__init__(handle_template(self._starter))
 
     def child_spec(self) -> ChildSpec:
+        """Return the ``ChildSpec`` with which a supervisor starts this object. Supervisors call this method themselves.
+        """
         waker = ChildSpec("WakerServer", WakerServer, (self._starter, WOKEN_MAX), name=PREFIX + self.names.scope)
         replica = self.supervisor.child_spec(revives=True)
         replica = replace(replica, server=LayoutServer, args=(*replica.args, self.names.scope))
@@ -111,7 +141,7 @@ class Workers(HandleSource, Generic[S]):
         return self._spec(children)
 
     def client_spec(self) -> ChildSpec:
-        """Return the child spec for the node of ``zc.client``, which needs only the names of the workers."""
+        """Return the ``ChildSpec`` for the node of ``zc.client``, which calls workers but does not run any."""
         return self._spec([self.names])
 
     def _spec(self, children: list[Any]) -> ChildSpec:
@@ -137,28 +167,41 @@ class Workers(HandleSource, Generic[S]):
         )
 
     async def start(self, key: str) -> None:
-        """Start the worker unless it is running. Raises the same errors as ``ClusterSupervisor.ensure``."""
+        """Start a worker unless it is already running. Raises the same errors as ``ClusterSupervisor.ensure``.
+
+        Args:
+            key: The key of the worker.
+        """
         await self._starter.start(key)
 
     async def start_many(self, keys: Iterable[str]) -> None:
-        """Start these workers unless they are running. Raises the same errors as ``ClusterSupervisor.start_many``."""
+        """Start several workers unless they are already running. Raises the same errors as
+        ``ClusterSupervisor.start_many``.
+
+        Args:
+            keys: The keys of the workers.
+        """
         await self._starter.start_many(keys)
 
     def jobs(
         self, *, status: str | None = None, method: str | None = None, signal: str | None = None
     ) -> AsyncIterator[tuple[str, JobInfo]]:
-        """Iterate over the unfinished and failed jobs of the whole cluster, each after its key. It wakes no worker.
+        """Iterate over the unfinished and failed jobs of these workers in the whole cluster, without waking any worker.
 
-        On a node with a store that includes the jobs whose start is still a stored message.
-        A long loop is no snapshot: a job whose status changes meanwhile may be missed, or appear twice.
+        On a node with a store, the result includes jobs whose start is still a stored message. The iteration is not a
+        snapshot: a job whose status changes meanwhile may be missed, or appear twice.
 
         Args:
-            status: as in ``JobInfo``. "held" stands for "waiting".
-            method: the name of a job, which the class need not have any more.
-            signal: a name for which the job waits.
+            status: Only list jobs with this ``JobInfo.status``. ``"held"`` is another name for ``"waiting"``. By
+                default jobs of any status are listed.
+            method: Only list jobs of the method with this name. The class need not have that method any more.
+            signal: Only list jobs that wait for the signal with this name.
+        Returns:
+            An async iterator of pairs: the key of a worker, and the ``JobInfo`` of one of its jobs.
         Raises:
-            UsageError: there is no such status. OSError: the store is unreachable.
-            IndexNotReady: this node has no store, and reaches no host.
+            UsageError: There is no such status.
+            OSError: The store is unreachable.
+            IndexNotReady: This node has no store, and cannot reach a node that hosts the workers.
         """
         wanted = JobFilter.of(status, method, signal)
         job = None if method is None else getattr(self.server, method, None)

@@ -75,18 +75,29 @@ class DiscoveryOptions(TypedDict, total=False):
 
 
 class Discovery(ABC):
-    """Finds nodes and keeps this one connected to them. Write ``find``, and pass an object in ``topologies=[...]``.
+    """The base class of topologies that poll for nodes, and keep this node connected to them.
+
+    To write your own, override ``find``, and pass an instance in the node's ``topologies``.
+
+    Example::
+
+        class FromInventory(zc.Discovery):
+            async def find(self) -> list[str]:
+                return [f"shop@{host}" for host in await list_hosts()]
 
     Args:
-        label: names it in logs and telemetry; by default its class.
-        interval_s: seconds between two calls of ``find``.
-        prune_after: disconnect a node found earlier, once this many consecutive results lack it. A result
-            without any other node does not count. By default no node is disconnected: a result may be incomplete.
-        connect: replaces ``Node.connect``; it takes a name and returns whether the node is connected.
-        disconnect: replaces ``Node.disconnect``.
-        list_nodes: replaces ``Node.nodes``; it returns the names of the connected nodes.
+        **options: The following keyword arguments.
+        label: The topology's name in logs and telemetry. Defaults to the name of its class.
+        interval_s: Time between two calls of ``find``, in seconds. Defaults to 5, but a subclass may have its own
+            default.
+        prune_after: Disconnect a node that was found earlier, once this many consecutive results lack it. A result
+            without any other node does not count. By default no node is disconnected, because a result may be
+            incomplete.
+        connect: A replacement for ``Node.connect``. It gets a node's name, and returns whether that node is connected.
+        disconnect: A replacement for ``Node.disconnect``.
+        list_nodes: A replacement for ``Node.nodes``. It returns the names of the connected nodes.
     Raises:
-        ConfigError: there is no such option, or its value is wrong.
+        ConfigError: An option is unknown or invalid.
     """
 
     any_port = False  # whether a node without a port in its name may use any free one, because others find out which
@@ -149,27 +160,37 @@ class Discovery(ABC):
 
     @abstractmethod
     async def find(self) -> Collection[Address | str]:
-        """Return all nodes, as names or with their addresses; this node may be among them.
+        """Override this method to return all nodes of the cluster, as names or with their addresses. The result may
+        include this node.
 
-        It may raise, take long, or miss nodes: that closes no connection.
+        The method may be slow, raise an exception, or miss nodes. None of that closes a connection.
         """
 
     async def announce(self, host: Host) -> None:  # noqa: B027  most need neither
-        """Let other nodes find ``host``. Called once, before the first ``find``.
+        """Override this method to make this node discoverable. It is called once, before the first ``find``.
 
+        Args:
+            host: This node, with its ``name``, ``incarnation`` and ``endpoints``.
         Raises:
-            NameInUse: another node has its name. The start of the node fails.
+            NameInUse: Another node has this name. The node then fails to start.
         """
 
     async def withdraw(self) -> None:  # noqa: B027
-        """Undo ``announce``. Idempotent, also without an ``announce`` before."""
+        """Override this method to undo ``announce``. It must be safe to call repeatedly, and without an earlier
+        ``announce``.
+        """
 
     async def wait(self) -> None:
-        """Return when ``find`` may find something else; by default after ``interval_s``."""
+        """Wait until the next call of ``find`` is due. By default this sleeps for ``interval_s``."""
         await asyncio.sleep(self.interval_s)
 
     async def wait_for(self, news: asyncio.Event) -> None:
-        """Return when ``news`` is set, or after about ``interval_s``: a ``wait`` for event-driven topologies."""
+        """Wait until an event is set, or for about ``interval_s``. A topology that learns of changes can call this from
+        its ``wait``.
+
+        Args:
+            news: The ``asyncio.Event`` that the topology sets after a change.
+        """
         try:
             async with asyncio.timeout(self.interval_s * (0.8 + 0.4 * self._random.random())):
                 await news.wait()
@@ -187,10 +208,13 @@ class Discovery(ABC):
     # --- called by the node
 
     async def start(self, node: ConnectingNode) -> None:
-        """Announce the node, and begin to look for others. Returns before any is found.
+        """Announce this node, and start looking for other nodes. The node calls this method, which returns before any
+        node is found.
 
+        Args:
+            node: This node.
         Raises:
-            NameInUse: another node has its name.
+            NameInUse: Another node has this name.
         """
         await self.announce(node)
         self._node = node
@@ -199,7 +223,9 @@ class Discovery(ABC):
         self._poller = asyncio.get_running_loop().create_task(self._poll())
 
     async def stop(self) -> None:
-        """Stop looking for nodes, and withdraw. Connections remain. Idempotent."""
+        """Stop looking for nodes, and call ``withdraw``. Existing connections remain. Calling this method again has no
+        effect.
+        """
         if self._unwatch:
             self._unwatch()
         tasks = [*self._connecting.values(), *([self._poller] if self._poller else [])]
@@ -210,13 +236,21 @@ class Discovery(ABC):
         await self.withdraw()
 
     def knows(self, node: str) -> bool:
-        """Return whether the last answer had ``node``."""
+        """Return whether the last result of ``find`` included a node.
+
+        Args:
+            node: The name of the node.
+        """
         return self._known_address(node) is not None
 
     def unreached(self, connected: Set[str]) -> set[str]:
-        """Return the other nodes of the last answer that are not connected.
+        """Return the names of the other nodes in the last result of ``find`` that are not connected.
 
-        Behind a partition a topology may find nobody. Its label then stands for the nodes that it cannot name.
+        During a network partition a topology may find no node at all. The result is then the topology's label, which
+        stands for the nodes that it cannot name.
+
+        Args:
+            connected: The names of the connected nodes.
         """
         if not connected and self._may_miss_nodes and self.nobody():
             return {self.label}

@@ -74,15 +74,18 @@ class _Records(Discovery):
 
 
 class DNS(_Records):
-    """Connects to the nodes at the addresses of a name in DNS: ``shop@10.0.0.5``, ``shop@[fd00::5]``.
+    """Discovers nodes from the A and AAAA records of a DNS name. The nodes have names such as ``shop@10.0.0.5`` or
+    ``shop@[fd00::5]``.
 
-    On dual-stack hosts name all nodes after their IPv4, or all after their IPv6 addresses.
+    On dual-stack hosts, name all nodes after their IPv4 addresses, or all after their IPv6 addresses.
 
     Args:
-        query: the name; the search list of /etc/resolv.conf completes it, unless it ends with a dot.
-        node_basename: the part of the node names before the ``@``.
-        port: the port in the node names; None if they have none.
-        resolver: a ``dns.asyncresolver.Resolver``, with other name servers than those of this host.
+        query: The DNS name. Unless it ends with a dot, the search list in /etc/resolv.conf completes it.
+        node_basename: The part of the nodes' names before the ``@``.
+        port: The port in the nodes' names. The default, None, is for names without a port.
+        resolver: A ``dns.asyncresolver.Resolver``, in order to use other name servers than those of this host.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
+
     Source: libcluster's DNSPoll strategy.
     """
 
@@ -93,17 +96,32 @@ class DNS(_Records):
 
 
 class DNSSRV(_Records):
-    """Connects to the nodes at the targets of a name's SRV records, ``shop@db1.internal``. Takes what DNS takes."""
+    """Discovers nodes from the SRV records of a DNS name. The nodes are named after the records' targets, as in
+    ``shop@db1.internal``.
+
+    Args:
+        query: The DNS name. Unless it ends with a dot, the search list in /etc/resolv.conf completes it.
+        node_basename: The part of the nodes' names before the ``@``.
+        port: The port in the nodes' names. The default, None, is for names without a port.
+        resolver: A ``dns.asyncresolver.Resolver``, in order to use other name servers than those of this host.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
+    """
 
     record_types = ("SRV",)
 
 
 class KubernetesDNS(DNS):
-    """Connects to the pods behind a headless service: ``shop@10.1.2.3``.
+    """Discovers the pods behind a headless Kubernetes service through DNS. The nodes have names such as
+    ``shop@10.1.2.3``.
 
     Args:
-        service: its name, as the pods resolve it: ``shop-nodes``, or ``shop-nodes.prod`` from another namespace.
-        application_name: the part of the node names before the ``@``.
+        service: The service's name as the pods resolve it, such as ``shop-nodes``, or ``shop-nodes.prod`` from another
+            namespace.
+        application_name: The part of the nodes' names before the ``@``.
+        port: The port in the nodes' names. The default, None, is for names without a port.
+        resolver: A ``dns.asyncresolver.Resolver``, in order to use other name servers than those of this host.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
+
     Source: libcluster's Kubernetes.DNS strategy.
     """
 
@@ -120,13 +138,19 @@ class KubernetesDNS(DNS):
 
 
 class KubernetesDNSSRV(DNSSRV):
-    """Connects to the pods of a StatefulSet by their names: ``shop@shop-0.shop-nodes.prod.svc.cluster.local``.
+    """Discovers the pods of a Kubernetes StatefulSet through SRV records. The nodes have names such as
+    ``shop@shop-0.shop-nodes.prod.svc.cluster.local``.
 
     Args:
-        service: the headless service of the StatefulSet.
-        namespace: the namespace of the service.
-        application_name: the part of the node names before the ``@``.
-        cluster_domain: by default the variable CLUSTER_DOMAIN, else ``cluster.local``.
+        service: The name of the StatefulSet's headless service.
+        namespace: The namespace of the service.
+        application_name: The part of the nodes' names before the ``@``.
+        cluster_domain: The DNS domain of the Kubernetes cluster. Defaults to the environment variable
+            ``CLUSTER_DOMAIN``, or else ``cluster.local``.
+        port: The port in the nodes' names. The default, None, is for names without a port.
+        resolver: A ``dns.asyncresolver.Resolver``, in order to use other name servers than those of this host.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
+
     Source: libcluster's Kubernetes.DNSSRV strategy.
     """
 

@@ -30,9 +30,12 @@ ANSWER_S = 2.0
 
 
 class EtcdDiscovery(Discovery):
-    """Connects to the nodes that use the same etcd and prefix: ``EtcdDiscovery(Etcd(["http://10.0.0.1:2379", ...]))``.
+    """Discovers the nodes that use the same etcd cluster and prefix. While etcd is unreachable, existing connections
+    remain.
 
-    An Etcd without further settings may be given as its endpoints. While no etcd answers, all connections remain.
+    Args:
+        etcd: An ``Etcd``, or just its endpoints, such as ``["http://10.0.0.1:2379"]``.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
     """
 
     interval_s = 2.0

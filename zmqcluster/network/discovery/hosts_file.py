@@ -28,9 +28,13 @@ log = logging.getLogger("zmqcluster.discovery")
 
 
 class HostsFile(Discovery):
-    """Connects to the nodes that a file names, one per line. ``#`` begins a comment. It is read again every 2 s.
+    """Connects to the nodes that are listed in a file, which is read again every 2 seconds.
 
-    A line that is not a node name is skipped, and logged once. Without the file, connections remain as they are.
+    A line that is not a node name is skipped, and logged once. While the file is missing, existing connections remain.
+
+    Args:
+        path: The file. It has one node name on each line, and ``#`` begins a comment.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
 
     Source: libcluster's ErlangHosts strategy, which reads ``.hosts.erlang`` once.
     """

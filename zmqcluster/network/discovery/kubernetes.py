@@ -91,21 +91,29 @@ class _Transport:
 
 
 class Kubernetes(Discovery):
-    """Connects to the pods that a label selector selects: ``shop@10.1.2.3``. Terminating pods are left out.
+    """Discovers pods through the Kubernetes API, by a label selector. The nodes have names such as ``shop@10.1.2.3``.
+    Terminating pods are left out.
 
     Args:
-        selector: as for ``kubectl get -l``. It selects endpoint slices, which have the labels of their service, and
-            ``kubernetes.io/service-name``; or pods.
-        node_basename: the part of the node names before the ``@``.
-        lookup: "endpoints" finds the pods that are ready, or all pods of a service with publishNotReadyAddresses;
-            "pods" finds all that have an address.
-        naming: what follows the ``@``: "ip", the address; "dns", ``10-1-2-3.prod.pod.cluster.local``; or "hostname",
+        selector: A label selector, as for ``kubectl get -l``. Depending on ``lookup``, it selects pods or endpoint
+            slices. An endpoint slice has the labels of its service, and ``kubernetes.io/service-name``.
+        node_basename: The part of the nodes' names before the ``@``.
+        lookup: ``"endpoints"``, the default, finds the pods that are ready, or all pods of a service with
+            ``publishNotReadyAddresses``. ``"pods"`` finds all pods that have an address.
+        naming: What follows the ``@`` in the nodes' names. ``"ip"``, the default, is the pod's address. ``"dns"`` is a
+            name such as ``10-1-2-3.prod.pod.cluster.local``. ``"hostname"`` is a name such as
             ``shop-0.shop-nodes.prod.svc.cluster.local``, for the pods of a StatefulSet.
-        port: the port in the node names; None if they have none.
-        namespace: the namespace of the pods; by default that of this pod.
-        cluster_domain: by default the variable CLUSTER_DOMAIN, else ``cluster.local``.
-        server: URL of the API server; by default that of the cluster in which this pod runs.
-        service_account: the folder with ``token``, ``ca.crt`` and ``namespace``.
+        port: The port in the nodes' names. The default, None, is for names without a port.
+        namespace: The namespace of the pods. Defaults to this pod's namespace.
+        cluster_domain: The DNS domain of the Kubernetes cluster. Defaults to the environment variable
+            ``CLUSTER_DOMAIN``, or else ``cluster.local``.
+        server: The https URL of the API server. Defaults to the server of the cluster in which this pod runs.
+        service_account: The folder with the files ``token``, ``ca.crt`` and ``namespace``. Defaults to the folder that
+            Kubernetes mounts.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
+    Raises:
+        ConfigError: An argument is invalid.
+
     Source: libcluster's Kubernetes strategy.
     """
 

@@ -32,12 +32,18 @@ STRANGERS_MAX = 3  # that one message lists
 
 
 class Local(Discovery):
-    """Connects to the nodes of this host and user. A node without a port in its name listens on any free one.
+    """Discovers the nodes that the same user runs on this host, through files in a run directory. A node without a port
+    in its name listens on any free port.
+
+    Example::
+
+        zc.run(main, name="shop@127.0.0.1", topologies=[zc.Local()])
 
     Args:
-        run_dir: the run directory, instead of the user's.
+        run_dir: The directory in which the nodes announce themselves. Defaults to the user's run directory.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
     Raises:
-        ConfigError: the directory can't be used.
+        ConfigError: The directory cannot be used.
     """
 
     any_port = True

@@ -63,18 +63,25 @@ class _Heard:
 
 
 class Multicast(Discovery):
-    """Connects to the nodes of the same network that use it too. They need the same cookie.
+    """Discovers the nodes on the local network through UDP multicast. All nodes must use this topology, and have the
+    same cookie.
 
-    A Bus with this topology and a cookie listens at free ports of the interface, so it needs no address in its name.
+    A Bus with this topology and a cookie listens on free ports of the network interface, so it needs no address in its
+    name.
 
     Args:
-        port: the UDP port, the same on all nodes.
-        multicast_addr: the group, of IPv4 or IPv6.
-        multicast_ttl: how many routers a datagram passes, plus one.
-        interface: a name such as ``eth0``, or for IPv4 an address of this host. By default the one with the IPv4
-            address in the node's name; if there is none, the system chooses.
-        broadcast: send to all hosts of the network instead of a group, where switches drop multicast.
-        secret: text, bytes or a Keyring that signs the datagrams, instead of the node's cookie.
+        port: The UDP port, which must be the same on all nodes. Defaults to 45892.
+        multicast_addr: The IPv4 or IPv6 address of the multicast group. Defaults to 233.252.1.32.
+        multicast_ttl: The number of routers that a datagram may pass, plus one. Defaults to 1.
+        interface: The name of a network interface, such as ``eth0``, or an IPv4 address of this host. Defaults to the
+            interface with the IPv4 address in the node's name. If there is none, the system chooses.
+        broadcast: If True, send to all hosts of the network instead of a group, for switches that drop multicast.
+            Defaults to False.
+        secret: A string, bytes or a ``Keyring`` that signs the datagrams. Defaults to the node's cookie.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
+    Raises:
+        ConfigError: An argument is invalid.
+
     Source: libcluster's Gossip strategy.
     """
 

@@ -14,12 +14,19 @@ __all__ = ["Static"]
 
 
 class Static(Discovery):
-    """Connects to the nodes of a list, and retries for as long as one is missing.
+    """Connects to a fixed list of nodes, and keeps retrying while any of them is missing.
 
-    All nodes of a cluster can have the same list, because a node skips its own name. The list may be empty.
+    Example::
 
+        zc.run(main, name="a@10.0.0.1", topologies=[zc.Static(["a@10.0.0.1", "b@10.0.0.2"])])
+
+    Args:
+        names: The names of the nodes. All nodes can use the same list, because a node skips its own name. The list may
+            be empty.
+        **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
     Raises:
-        ConfigError: a name is malformed.
+        ConfigError: A name is malformed.
+
     Source: libcluster's Epmd strategy, which by default tries once.
     """
 

@@ -12,18 +12,24 @@ __all__ = ["Etcd"]
 
 
 class Etcd:
-    """An etcd v3 cluster. It needs the extra ``zmqcluster[etcd]``.
+    """The address and credentials of an etcd v3 cluster, for ``StrongRegistry`` and ``EtcdDiscovery``. Requires the
+    extra ``zmqcluster[etcd]``.
 
-        Etcd(["https://etcd-0:2379", "https://etcd-1:2379", "https://etcd-2:2379"], user="app", password=secret)
+    Example::
+
+        zc.Etcd(["https://etcd-0:2379", "https://etcd-1:2379", "https://etcd-2:2379"], user="app", password=secret)
 
     Args:
-        endpoints: the URLs of its members, as a list or as one string with commas. The default scheme is http.
-        prefix: the prefix of all keys. Clusters that share an etcd need different ones.
-        user: the user name, if etcd requires a login.
-        ssl: a context for https, if etcd's certificate is not signed by an authority that the host trusts, or if etcd
-            requires a client certificate.
+        endpoints: The URLs of the etcd members, as a list or as one comma-separated string. The default scheme is http.
+        prefix: The prefix of all keys. Clusters that share an etcd need different prefixes. Defaults to
+            ``"zmqcluster/"``.
+        user: The user name, if etcd requires a login.
+        password: The password of that user.
+        ssl: An ``SSLContext`` for https. It is needed if the host does not trust the authority that signed etcd's
+            certificate, or if etcd requires a client certificate.
     Raises:
-        ConfigError: an endpoint is not a URL with a port, or none is given; or the extra is not installed.
+        ConfigError: No endpoint is given, an endpoint is not a URL with a port, only one of ``user`` and ``password``
+            is given, or the extra is not installed.
     """
 
     __slots__ = ("endpoints", "password", "prefix", "ssl", "user")

@@ -19,7 +19,13 @@ NodeType = Literal["visible", "hidden"]
 @message(tag="node.up")
 @frozen
 class NodeUp:
-    """A session with ``node`` began; ``nodes()`` or ``nodes("hidden")`` already lists it."""
+    """The message of ``monitor_nodes`` that a node has connected. ``nodes()`` or ``nodes("hidden")`` already lists that
+    node.
+
+    Attributes:
+        node: The name of the node.
+        node_type: ``"visible"`` or ``"hidden"``.
+    """
 
     node: str
     node_type: NodeType = "visible"
@@ -28,7 +34,14 @@ class NodeUp:
 @message(tag="node.down")
 @frozen
 class NodeDown:
-    """The session with ``node`` ended; ``nodes()`` no longer lists it. docs/operation/nodes.md has the reasons."""
+    """The message of ``monitor_nodes`` and ``monitor_node`` that a node has disconnected. ``nodes()`` no longer lists
+    that node.
+
+    Attributes:
+        node: The name of the node.
+        reason: Why the connection ended, such as ``"left"``. docs/operation/nodes.md lists the reasons.
+        node_type: ``"visible"`` or ``"hidden"``.
+    """
 
     node: str
     reason: str
@@ -38,7 +51,13 @@ class NodeDown:
 @message(tag="node.gossip")
 @frozen
 class Gossip:
-    """``node`` published ``message`` under ``topic``. Earlier messages may be lost."""
+    """A best-effort message that another node has sent with ``Node.publish``. Earlier messages may have been lost.
+
+    Attributes:
+        node: The name of the sending node.
+        topic: The topic.
+        message: The value that was published.
+    """
 
     node: str
     topic: str

@@ -28,7 +28,10 @@ RESTING_TICK_MS_MAX = 1_000  # tools count a node as stalled if its loop has not
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """The intervals of a node; by default ``Timing.lan()``.
+    """The heartbeat intervals and timeouts of a node, in milliseconds. Pass it as ``timing``, the same on all nodes.
+
+    Most programs use a preset: ``Timing.lan()``, which is the default, ``Timing.local()`` or ``Timing.wan()``.
+    ``Timing.of`` derives all values from three numbers, by the formulas below.
 
     Attributes:
         beat_ms: the interval between heartbeats, which a native thread sends.
@@ -108,7 +111,14 @@ class Timing:
 
     @classmethod
     def of(cls, beat_ms: int, *, beats_lost: int, delay_ms: int) -> Timing:
-        """Derive all intervals from that of heartbeats, the number of them that may be lost, and the longest delay."""
+        """Return a ``Timing`` whose intervals are all derived from three numbers. A node is down after
+        ``beats_lost * beat_ms + delay_ms`` of silence.
+
+        Args:
+            beat_ms: The interval between heartbeats, in milliseconds.
+            beats_lost: The number of consecutive heartbeats that may be lost.
+            delay_ms: The longest delay of a message in the network, in milliseconds.
+        """
         silence_ms = beats_lost * beat_ms + delay_ms
         round_trip_ms = max(delay_ms // 2, ROUND_TRIP_MS_MIN)
         return cls(
@@ -128,17 +138,17 @@ class Timing:
 
     @classmethod
     def local(cls) -> Timing:
-        """Nodes of one host: down after 0.6 s of silence."""
+        """Return the preset for nodes on one host. A node is down after 0.6 seconds of silence."""
         return cls.of(100, beats_lost=5, delay_ms=100)
 
     @classmethod
     def lan(cls) -> Timing:
-        """One data centre: down after 2 s."""
+        """Return the default preset, for nodes in one data centre. A node is down after 2 seconds of silence."""
         return cls.of(250, beats_lost=7, delay_ms=250)
 
     @classmethod
     def wan(cls) -> Timing:
-        """Several regions: down after 10 s."""
+        """Return the preset for nodes in several regions. A node is down after 10 seconds of silence."""
         return cls.of(1_000, beats_lost=8, delay_ms=2_000)
 
     @property

@@ -18,9 +18,12 @@ __all__ = ["Alarm", "Undelivered"]
 @message(tag="durable.alarm")
 @frozen
 class Alarm:
-    """Message to a server: its alarm ``name`` rings. ``at_ms`` is the Unix time for which it was set.
+    """The message that a durable server's ``handle_info`` receives when an alarm of ``set_alarm`` rings.
 
-    ``attempt`` starts at 1 and grows each time that the handler raises. Comparisons ignore it.
+    Attributes:
+        name: The name of the alarm.
+        at_ms: The time for which the alarm was set, as Unix time in milliseconds.
+        attempt: Starts at 1, and increases each time that the handler raises an exception. Comparisons ignore it.
     """
 
     name: str
@@ -30,10 +33,18 @@ class Alarm:
 
 @frozen
 class Undelivered:
-    """Argument of ``handle_undelivered``: a message that was sent with ``on_commit`` has had no effect, and never will.
+    """Describes a message of ``on_commit`` that has had no effect, and never will. The sender's ``handle_undelivered``
+    receives it.
 
-    The worker with the key ``receiver`` and the durable name ``kind`` has refused it, or has failed at every attempt.
-    ``error`` is a copy of the last error, as a caller on another node would get it.
+    The receiving worker has refused the message, or has failed at every attempt to handle it.
+
+    Attributes:
+        kind: The ``durable=`` name of the receiver's class.
+        receiver: The key of the receiving worker.
+        method: The name of the method to which the message was sent.
+        arguments: The positional arguments of the message.
+        keywords: The keyword arguments of the message.
+        error: A copy of the last error, as a caller on another node would get it.
     """
 
     kind: str

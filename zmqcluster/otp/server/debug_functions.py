@@ -36,7 +36,13 @@ _trace = logging.getLogger("zmqcluster.trace")
 @message(tag="zmqcluster.otp.debug:Event")
 @frozen
 class Event:
-    """``in``: a message is about to be handled. ``out``: its handler has returned ``value``."""
+    """An event in a server, as passed to debug functions and returned by ``sys.get_log``.
+
+    Attributes:
+        direction: ``"in"`` when a message is about to be handled, and ``"out"`` when its handler has returned.
+        message: The message.
+        value: For ``"out"``, the result of the handler.
+    """
 
     direction: str
     message: Any
@@ -99,7 +105,14 @@ class DebugFunctions:
 @message(tag="zmqcluster.otp.debug:Statistics")
 @frozen
 class Statistics:
-    """Messages of a server since ``sys.statistics`` turned the counting on; see ``sys.get_statistics``."""
+    """The message counts of a server, as returned by ``sys.get_statistics``.
+
+    Attributes:
+        started_s: When counting began, in seconds on the clock of the server's event loop.
+        now_s: When the counts were read, on the same clock.
+        messages_in: The number of messages that the server has received.
+        messages_out: The number of replies that the server has sent.
+    """
 
     started_s: float
     now_s: float

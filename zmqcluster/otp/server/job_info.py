@@ -33,20 +33,31 @@ class StepInfo:
 
 @dataclass(frozen=True, slots=True)
 class JobInfo:
-    """A job. Times are Unix times in ms.
+    """Describes one job, as listed by ``Workers.jobs`` or passed to ``handle_job_ended``. Times are Unix times in
+    milliseconds.
 
     Attributes:
-        name: that of its method; for a Django task, the path of its function.
-        status: "running"; "sleeping" in ``zc.sleep``; "suspended" in ``zc.wait``; "retrying" a step; "interrupted" by a
-            loss or a shutdown; "waiting" for a release that can run it, and ``problem`` says why; "failed"; or,
-            for ``handle_job_ended``, "cancelled". While its start is a stored message it is "pending", "delayed" or
-            "parked". Only the command ``jobs`` shows "done" and "discarded".
-        wake_ms: when its next attempt or try is due; None while it runs, and without such a time.
-        signals: the names for which it waits. ``limits`` are those for which it is "suspended" too.
-        step: the one that is retried or has failed the job, which has failed ``tries`` times.
-        error_type, error: the class and the text of the last exception of that step, or of the job.
-        earlier_errors: the time, the class and the text of its failures before a ``retry``.
-        steps: the finished ones, only in a listing that is read from the store.
+        id: The id that ``start`` returned.
+        name: The name of the job's method. For a Django task, the path of its function.
+        status: ``"running"``, ``"sleeping"`` in ``zc.sleep``, ``"suspended"`` in ``zc.wait`` or for a limit,
+            ``"retrying"`` a step, ``"interrupted"`` by a crash or a shutdown, ``"waiting"`` for a release that can run
+            the job, or ``"failed"``. ``handle_job_ended`` can also get ``"cancelled"``. While the job's start is still
+            a stored message, the status is ``"pending"``, ``"delayed"`` or ``"parked"``. Only the command
+            ``zmqcluster jobs`` shows ``"done"`` and ``"discarded"``.
+        attempt: Starts at 1, and increases each time that the job resumes.
+        started_ms: When the job was started.
+        wake_ms: When the job resumes or retries next. None while it runs, or if no such time is set.
+        problem: For the status ``"waiting"``, why this release cannot run the job.
+        steps: The finished steps. Only listings that are read from the store include them.
+        signals: The names of the signals for which the job waits.
+        step: The name of the step that is being retried, or that has failed the job.
+        tries: The number of failed attempts of that step.
+        error_type: The class name of the last exception of that step, or of the job.
+        error: The text of that exception.
+        failed_ms: When the job failed. None if it has not failed.
+        earlier_errors: The time, exception class and text of each failure of the job before it was retried with
+            ``retry``.
+        limits: The names of the limits for whose permits the job waits.
     """
 
     id: str

@@ -40,7 +40,17 @@ __all__ = ["SYSTEM_CALLS", "Status"]
 @message(tag="zmqcluster.otp.system_calls:Status")
 @frozen
 class Status:
-    """Result of ``sys.get_status``; ``state`` is what ``format_status`` returned."""
+    """Describes a server, as returned by ``sys.get_status``.
+
+    Attributes:
+        pid: The server's process.
+        server: The name of the server's class.
+        status: ``"running"`` or ``"suspended"``.
+        parent: The process that started the server with a link, or None.
+        names: The server's local names.
+        debug: The ids of the installed debug functions.
+        state: The result of the server's ``format_status``.
+    """
 
     pid: Pid
     server: str

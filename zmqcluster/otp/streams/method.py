@@ -163,13 +163,16 @@ def stream(function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> Stre
 @overload
 def stream(*, raises: Raises = ()) -> _Decorator: ...
 def stream(function: Any = None, /, *, raises: Raises = ()) -> Any:
-    """Make an async generator a method that is read with ``async for item in server.method(...)``, on any node.
+    """Decorate an async generator as a streaming method of a server. Callers on any node read it with
+    ``async for item in server.method(...)``.
 
-    The generator runs beside its server, which keeps handling messages, and ends when its reader does. In it, ``self``
-    has the server's attributes, and calls and casts on ``self`` go to the server. It cannot change durable state.
+    The generator runs concurrently with its server, which keeps handling messages, and it ends when its reader does. In
+    the generator, ``self`` has the server's attributes, and calls and casts on ``self`` go to the server. The generator
+    cannot change durable state.
 
     Args:
-        raises: the exception class, or tuple of classes, that the reader gets as they are. Any other exception is
-            logged as a crash, and the reader gets ServerExited. The server keeps running in both cases.
+        function: The async generator. Omit it in order to pass options, as in ``@zc.stream(raises=KeyError)``.
+        raises: An exception class, or a tuple of them, that reaches the reader unchanged. Any other exception is logged
+            as a crash, and the reader gets ``ServerExited``. The server keeps running in both cases. Defaults to none.
     """
     return partial(StreamMethod, raises=raises) if function is None else StreamMethod(function, raises)

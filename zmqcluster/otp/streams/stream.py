@@ -14,10 +14,10 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Stream(AsyncIterator[T_co]):
-    """The items of one run of a ``@stream`` method.
+    """An async iterator over the items of one call of a ``@stream`` method.
 
-    The generator is stopped when this object is closed or no longer referenced, when a read is cancelled or times
-    out, and when the task or process that reads fails.
+    The generator is stopped when this object is closed or no longer referenced, when a read is cancelled or times out,
+    and when the task or process that reads it fails.
     """
 
     __slots__ = ("_reading",)

@@ -108,7 +108,15 @@ def _open_standard_descriptors() -> None:
 
 
 async def run_node(node: Node, main: Main, *arguments: Any, shutdown_s: float = SHUTDOWN_S) -> Any:
-    """Run ``main(*arguments)`` as the first process of ``node`` in the running loop, as ``run`` does in a new one."""
+    """Run a function as the first process of a given node, in the current event loop, and return its result. ``zc.run``
+    does the same in a new event loop.
+
+    Args:
+        node: The ``Node``, which this call starts and stops.
+        main: An async function.
+        *arguments: The arguments for ``main``.
+        shutdown_s: Time limit for the graceful shutdown, in seconds. Defaults to 60.
+    """
     return await _run(node, main, arguments, ShutdownTime(shutdown_s))
 
 

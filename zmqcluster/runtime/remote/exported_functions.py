@@ -36,12 +36,15 @@ def remote(function: F, /) -> F: ...
 @overload
 def remote(*, name: str) -> Callable[[F], F]: ...
 def remote(function: F | None = None, /, *, name: str | None = None) -> F | Callable[[F], F]:
-    """Decorate a function so that other nodes may run it here, with ``spawn_on`` and ``erpc``. It is not changed.
+    """Decorate a function so that other nodes may run it on this node, with ``erpc`` or ``spawn_on``. The function
+    itself is unchanged.
 
     Args:
-        name: its name in messages, the same on all nodes; by default ``module:qualname``.
+        function: The function. Omit it in order to pass a name, as in ``@zc.remote(name="disk.free")``.
+        name: The name under which the function is exported, which must be the same on all nodes. Defaults to
+            ``module:qualname``.
     Raises:
-        ConfigError: it is not a function, or a lambda without ``name``.
+        ConfigError: The object is not a function, or it is a lambda and ``name`` is missing.
     """
     if function is not None:
         return _export(function, _own_name(function) if name is None else name)

@@ -88,16 +88,22 @@ def spawn_on(
     bound: int | None = None,
     policy: Policy = "drop_new",
 ) -> Spawning:
-    """Start a process on ``node`` that runs ``function(*arguments)``; await the result for its pid.
+    """Start a process on another node. Await the result to get the process's pid.
 
     Args:
-        node: the name of a node; that of this node works too.
-        function: a function that is exported there with ``@remote``, or its name.
-        name, bound, policy: options of the process, as for ``spawn``.
+        node: The name of the node, which may be this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        name: A local name under which the process is registered on that node. By default it has none.
+        bound: Maximum number of messages in the process's mailbox, as for ``spawn``. Defaults to None.
+        policy: What a full mailbox does: ``"drop_new"``, the default, ``"drop_old"`` or ``"refuse"``.
     Raises:
-        ConfigError: the function has no name, or ``node`` is malformed. EncodeError: an argument cannot be sent.
-        The await raises NotExported if the node does not export the function, AlreadyRegistered if ``name`` is taken
-        there, LinkBusy if nothing was sent, and RemoteError if the call itself fails, as with wrong arguments.
+        EncodeError: An argument cannot be encoded.
+        ConfigError: The function has no exported name, or a node's name is malformed.
+        NotExported: The node does not export the function. This and the following errors are raised by the ``await``.
+        AlreadyRegistered: ``name`` is taken on that node.
+        LinkBusy: The connection to the node is full. Nothing was sent.
+        RemoteError: Calling the function failed, for example because the arguments do not fit.
     """
     return _spawn(node, function, arguments, None, name, bound, policy)
 
@@ -110,7 +116,19 @@ async def spawn_link_on(
     bound: int | None = None,
     policy: Policy = "drop_new",
 ) -> Pid:
-    """``spawn_on`` and ``link`` in one step, so the exit reason arrives however soon the process exits."""
+    """Start a process on another node and link it to the current process in one step, so that its exit reason arrives
+    however soon it exits. Raises the same errors as ``spawn_on``.
+
+    Args:
+        node: The name of the node, which may be this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        name: A local name under which the process is registered on that node. By default it has none.
+        bound: Maximum number of messages in the process's mailbox, as for ``spawn``. Defaults to None.
+        policy: What a full mailbox does: ``"drop_new"``, the default, ``"drop_old"`` or ``"refuse"``.
+    Returns:
+        The pid of the new process.
+    """
     owner = current_pid()
     pid = await _spawn(node, function, arguments, owner, name, bound, policy)
     if _has_no_process(pid):
@@ -129,7 +147,19 @@ async def spawn_monitor_on(
     bound: int | None = None,
     policy: Policy = "drop_new",
 ) -> tuple[Pid, Ref]:
-    """``spawn_on`` and ``monitor`` in one step, so Down has the exit reason however soon the process exits."""
+    """Start a process on another node and monitor it in one step, so that ``Down`` has its exit reason however soon it
+    exits. Raises the same errors as ``spawn_on``.
+
+    Args:
+        node: The name of the node, which may be this node.
+        function: A function that is exported there with ``@remote``, or the name under which it is exported.
+        *arguments: The positional arguments for the function.
+        name: A local name under which the process is registered on that node. By default it has none.
+        bound: Maximum number of messages in the process's mailbox, as for ``spawn``. Defaults to None.
+        policy: What a full mailbox does: ``"drop_new"``, the default, ``"drop_old"`` or ``"refuse"``.
+    Returns:
+        The pid of the new process, and the ref of the monitor.
+    """
     owner = current_pid()
     pid = await _spawn(node, function, arguments, owner, name, bound, policy)
     if _has_no_process(pid):

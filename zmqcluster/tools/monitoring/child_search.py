@@ -18,7 +18,14 @@ CHUNK = 2_000  # children searched in one turn of the event loop: less than a mi
 @message(tag="inspect.child")
 @frozen
 class ChildPlace:
-    """A child of the cluster supervisor ``scope``, and the node on which it runs."""
+    """Says where a child of a cluster supervisor runs, as returned by ``inspect.find_children``.
+
+    Attributes:
+        scope: The scope of the cluster supervisor.
+        id: The id of the child.
+        node: The node on which the child runs.
+        state: The child's state, such as ``"running"``.
+    """
 
     scope: str
     id: str
@@ -27,9 +34,12 @@ class ChildPlace:
 
 
 async def find_children(text: str, count: int) -> list[ChildPlace]:
-    """Return the first ``count`` children, by scope and id, whose ids contain ``text``, ignoring case.
+    """Search the children of this node's cluster supervisors, and return the matches, sorted by scope and id. Shards
+    and the workers in them are not included.
 
-    Shards are left out, and their workers are not children.
+    Args:
+        text: The text that an id must contain. Case is ignored.
+        count: Maximum number of results.
     """
     found: list[ChildPlace] = []
     for scope, supervisor in SUPERVISORS.items(current_scheduler().node_local):

@@ -84,7 +84,13 @@ _numbers = count(1)
 @message(tag="inspect.diagnosis")
 @frozen
 class Diagnosis:
-    """The findings in order, and the ``cause``, one of ``CAUSES``; None: the two nodes are connected."""
+    """Explains why a node cannot connect to another node, as returned by ``inspect.diagnose_here``.
+
+    Attributes:
+        target: The name of the other node.
+        findings: What each check has found, as sentences in the order of the checks.
+        cause: A keyword for the cause. None if the two nodes are connected.
+    """
 
     target: str
     findings: tuple[str, ...]

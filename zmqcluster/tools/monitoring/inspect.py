@@ -98,12 +98,23 @@ Order = Literal["pid", "queued", "memory_bytes"]
 @message(tag="inspect.process")
 @frozen
 class ProcessInfo:
-    """A process. ``label`` is the one of ``set_label``, else the name of its server class or function. A child of a
-    cluster supervisor has its id there too.
+    """A snapshot of one process, as returned by ``inspect.process`` and ``inspect.processes``.
 
-    ``status`` is running, ready, waiting, suspended or hibernated. ``current`` is the function and line where its
-    coroutine waits, None for a server between two messages. ``memory_bytes`` is an estimate that includes its queued
-    messages, but not its state.
+    Attributes:
+        pid: The process.
+        names: The local names of the process.
+        label: The label from ``set_label``, or else the name of the process's server class or function. For a child of
+            a cluster supervisor, it includes the child's id.
+        status: ``"running"``, ``"ready"``, ``"waiting"``, ``"suspended"`` or ``"hibernated"``.
+        queued: The number of messages in the mailbox.
+        bound: The maximum number of messages in the mailbox, or None.
+        memory_bytes: An estimate of the process's memory, which includes its queued messages but not its state.
+        links: The processes that are linked to this process.
+        monitors: What this process monitors.
+        watchers: The processes that monitor this process.
+        trap_exits: Whether the process receives exit signals as messages.
+        parent: The process that started this process, or None.
+        current: The function and line at which the process is waiting. None for a server between two messages.
     """
 
     pid: Pid
@@ -124,7 +135,15 @@ class ProcessInfo:
 @message(tag="inspect.peer")
 @frozen
 class Peer:
-    """A connected node. ``buffered_bytes`` wait to be sent, ``unacked_count`` envelopes are not acknowledged yet."""
+    """The traffic on the connection to one other node.
+
+    Attributes:
+        node: The name of the other node.
+        sent_bytes: The bytes sent to that node.
+        received_bytes: The bytes received from that node.
+        buffered_bytes: The bytes that are waiting to be sent.
+        unacked_count: The number of sent envelopes that the other node has not acknowledged yet.
+    """
 
     node: str
     sent_bytes: int
@@ -136,9 +155,14 @@ class Peer:
 @message(tag="inspect.registry")
 @frozen
 class RegistryInfo:
-    """A registry. ``kind`` is unique or duplicate, or cluster, groups or presence, whose ``count`` is of all nodes.
+    """Summarises one registry, set of groups, presence or Bus on a node.
 
-    The scope of an open Bus has the kind bus, and counts its subscriptions on this node.
+    Attributes:
+        name: Its name or scope.
+        kind: ``"unique"`` or ``"duplicate"`` for a local ``Registry``, otherwise ``"cluster"``, ``"groups"``,
+            ``"presence"`` or ``"bus"``.
+        count: The number of entries. For ``"cluster"``, ``"groups"`` and ``"presence"`` it covers all nodes. For
+            ``"bus"`` it is the number of subscriptions on this node.
     """
 
     name: str
@@ -149,9 +173,19 @@ class RegistryInfo:
 @message(tag="inspect.node")
 @frozen
 class NodeInfo:
-    """A node as a whole. ``counters`` count protocol errors; see ``Node.counters``.
+    """A snapshot of one node, as returned by ``inspect.node``.
 
-    ``dropped_messages`` includes the broadcasts that its subscribers have lost, and those dropped for slow peers.
+    Attributes:
+        name: The name of the node.
+        incarnation: Identifies this start of the node.
+        os_pid: The id of the node's operating system process.
+        processes: The number of processes on the node.
+        names: The local names that are registered on the node.
+        peers: The connections to other nodes.
+        registries: The registries that run on the node.
+        dropped_messages: The number of dropped messages. It includes the broadcasts that the node's subscribers have
+            lost, and those that were dropped for slow peers.
+        counters: The number of protocol errors, by kind.
     """
 
     name: str
@@ -168,11 +202,14 @@ class NodeInfo:
 @message(tag="inspect.calls")
 @frozen
 class CallInfo:
-    """The calls of one method, as ``module:Class.method``, that processes of a node have made.
+    """Statistics of the calls that the processes of a node have made to one method.
 
-    ``outcomes`` counts them by ``ok error timeout exited noproc noconnection cancelled``; ``timeout`` includes
-    Overloaded. The first call in each turn of the event loop is timed: ``durations`` is their histogram, by upper bound
-    in seconds.
+    Attributes:
+        method: The method, as ``module:Class.method``.
+        outcomes: The number of calls by outcome: ``ok``, ``error``, ``timeout``, ``exited``, ``noproc``,
+            ``noconnection`` and ``cancelled``. ``timeout`` includes ``Overloaded``.
+        durations: A histogram of the calls' durations, keyed by each bucket's upper bound in seconds. Only the first
+            call in each iteration of the event loop is timed.
     """
 
     method: str
@@ -193,13 +230,14 @@ class OverloadInfo:
 @message(tag="inspect.report")
 @frozen
 class NodeReport:
-    """All that a dashboard shows of a node.
+    """Everything that the dashboard shows about one node, as returned by ``inspect.report``.
 
     Attributes:
-        children: how many children of each cluster supervisor run here, by scope.
-        queues: the processes with the longest message queues.
-        calls: the methods with the most calls.
-        events: the last of those that the reader has not seen, the oldest first.
+        overview: The node's summary and its peers.
+        children: The number of children that each cluster supervisor runs on this node, by scope.
+        queues: The processes with the most queued messages.
+        calls: The methods with the most calls.
+        events: The most recent events that the reader has not seen yet, oldest first.
     """
 
     overview: Overview
@@ -210,7 +248,7 @@ class NodeReport:
 
 
 def node() -> NodeInfo:
-    """Return the running node."""
+    """Return a ``NodeInfo`` that describes the current node."""
     scheduler = current_scheduler()
     return NodeInfo(
         scheduler.node,
@@ -266,13 +304,19 @@ def calls() -> list[CallInfo]:
 
 
 def overload() -> list[OverloadInfo]:
-    """Return what this node has refused, dropped or paused, the largest count first."""
+    """Return counts of the calls and messages that this node has refused, dropped or paused, with the largest count
+    first.
+    """
     found = [OverloadInfo(*each) for each in overload_counts(current_scheduler())]
     return sorted(found, key=lambda info: -info.count)
 
 
 def report(since: int = 0) -> NodeReport:
-    """Return the report of this node, with the events after the one with the number ``since``."""
+    """Return a ``NodeReport`` with everything that the dashboard shows about this node.
+
+    Args:
+        since: Only include events whose ``number`` is greater than this. Defaults to 0.
+    """
     scheduler = current_scheduler()
     events = scheduler.node_local.get(RECENT_EVENTS)
     return NodeReport(
@@ -288,7 +332,11 @@ def report(since: int = 0) -> NodeReport:
 
 
 def process(pid: Pid) -> ProcessInfo | None:
-    """Return a process of this node; None if it has ended."""
+    """Return a ``ProcessInfo`` that describes a process of this node, or None if the process has exited.
+
+    Args:
+        pid: The process.
+    """
     scheduler = current_scheduler()
     info = scheduler.describe(pid)
     if info is None:
@@ -314,14 +362,17 @@ def process(pid: Pid) -> ProcessInfo | None:
 
 
 def processes(order: Order = "pid", count: int | None = None) -> list[ProcessInfo]:
-    """Return the processes of this node. Workers in shards are listed only by ``queued`` with a ``count``.
+    """Return a ``ProcessInfo`` for each process of this node.
+
+    The call takes a few microseconds for each process on the node. With ``order="queued"`` and a ``count``, it only
+    reads the processes that it returns, and only then does it include workers in shards.
 
     Args:
-        order: ``pid``, oldest slot first; ``queued`` or ``memory_bytes``, the largest first.
-        count: maximum length of the result.
+        order: ``"pid"``, the default, sorts by slot in the process table. ``"queued"`` and ``"memory_bytes"`` put the
+            largest value first.
+        count: Maximum length of the result. By default there is no limit.
     Raises:
-        ConfigError: ``order`` is unknown.
-    Cost: some microseconds for each process of the node; of the result alone for ``queued`` with a ``count``.
+        ConfigError: There is no such order.
     """
     if order not in get_args(Order):
         raise _unknown(order)
@@ -346,7 +397,12 @@ def _ordered(found: list[ProcessInfo], order: Order, count: int | None) -> list[
 
 
 class Inspector(SystemServer):
-    """Server that calls the functions of this module for other nodes, and keeps the recent events of its own."""
+    """The server through which other nodes inspect a node. ``inspect.at(name)`` returns a handle to it.
+
+    Await its methods ``report``, ``node``, ``calls``, ``overload``, ``processes``, ``process``, ``find_children``,
+    ``tree``, ``registries`` and ``overview``. They have the same arguments and results as the functions of
+    ``zc.inspect`` with these names.
+    """
 
     def init(self) -> None:
         trap_exits(True)  # so that ``terminate`` runs
@@ -495,7 +551,9 @@ async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:
 
 
 async def serve() -> None:
-    """Start the inspector: a service for ``Node(services=[...])``."""
+    """Start this node's ``Inspector``. ``zc.run`` does that by default; otherwise list this function in the node's
+    ``services``.
+    """
     await Inspector.start(name=NAME)
     spawn(_restart_inspector)
 
@@ -511,12 +569,22 @@ async def _restart_inspector() -> None:
 
 
 async def diagnose_here(target: str) -> Diagnosis:
-    """Connect this node to ``target``, and return why that fails."""
+    """Try to connect this node to another node, and return a ``Diagnosis`` that says why that fails, if it does.
+
+    Args:
+        target: The name of the node to connect to.
+    """
     return await diagnose(target, _clock_ms, _voter_problems)
 
 
 async def diagnose_at(name: str, target: str, timeout_s: float) -> Diagnosis:
-    """Let the node ``name`` connect to ``target``, and return why that fails."""
+    """Ask one node to connect to another, and return a ``Diagnosis`` that says why that fails, if it does.
+
+    Args:
+        name: The name of the node that makes the attempt.
+        target: The name of the node to connect to.
+        timeout_s: Maximum time to wait for the diagnosis, in seconds.
+    """
     found: Diagnosis = await call((NAME, name), ("diagnose", target), timeout_s=timeout_s)
     return found
 
@@ -534,7 +602,11 @@ async def ask_for_arguments(name: str, request: tuple[Any, ...], timeout_s: floa
 
 
 async def overload_at(name: str) -> list[OverloadInfo]:
-    """Return the ``overload`` of the node ``name``."""
+    """Return the result of ``inspect.overload`` on another node.
+
+    Args:
+        name: The name of the node.
+    """
     return await at(name).overload()
 
 
@@ -547,5 +619,9 @@ async def _clock_ms(name: str) -> int:
 
 
 def at(name: str) -> Inspector:
-    """Return a handle to the inspector of the node ``name``, which may be this one."""
+    """Return a handle to the ``Inspector`` of a node, as in ``await zc.inspect.at("orders@10.0.0.7").tree()``.
+
+    Args:
+        name: The name of the node, which may be this node.
+    """
     return Inspector.at((NAME, name))

@@ -17,7 +17,14 @@ __all__ = ["Overview", "PeerOverview", "children_counts", "overview", "unreached
 @message(tag="inspect.peer_overview")
 @frozen
 class PeerOverview:
-    """A connected node. ``state`` is up, stalled or suspect; ``version`` is the protocol version of the session."""
+    """Summarises one connected node in an ``Overview``.
+
+    Attributes:
+        node: The name of the connected node.
+        node_type: ``"visible"`` or ``"hidden"``.
+        state: ``"up"``, ``"stalled"`` or ``"suspect"``.
+        version: The protocol version of the connection.
+    """
 
     node: str
     node_type: str
@@ -28,9 +35,16 @@ class PeerOverview:
 @message(tag="inspect.overview")
 @frozen
 class Overview:
-    """A node. ``clock_ms`` is its Unix time.
+    """A summary of one node, as returned by ``inspect.overview``.
 
-    ``workers`` are the children of cluster supervisors that run on it. A shard counts as its awake workers.
+    Attributes:
+        node: The name of the node.
+        incarnation: Identifies this start of the node.
+        clock_ms: The node's clock, as Unix time in milliseconds.
+        processes: The number of processes on the node.
+        workers: The number of children of cluster supervisors that run on the node. For a shard, its awake workers are
+            counted.
+        peers: The connected nodes.
     """
 
     node: str
@@ -42,7 +56,7 @@ class Overview:
 
 
 def overview() -> Overview:
-    """Return the overview of the running node."""
+    """Return an ``Overview`` that summarises the current node."""
     scheduler = current_scheduler()
     instead_of_shards = sum(each.workers_count - each.shards_count for each in directories(scheduler))
     return Overview(

@@ -20,10 +20,12 @@ __all__ = ["metrics_collector", "trace_calls"]
 
 
 def metrics_collector(node: Node | None = None) -> Collector:
-    """Return a collector for a registry of prometheus_client: ``REGISTRY.register(zc.metrics_collector())``.
+    """Return a prometheus_client collector for a node's metrics, as in ``REGISTRY.register(zc.metrics_collector())``.
 
-    It reads the metrics of ``node``, by default the running one, when the registry is scraped. Any thread may do that.
+    The metrics are read each time that the registry is scraped, which any thread may do.
 
+    Args:
+        node: The node. Defaults to the node on which the caller runs.
     Raises:
         ConfigError: prometheus-client is not installed.
     """
@@ -33,14 +35,14 @@ def metrics_collector(node: Node | None = None) -> Collector:
 
 
 def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True) -> None:
-    """Make spans of the calls and casts between nodes, and of the requests and messages of a Bus.
+    """Create OpenTelemetry spans for the calls and casts between nodes, and for the requests and messages of a Bus.
 
-    Each trace continues in letters, jobs, signals and alarms. This concerns all nodes and Buses of the program.
-    Other nodes see the context if they trace too.
+    A trace continues through stored messages, jobs, signals and alarms. The setting applies to all nodes and Buses of
+    this program. Other nodes see the trace context if they also call this function.
 
     Args:
-        provider: by default the one that the program has set in ``opentelemetry.trace``.
-        enabled: False switches it off again.
+        provider: The ``TracerProvider``. Defaults to the provider that the program has set in ``opentelemetry.trace``.
+        enabled: False turns tracing off again. Defaults to True.
     Raises:
         ConfigError: opentelemetry-api is not installed.
     """

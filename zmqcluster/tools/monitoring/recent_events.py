@@ -54,9 +54,16 @@ Fields = Mapping[str, Any]
 @message(tag="inspect.event")
 @frozen
 class Event:
-    """Something that happened at ``clock_ms``: ``text`` continues a sentence that begins with ``about``.
+    """A recent event on a node, such as a crash, as listed in a ``NodeReport``.
 
-    ``kind`` is the telemetry event without its prefix, ``detail`` a stack or nothing. ``number`` grows on each node.
+    Attributes:
+        number: A sequence number, which increases on each node.
+        clock_ms: When the event happened, as Unix time in milliseconds.
+        kind: The name of the telemetry event, without its prefix.
+        level: The severity of the event.
+        about: The subject of the event, such as a node or a server.
+        text: The rest of a sentence that begins with ``about``.
+        detail: A stack trace, or an empty string.
     """
 
     number: int

@@ -30,10 +30,18 @@ CHUNK = 2_000  # processes read in one turn of the event loop: a millisecond or 
 @message(tag="inspect.branch")
 @frozen
 class Branch:
-    """A supervised process and its children; ``left_out`` counts those above the limit, or all workers of a shard.
+    """One process in a supervision tree, with its children, as returned by ``inspect.tree``.
 
-    ``id`` is its child id, None for a root and for a process that no supervisor lists. ``state`` is running, restarting
-    or stopped.
+    Attributes:
+        id: The child's id. None for a root, and for a process that no supervisor lists.
+        pid: The process, or None while the child is not running.
+        label: The label of the process, as in ``ProcessInfo``.
+        names: The local names of the process.
+        kind: ``"worker"`` or ``"supervisor"``.
+        state: ``"running"``, ``"restarting"`` or ``"stopped"``.
+        children: The branches of the process's children.
+        left_out: The number of children that are omitted, because they exceed ``children_max`` or are the workers of a
+            shard.
     """
 
     id: str | None
@@ -47,11 +55,12 @@ class Branch:
 
 
 def tree(children_max: int | None = None) -> list[Branch]:
-    """Return the supervision trees of this node, the oldest root first.
+    """Return the supervision trees of this node as a list of ``Branch``, with the oldest root first.
+
+    The call takes about a microsecond for each process that is not in a shard, and a few more for each branch.
 
     Args:
-        children_max: maximum number of children of each supervisor in the result.
-    Cost: a microsecond for each process of the node that is not in a shard, and some for each branch.
+        children_max: Maximum number of children to include for each supervisor. By default there is no limit.
     """
     builder = TreeBuilder(children_max)
     builder.read(listed_pids(current_scheduler()))

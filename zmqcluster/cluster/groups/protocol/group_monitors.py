@@ -29,9 +29,13 @@ MembershipChange = tuple[Key, Pid, int]  # a group, a process, and by how much i
 @message(tag="groups.joined")
 @frozen
 class Joined:
-    """Event for the monitor ``ref``: ``pids`` have joined ``group``. A process that joined n times is in it n times.
+    """The message of ``Groups.monitor`` that processes have joined a group.
 
-    ``reason`` is ``join``; or ``scope_up`` if their node came up, or all its groups were resent.
+    Attributes:
+        ref: The ref of the monitor.
+        group: The group.
+        pids: The processes. A process that has joined several times is listed that often.
+        reason: ``"join"``, or ``"scope_up"`` if the processes' node has come up or has sent all its groups again.
     """
 
     ref: Ref
@@ -43,10 +47,14 @@ class Joined:
 @message(tag="groups.left")
 @frozen
 class Left:
-    """Event for the monitor ``ref``: ``pids`` have left ``group``. A process that left n times is in it n times.
+    """The message of ``Groups.monitor`` that processes have left a group.
 
-    ``reason`` is ``leave``, also if they have exited; or ``scope_down`` if their node is down, or all its groups were
-    resent.
+    Attributes:
+        ref: The ref of the monitor.
+        group: The group.
+        pids: The processes. A process that has left several times is listed that often.
+        reason: ``"leave"`` if the processes have left or exited, or ``"scope_down"`` if their node is down or has sent
+            all its groups again.
     """
 
     ref: Ref

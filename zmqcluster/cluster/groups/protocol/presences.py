@@ -37,7 +37,13 @@ __all__ = ["PresenceDiff", "Presences", "Tracked"]
 @message(tag="presence.tracked")
 @frozen
 class Tracked:
-    """A process that is present, with its metadata. Each update gives it another ``ref``."""
+    """One process that a ``Presence`` tracks.
+
+    Attributes:
+        pid: The process.
+        meta: The metadata that was passed to ``track`` or ``update``.
+        ref: Identifies this version of the presence. It changes with each update.
+    """
 
     pid: Pid
     meta: Any
@@ -47,7 +53,14 @@ class Tracked:
 @message(tag="presence.diff")
 @frozen
 class PresenceDiff:
-    """The changes at ``topic``, by key. An update is in both: apply the leaves first."""
+    """The message that subscribers receive when the presences of a topic have changed. An update appears as both a
+    leave and a join, so apply the leaves first.
+
+    Attributes:
+        topic: The topic.
+        joins: The presences that were added, by key.
+        leaves: The presences that were removed, by key.
+    """
 
     topic: str
     joins: dict[str, list[Tracked]] = field(default_factory=dict)

@@ -41,11 +41,7 @@ RINGS_KEPT_MAX = 16  # one per set of members in use; a simulation has a few at 
 
 
 class ChildId(str):
-    """The id of a child.
-
-    Attributes:
-        server: its class as ``module:qualname``; empty if that is not known.
-    """
+    """The id of a child, as a placement strategy receives it. It is a string with one further attribute."""
 
     __slots__ = ("_spec",)
     _spec: ReplicatedChildSpec | None
@@ -58,16 +54,18 @@ class ChildId(str):
 
     @property
     def server(self) -> str:
+        """The child's class as ``module:qualname``, or an empty string if the class is not known."""
         return "" if self._spec is None else self._spec.server
 
 
 class Member(str):
-    """The name of a node that runs children.
+    """The name of a node that can run children, as a placement strategy receives it. It is a string with further
+    attributes.
 
     Attributes:
-        labels: the labels that it was started with.
-        weight: its share of the children, compared with others.
-        load: how many children it has.
+        labels: The ``labels`` of the node's ``ClusterSupervisor``.
+        weight: The ``weight`` of the node's ``ClusterSupervisor``, which is its relative share of the children.
+        load: The number of children on the node.
     """
 
     __slots__ = ("labels", "load", "weight")
@@ -77,6 +75,14 @@ class Member(str):
 
     @classmethod
     def of(cls, name: str, labels: Iterable[str] = (), weight: int = 1, load: int = 0) -> Member:
+        """Create a ``Member``, for example to test a placement strategy.
+
+        Args:
+            name: The name of the node.
+            labels: The node's labels. Defaults to none.
+            weight: The node's relative share of the children. Defaults to 1.
+            load: The number of children on the node. Defaults to 0.
+        """
         member = cls(name)
         member.labels, member.weight, member.load = frozenset(labels), weight, load
         return member
@@ -90,10 +96,13 @@ class Placement(Protocol):
     """Interface of placement strategies, which choose the node of each child of a ClusterSupervisor."""
 
     def choose(self, child: ChildId, members: tuple[Member, ...], /) -> str:
-        """Return one of ``members``, which are sorted. A strategy may also declare that it takes plain strings.
+        """Return the member that should run a child.
 
+        Args:
+            child: The id of the child.
+            members: The nodes that can run children, sorted by name. Both arguments can be used as plain strings.
         Raises:
-            NoMember: none of them can run the child; it waits for one that can.
+            NoMember: None of the members can run the child, which then waits for a node that can.
         """
         ...
 
@@ -121,7 +130,9 @@ def fallbacks_of(placement: object) -> list[OnLabels]:
 
 
 class Uniform:
-    """Spreads children evenly over the members, on a hash ring. If one of n members is lost, 1/n of them move."""
+    """The default placement strategy. It spreads children evenly over the nodes by consistent hashing, so if one of n
+    nodes is lost, only 1/n of the children move.
+    """
 
     def choose(self, child_id: str, members: tuple[str, ...]) -> str:
         return _ring(members).owner(child_id)
@@ -140,11 +151,13 @@ def _ring(members: tuple[str, ...]) -> HashRing:
 
 
 class UniformQuorum(Uniform):
-    """As ``Uniform``, but only the majority of the members runs children; the others stop theirs in a partition.
+    """A placement strategy like ``Uniform`` that prevents split brain. In a network partition, only the side with the
+    majority of the nodes runs children, and the other nodes stop theirs.
 
     Args:
-        size: how many nodes run this supervisor, including those that host no children. The default is the number last
-            agreed on: a node that starts alone is then a cluster of one, even if it is cut off from others.
+        size: The number of nodes that run this supervisor, including those that host no children. Defaults to the
+            number that the nodes last agreed on. A node that starts alone is then a cluster of one, even if it is only
+            cut off from the others.
     """
 
     def __init__(self, size: int | None = None) -> None:
@@ -157,7 +170,7 @@ class UniformQuorum(Uniform):
 
 
 class LeastLoaded:
-    """Chooses the member with the fewest children for its weight."""
+    """A placement strategy that chooses the node with the fewest children in proportion to its weight."""
 
     is_steady = False
 
@@ -171,13 +184,15 @@ class LeastLoaded:
 
 
 class OnLabels:
-    """Chooses among the members that have all the labels that the child needs.
+    """A placement strategy that chooses among the nodes that have all the labels that a child needs.
 
     Args:
-        labels: needed by every child of the supervisor, or a function that returns those that a child needs:
-            ``OnLabels("gpu")``, ``OnLabels(lambda child: [child.partition(":")[0]])``.
-        among: chooses one of these members; with ``UniformQuorum`` only the majority of all members runs children.
-        fallback: while no member has the labels, choose among all. The child moves back when such a member has joined.
+        *labels: The labels that every child needs, as in ``OnLabels("gpu")``, or functions that return the labels for
+            one child, as in ``OnLabels(lambda child: [child.partition(":")[0]])``.
+        among: The strategy that chooses one of the matching nodes. Defaults to ``Uniform()``. With ``UniformQuorum``,
+            the majority is counted among all nodes.
+        fallback: If True, choose among all nodes while none has the labels. The child moves back when a matching node
+            joins. Defaults to False.
     """
 
     is_steady = False
@@ -210,10 +225,11 @@ class OnLabels:
 
 
 class Affinity:
-    """Chooses the same member for all children with one key, and spreads the keys evenly.
+    """A placement strategy that puts all children with the same key on the same node, and spreads the keys evenly.
 
     Args:
-        key: returns the key of a child: ``Affinity(lambda child: child.partition("/")[0])``.
+        key: A function that returns the key for a child's id, as in
+            ``Affinity(lambda child: child.partition("/")[0])``.
     """
 
     def __init__(self, key: Callable[[str], str]) -> None:

@@ -22,12 +22,16 @@ KEYS_MAX = 8  # a dial may have to try them all within SETUP_MS_MAX
 
 
 class Keyring:
-    """The cookies of a node. They may change at any time; a change applies to new connections.
+    """The cookies, or shared secrets, that one node accepts. Pass it as the node's ``cookie``.
+
+    The cookies can be changed at any time, and a change applies to new connections. To change them on all nodes, use
+    ``zc.keyring``.
 
     Args:
-        cookies: the primary first; at least one. Deriving the keys of a cookie takes 50 ms, once per process.
+        *cookies: One to eight cookies, with the primary cookie first. Deriving the keys of a cookie takes 50 ms, once
+            in each program.
     Raises:
-        ConfigError: there is no cookie, one is empty, or there are more than 8.
+        ConfigError: There is no cookie, a cookie is empty, or there are more than eight.
     """
 
     def __init__(self, *cookies: str | bytes) -> None:
@@ -39,23 +43,27 @@ class Keyring:
 
     @property
     def primary(self) -> CookieKey:
-        """The key that this node listens with."""
+        """The key that is derived from the primary cookie. The node listens with this key."""
         return self._keys[0]
 
     @property
     def keys(self) -> tuple[CookieKey, ...]:
-        """All accepted keys, the primary first."""
+        """The keys of all accepted cookies, with the primary cookie's key first."""
         return tuple(self._keys)
 
     def ids(self) -> tuple[str, ...]:
-        """The ids of the keys, the primary's first. Compare nodes by them; they reveal no cookie."""
+        """The ids of the accepted cookies, with the primary cookie's id first. They reveal no cookie, so you can use
+        them to compare nodes.
+        """
         return tuple(key.id for key in self._keys)
 
     def add(self, cookie: str | bytes) -> str:
-        """Also accept ``cookie``; return its id.
+        """Accept a further cookie, and return its id.
 
+        Args:
+            cookie: The cookie.
         Raises:
-            ConfigError: the cookie is empty, or the ninth.
+            ConfigError: The cookie is empty, or the keyring already has eight cookies.
         """
         key = derive_key(cookie)
         if key not in self._keys:
@@ -63,11 +71,13 @@ class Keyring:
         return key.id
 
     def use(self, cookie: str | bytes) -> str:
-        """Make ``cookie`` the primary; return its id.
+        """Make a cookie the primary cookie, and return its id.
 
+        Args:
+            cookie: A cookie that is on the keyring.
         Raises:
-            UsageError: the cookie is not on the keyring: add it first, on every node.
-            ConfigError: this system cannot change the key of an open port (only Linux can); nothing was changed.
+            UsageError: The cookie is not on the keyring. Add it first, on every node.
+            ConfigError: This system cannot change the key of an open port, which only Linux can. Nothing was changed.
         """
         key = derive_key(cookie)
         if key not in self._keys:
@@ -77,10 +87,12 @@ class Keyring:
         return key.id
 
     def remove(self, cookie: str | bytes) -> str:
-        """Refuse new connections with ``cookie``; return its id. Existing connections continue.
+        """Refuse new connections that use a cookie, and return the cookie's id. Existing connections continue.
 
+        Args:
+            cookie: The cookie.
         Raises:
-            UsageError: the cookie is the primary: use another first, on every node.
+            UsageError: This is the primary cookie. First make another cookie the primary, on every node.
         """
         key = derive_key(cookie)
         if key == self.primary:
@@ -90,7 +102,11 @@ class Keyring:
         return key.id
 
     def set_cookie(self, node: str, cookie: str | bytes) -> None:
-        """Dial ``node`` with ``cookie``, the one it listens with, instead of our own.
+        """Connect to one node with that node's cookie, instead of the cookies of this keyring.
+
+        Args:
+            node: The name of the other node.
+            cookie: The primary cookie of the other node.
 
         Source: erlang:set_cookie/2. There one node must know the other's cookie; here each node must.
         """
