@@ -50,7 +50,7 @@ class BusClose:
         self._owed = owed
         self._is_interrupted = is_interrupted
         self._is_last = is_last
-        self._covered: set[Link] = set()  # their mark follows all owed messages, so other Buses may keep publishing
+        self._covered: set[Link] = set()  # their mark follows all owed messages, whatever other Buses publish later
         self._acked_bytes: dict[str, int] = {}  # of the awaited peers, at the last review
         self._admitted: set[str] = set()  # the awaited peers, until each is connected and lacks nothing
         self._has_gap: dict[str, bool] = {}  # for each peer that was awaited while it was not connected
@@ -149,8 +149,8 @@ class BusClose:
     def _has_missed(self, node: str, lost: LostSession) -> bool:
         subscribed = lost.subscribed
         if not lost.was_lacking:  # later messages have gone to the other members of its queue groups, if there are any
-            table = self._peers.addressing.table
-            subscribed = subscribed._replace(members=[m for m in subscribed.members if not table.is_covered(m.notice)])
+            sole = [each for each in subscribed.members if not self._peers.addressing.table.is_covered(each.notice)]
+            subscribed = subscribed._replace(members=sole)
         elif self._owed.has_work(subscribed):
             return True
         is_wanted = self._owed.is_wanted_by(subscribed, since_s=-inf if lost.was_lacking else lost.account.lost_s)

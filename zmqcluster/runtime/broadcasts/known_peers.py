@@ -46,7 +46,7 @@ class KnownPeer:
     is_of_this_host: bool = False  # it has held its lock, so that lock tells whether it is running
     lost: LostSession | None = None
     endpoints: tuple[str, ...] = ()  # of a named hub
-    witnesses: set[str] | None = None  # of a named client
+    witnesses: set[str] | None = None  # of a named client. Empty if all have ended, so that nobody knows its state
     due_s: float = -inf  # a named client that is healthy has dialled by then
     told_clients: tuple[str, ...] = ()  # the clients that this node has named to a connected peer
 
@@ -128,7 +128,7 @@ class KnownPeers:
     def on_close(self, owed: Owed, *, is_last: bool) -> None:
         """Add the subscribers of this host that are not connected, and forget the programs that cannot return."""
         for node, peer in list(self.records.items()):
-            is_gone = peer.lost is None or (peer.lost.account.has_died and is_client_name(node))  # a name used once
+            is_gone = peer.lost is None or (peer.lost.account.has_died and is_client_name(node))  # names are not reused
             if is_gone and node not in self._links and self.has_died_here(node):
                 del self.records[node]
         local_nodes = self.local_nodes()

@@ -43,15 +43,16 @@ class Owed:
 
     def matches(self, scope: str, pattern: str) -> bool:
         topics = self._topics[scope]
-        is_literal = ONE not in pattern and REST not in pattern
-        return None in topics or (pattern in topics if is_literal else any(matches(pattern, t or "") for t in topics))
+        if ONE not in pattern and REST not in pattern:
+            return None in topics or pattern in topics
+        return any(topic is None or matches(pattern, topic) for topic in topics)
 
     def is_wanted_by(self, subscribed: Subscribed, since_s: float = -inf) -> bool:
-        interest = subscribed.interest
         for scope, promised_s in self._topics.items():
             members = [each for each in subscribed.members if each.notice.scope == scope]
             for topic in (topic for topic, time_s in promised_s.items() if time_s >= since_s):
-                if interest.may_want(scope, topic) or any(topic is None or m.matches(topic) for m in members):
+                is_for_member = any(topic is None or each.matches(topic) for each in members)
+                if is_for_member or subscribed.interest.may_want(scope, topic):
                     return True
         return False
 
@@ -61,6 +62,7 @@ class Owed:
         return any(self._may_be_promised(each.notice.scope, each.matches) for each in busy)
 
     def is_among(self, losses: Mapping[str, Filters]) -> bool:
+        """Return whether the topics that could not be replayed to a peer may have a promised message."""
         return any(self._may_be_promised(scope, lost.matches) for scope, lost in losses.items())
 
     def _may_be_promised(self, scope: str, is_match: Callable[[str], bool]) -> bool:

@@ -163,7 +163,8 @@ class Stopping:
         self._began_s = min(self._began_s, self._publishing.now_s())
         if self._bus is not None and self._last_close is None:
             promised_s = self._publishing.promised_s
-            scopes = [s for s in self._ledger.latest_s if promised_s.get(s, -inf) >= self._failed_s.get(s, -inf)]
+            failed_s = self._failed_s
+            scopes = [each for each in self._ledger.latest_s if promised_s.get(each, -inf) >= failed_s.get(each, -inf)]
             self._last_close = self._new_close(self._owed(scopes), self._bus.is_interrupted, is_last=True)
         self._send_held()
 
@@ -180,7 +181,7 @@ class Stopping:
             return []
         if self._last_close is None or has_only_offered:
             close = self._peers.close_facts(is_bus=False, can_wait=True)
-            waiting = [p.node for p in map(self._of_link, self._links.values()) if judge(p, close) is Verdict.WAIT]
+            waiting = [node for node, link in self._links.items() if judge(self._of_link(link), close) is Verdict.WAIT]
         else:
             waiting = self._last_close.review()
             if self._last_close.has_given_up or not self._last_close.admits_peers:

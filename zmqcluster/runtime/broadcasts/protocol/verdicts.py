@@ -28,7 +28,7 @@ class Verdict(IntEnum):
 
 
 class Contact(Enum):
-    """What has become of the closing node's session with a peer."""
+    """The state of the closing node's session with a peer."""
 
     CONNECTED = "connected"
     LOST = "lost"  # the session has ended without a goodbye
@@ -44,7 +44,7 @@ class PeerFacts(NamedTuple):
     contact: Contact
     lacks_message: bool = True  # it may want a message that it has not acknowledged
     is_running: bool = False  # it is known to be running, although it is not connected
-    may_be_running: bool = True
+    may_be_running: bool = True  # nothing suggests that it has ended
     is_client: bool = False
     is_in_cluster: bool = True  # for a closing client: the hubs list the peer, or did when the last hub was lost
     is_late: bool = False  # it began to lack a message after the close had stopped admitting further peers
