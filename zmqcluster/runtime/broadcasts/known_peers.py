@@ -20,7 +20,7 @@ from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.session.handshake import CLIENT, QUIET, NodeDescription
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.promises import Owed, Subscribed
+from zmqcluster.runtime.broadcasts.promises import Owed, PeerTopics
 from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import ClientEnded
 from zmqcluster.runtime.broadcasts.protocol.verdicts import CloseFacts
@@ -38,7 +38,7 @@ class LostSession(NamedTuple):
     was_receiver: bool  # the peer ran one of this node's scopes
     was_unconfirmed: bool  # it had not acknowledged every broadcast
     was_lacking: bool  # the close of a Bus would have waited for it
-    subscribed: Subscribed
+    subscribed: PeerTopics
 
 
 @dataclass(slots=True)
@@ -101,8 +101,8 @@ class KnownPeers:
         if not link.is_hidden and not (is_bus and link.is_client):  # local Buses come and go during an outage
             self.last_cluster = [link.node, *self.connections.relay.named_nodes()]
 
-    def subscribed(self, link: Link) -> Subscribed:
-        return Subscribed(link.interest, self.addressing.table.members_on(link.node))
+    def subscribed(self, link: Link) -> PeerTopics:
+        return PeerTopics(link.interest, self.addressing.table.members_on(link.node))
 
     def wants(self, link: Link, owed: Owed) -> bool:
         """Until its greeting a peer seems to want every message, but its lock and its entry may know better."""

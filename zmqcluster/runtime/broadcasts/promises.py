@@ -17,12 +17,12 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 
-__all__ = ["LinkPromises", "Owed", "Subscribed", "TopicTimes"]
+__all__ = ["LinkPromises", "Owed", "PeerTopics", "TopicTimes"]
 
 TopicTimes = Mapping[str | None, float]  # by topic, the time of its latest broadcast. None stands for any topic
 
 
-class Subscribed(NamedTuple):
+class PeerTopics(NamedTuple):
     """The subscriptions of a peer, and its members of queue groups."""
 
     interest: PeerInterest
@@ -47,7 +47,7 @@ class Owed:
             return None in topics or pattern in topics
         return any(topic is None or matches(pattern, topic) for topic in topics)
 
-    def is_wanted_by(self, subscribed: Subscribed, since_s: float = -inf) -> bool:
+    def is_wanted_by(self, subscribed: PeerTopics, since_s: float = -inf) -> bool:
         for scope, promised_s in self._topics.items():
             members = [each for each in subscribed.members if each.notice.scope == scope]
             for topic in (topic for topic, time_s in promised_s.items() if time_s >= since_s):
@@ -56,7 +56,7 @@ class Owed:
                     return True
         return False
 
-    def has_work(self, subscribed: Subscribed) -> bool:
+    def has_work(self, subscribed: PeerTopics) -> bool:
         """Return whether a member of a queue group has not finished messages that may be promised."""
         busy = [each for each in subscribed.members if each.has_unfinished_work and each.notice.scope in self._topics]
         return any(self._may_be_promised(each.notice.scope, each.matches) for each in busy)

@@ -26,7 +26,7 @@ from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.bus_close import BusClose
 from zmqcluster.runtime.broadcasts.known_peers import KnownPeers, LostSession
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.promises import Owed, Subscribed
+from zmqcluster.runtime.broadcasts.promises import Owed, PeerTopics
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.verdicts import Contact, PeerFacts, Verdict, judge
 from zmqcluster.support.constants import DEFAULT_PORT
@@ -101,7 +101,7 @@ class Stopping:
         lost = None
         if reason != nodedown_reasons.LEFT and (is_receiver or self.is_of_bus):
             # Only a Bus needs the subscriptions, which may take much memory.
-            subscribed = self._peers.subscribed(link) if self.is_of_bus else Subscribed(PeerInterest(), ())
+            subscribed = self._peers.subscribed(link) if self.is_of_bus else PeerTopics(PeerInterest(), ())
             is_marked = any(link in close.marked for close in self._publishing.closes)
             is_pending = is_marked or link.may_lack_promised or self._publishing.replays[link.node].is_pending
             is_lacking = self.is_of_bus and is_pending and self._peers.wants(link, self._owed(self._ledger.latest_s))
