@@ -205,6 +205,7 @@ class Comparison:
 
     async def commit_exchange(self, exchange):
         """The due times of a real store move on by milliseconds, so the order of the retries is left to it."""
+        exchange = exchange._replace(outcomes=[self.with_current_expiry(each) for each in exchange.outcomes])
         result = await self.store.unsynced.run(ExchangeTransaction(exchange))
         queue = self.model.queues[exchange.queue]
         late = [each._replace(is_repeated=True) for each in exchange.outcomes if each.lease in result.unsaved]
@@ -225,6 +226,12 @@ class Comparison:
             assert not (await self.store.unsynced.run(ExchangeTransaction(request))).unsaved
             for outcome in late:
                 self.model.save(queue, exchange.number, outcome)
+
+    def with_current_expiry(self, outcome):
+        """``pass_hour`` moves the stored expiry, which otherwise never changes."""
+        if (message := self.model.messages.get(outcome.lease.number)) is None:
+            return outcome
+        return outcome._replace(lease=outcome.lease._replace(expires_ms=message.time_ms + message.keep_h * HOUR_MS))
 
     def check_fetch(self, queue, exchange, result):
         available = self.model.available(queue, exchange)

@@ -167,5 +167,5 @@ class QueueModel:
 
     def _lease_of(self, number, task):
         message = self.messages[number]
-        identity = (message.id, message.topic, message.time_ms)
+        identity = (message.id, message.topic, message.time_ms, message.time_ms + message.keep_h * HOUR_MS)
         return TaskLease(number, task.holder, task.token, task.failed_count, task.is_suspect, *identity)

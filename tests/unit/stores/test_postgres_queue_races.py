@@ -256,6 +256,14 @@ async def test_message_that_expires_as_it_is_finished_is_deleted(race, is_swappe
 
 
 @on_real_loop
+async def test_expired_message_is_deleted_although_the_clock_of_its_consumer_is_late(race, monkeypatch):
+    monkeypatch.setattr("zmqcluster.stores.queues.exchange_postgres._has_expired", lambda _: False)
+    [lease] = await race.prepare(create(PLAIN), append("m"), delete_step, take(PLAIN))
+    await race.prepare(finish(PLAIN, lease, count=1), delete_step)
+    assert race.stored() == ([], [])
+
+
+@on_real_loop
 async def test_expired_message_that_two_queues_finish_together_is_deleted(race):
     [first] = await race.prepare(create(PLAIN), create(ORDERED), append("m"), delete_step, take(PLAIN))
     [second] = await race.prepare(take(ORDERED))

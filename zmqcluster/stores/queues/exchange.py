@@ -25,12 +25,12 @@ __all__ = ["ExchangeTransaction", "leases_of"]
 
 LEASES = Sql(
     sqlite="""
-    SELECT t.number, holder, token, failed_count, is_suspect, id, topic, time_ms, error
+    SELECT t.number, holder, token, failed_count, is_suspect, id, topic, time_ms, expires_ms, error
     FROM zmqcluster_tasks t CROSS JOIN zmqcluster_messages m ON m.number = t.number
     WHERE queue = :queue AND state = 'running' AND holder = :holder AND beat <= :last_heartbeat
     """,
     postgres="""
-    SELECT t.number, holder, token, failed_count, is_suspect, id, topic, time_ms, error
+    SELECT t.number, holder, token, failed_count, is_suspect, id, topic, time_ms, expires_ms, error
     FROM zmqcluster_tasks t CROSS JOIN LATERAL (SELECT * FROM zmqcluster_messages WHERE number = t.number OFFSET 0) m
     WHERE queue = :queue AND state = 'running' AND holder = :holder AND beat <= :last_heartbeat
     """,

@@ -9,6 +9,7 @@ So large values are read in a second transaction, after the commit.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -146,7 +147,8 @@ WITH candidates AS (
 ), sized AS (
     SELECT *, sum(size_bytes) OVER (ROWS UNBOUNDED PRECEDING) AS total_bytes
     FROM candidates t CROSS JOIN LATERAL (
-        SELECT id, topic, time_ms, publisher, headers, value, octet_length(headers) + octet_length(value) AS size_bytes
+        SELECT id, topic, time_ms, expires_ms, publisher, headers, value,
+            octet_length(headers) + octet_length(value) AS size_bytes
         FROM zmqcluster_messages WHERE number = t.number OFFSET 0
     ) AS m
 ), chosen AS (
@@ -155,7 +157,7 @@ WITH candidates AS (
     UPDATE zmqcluster_tasks SET state = 'running', holder = :holder, token = :token, beat = :token, due_ms = :token
     WHERE +queue = :queue AND +number = ANY(ARRAY(SELECT number FROM chosen))
 )
-SELECT total_bytes, number, failed_count, is_suspect, id, topic, time_ms, publisher,
+SELECT total_bytes, number, failed_count, is_suspect, id, topic, time_ms, expires_ms, publisher,
     CASE WHEN total_bytes <= {INLINE_BYTES_MAX} THEN headers END,
     CASE WHEN total_bytes <= {INLINE_BYTES_MAX} THEN value END
 FROM chosen
@@ -179,23 +181,16 @@ FROM (SELECT 1) AS one LEFT JOIN (
 
 # --- the usual exchange of a consumer with concurrency=1
 
-# ACKNOWLEDGE, EXAMINE_AGAIN and FETCH for one message each, which together cost the server a third less. Its snapshot
-# may predate the status "expired". So it sets every message whose time is over to "matched", whatever its status seems.
+# ACKNOWLEDGE and FETCH for one message each, which costs the server a third less than the general statements. It needs
+# no EXAMINE_AGAIN, because it deletes the task only if the message has still not expired when the task is locked.
 ACKNOWLEDGE_AND_FETCH_ONE = f"""
 WITH acknowledged AS (
     DELETE FROM zmqcluster_tasks WHERE ctid = (
         SELECT ctid FROM zmqcluster_tasks
         WHERE +number = :number AND +queue = :queue AND holder = :holder AND token = :earlier_token
         FOR UPDATE SKIP LOCKED
-    )
+    ) AND :expires_ms > date_part('epoch', clock_timestamp()) * 1000 + 1
     RETURNING number
-), examined_again AS (
-    UPDATE zmqcluster_messages SET status = 'matched' WHERE number = (
-        SELECT number FROM zmqcluster_messages
-        WHERE number = (SELECT number FROM acknowledged)
-            AND expires_ms <= date_part('epoch', clock_timestamp()) * 1000 + 1
-        FOR NO KEY UPDATE SKIP LOCKED
-    )
 ), leased AS (
     UPDATE zmqcluster_tasks SET state = 'running', holder = :holder, token = :token, beat = :token, due_ms = :token
     WHERE ctid = (
@@ -207,12 +202,13 @@ WITH acknowledged AS (
     )
     RETURNING number, failed_count, is_suspect
 )
-SELECT is_acknowledged, size_bytes, t.number, failed_count, is_suspect, id, topic, time_ms, publisher,
+SELECT is_acknowledged, size_bytes, t.number, failed_count, is_suspect, id, topic, time_ms, expires_ms, publisher,
     CASE WHEN size_bytes <= {INLINE_BYTES_MAX} THEN headers END,
     CASE WHEN size_bytes <= {INLINE_BYTES_MAX} THEN value END
 FROM (SELECT EXISTS (SELECT 1 FROM acknowledged) AS is_acknowledged) AS one LEFT JOIN (
     leased t CROSS JOIN LATERAL (
-        SELECT id, topic, time_ms, publisher, headers, value, octet_length(headers) + octet_length(value) AS size_bytes
+        SELECT id, topic, time_ms, expires_ms, publisher, headers, value,
+            octet_length(headers) + octet_length(value) AS size_bytes
         FROM zmqcluster_messages WHERE number = t.number OFFSET 0
     ) AS m
 ) ON true
@@ -226,9 +222,16 @@ def exchange_on_postgres(exchange: Exchange, transact: Transact) -> ExchangeResu
         match exchange.outcomes:
             case []:
                 return _acknowledge_and_fetch_one(exchange, None, fetch, transact)
-            case [outcome] if outcome.state == ACKNOWLEDGED and not outcome.is_repeated:
+            case [outcome] if outcome.state == ACKNOWLEDGED and not (
+                outcome.is_repeated or _has_expired(outcome.lease)
+            ):
                 return _acknowledge_and_fetch_one(exchange, outcome.lease, fetch, transact)
     return _any_exchange(exchange, transact)
+
+
+def _has_expired(lease: TaskLease) -> bool:
+    """This program's clock only chooses the statement. If it is wrong, the acknowledgement is repeated."""
+    return lease.expires_ms <= time.time() * 1000
 
 
 def _acknowledge_and_fetch_one(
@@ -239,6 +242,7 @@ def _acknowledge_and_fetch_one(
         "holder": exchange.holder,
         "number": 0 if lease is None else lease.number,  # no message has the number 0
         "earlier_token": 0 if lease is None else lease.token,
+        "expires_ms": 0 if lease is None else lease.expires_ms,
         "token": exchange.number,
         "after_number": fetch.after_number,
     }
@@ -319,10 +323,8 @@ def _fetched(exchange: Exchange, fetch: Fetch, rows: Rows, transact: Transact) -
     fetched = []
     total_bytes = 0
     for row in sorted(rows):
-        total_bytes, number, failed_count, is_suspect, message_id, topic, time_ms, publisher, headers, value = row
-        lease = TaskLease(
-            number, exchange.holder, exchange.number, failed_count, is_suspect, message_id, topic, time_ms
-        )
+        total_bytes, number, *details, publisher, headers, value = row
+        lease = TaskLease(number, exchange.holder, exchange.number, *details)
         fetched.append(FetchedMessage(lease, publisher, headers, value))
     is_full = len(fetched) == fetch.count_max or total_bytes >= FETCH_BYTES_MAX
     if total_bytes > INLINE_BYTES_MAX:

@@ -72,7 +72,7 @@ BLOCKING_TASK = """
 SELECT 1 FROM zmqcluster_tasks WHERE queue = ? AND state IN ('failed', 'paused', 'running') AND state <> ? LIMIT 1
 """
 NEXT_TASKS = """
-SELECT t.number, failed_count, is_suspect, id, topic, time_ms, publisher, headers, value
+SELECT t.number, failed_count, is_suspect, id, topic, time_ms, expires_ms, publisher, headers, value
 FROM zmqcluster_tasks t CROSS JOIN zmqcluster_messages m ON m.number = t.number
 WHERE queue = ? AND state = ? AND (due_ms, t.number) > (?, ?) AND due_ms <= ? AND is_suspect <= ?
     AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE id = ? AND backfilled >= backfill_end AND is_ordered = ?)
@@ -146,8 +146,8 @@ def _fetch(exchange: Exchange, fetch: Fetch, connection: Connection, now_ms: int
     rows = connection.execute(NEXT_TASKS, (*index_range, queue, int(exchange.is_ordered), fetch.count_max))
     fetched = []
     size_bytes = 0
-    for number, failed_count, is_suspect, message_id, topic, time_ms, publisher, headers, value in rows:
-        lease = TaskLease(number, holder, token, failed_count, is_suspect, message_id, topic, time_ms)
+    for number, *details, publisher, headers, value in rows:
+        lease = TaskLease(number, holder, token, *details)
         fetched.append(FetchedMessage(lease, publisher, headers, value))
         size_bytes += len(headers) + len(value)
         if size_bytes >= FETCH_BYTES_MAX:

@@ -97,6 +97,7 @@ class TaskLease(NamedTuple):
     id: str
     topic: str
     time_ms: int
+    expires_ms: int
 
 
 class FetchedMessage(NamedTuple):
