@@ -14,8 +14,8 @@ from tests.support.bus.scripts import Program, Start
 from tests.support.postgres_server import new_database, sql
 
 DATABASES = ["sqlite", "postgres"]
-# So a test needs no time limit to show that a member has waited neither for its poll nor for a lease.
-WITHOUT_POLLS = "from zmqcluster.bus.stored_queues import planner; planner.POLL_S *= 1000\n"
+# So a test needs no time limit to show that a consumer has waited neither for its heartbeat nor for a lease.
+WITHOUT_POLLS = "from zmqcluster.bus.stored_queues import planner; planner.HEARTBEAT_S *= 1000\n"
 
 
 class QueueScripts:
