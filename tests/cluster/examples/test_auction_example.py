@@ -1,0 +1,88 @@
+"""examples/auction as its one command starts it. tests/netlab/test_auction.py adds hosts and partitions."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.support.logged_program import Program
+from tests.support.node_process import free_port
+from tests.support.readme import ROOT, run_python
+from tests.support.web.auction import WITHIN_S, bidding, copy_example
+from tests.support.web.browser import chromium, expect, open_page
+
+pytestmark = pytest.mark.cluster
+
+
+@contextmanager
+def auction_house(folder, hammer_s):
+    port = free_port()
+    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    with tempfile.TemporaryDirectory(prefix="zc-") as run_dir:
+        environment = {**os.environ, "PATH": path, "ZMQCLUSTER_RUN_DIR": run_dir, "HAMMER_S": str(hammer_s)}
+        script = Program(["./run", "--port", str(port)], folder, environment, folder / "log", enter=os.setsid)
+        try:
+            script.expect("Uvicorn running")
+            script.expect("(?s)(listens at.*){3}")
+            yield script, f"http://127.0.0.1:{port}"
+            script.stop()
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(script.process.pid, signal.SIGKILL)
+            script.process.wait()
+
+
+def node_pids(script):
+    """The nodes are the children of a process in the script's session, and each has a session of its own."""
+    listed = subprocess.check_output(["ps", "-A", "-ww", "-o", "pid=,ppid=,args="], text=True)
+    found = []
+    for pid, parent in re.findall(r"^ *(\d+) +(\d+) .*auction:AuctionHouse.* --number", listed, re.MULTILINE):
+        with suppress(ProcessLookupError):
+            if os.getsid(int(parent)) == script.process.pid:
+                found.append(int(pid))
+    return found
+
+
+@pytest.mark.always
+@pytest.mark.timeout(300)
+def test_each_sale_is_settled_once_through_kills_and_a_deploy(tmp_path) -> None:
+    folder = copy_example(tmp_path)
+    with auction_house(folder, 0.2) as (script, address):
+        with httpx.Client(base_url=address, trust_env=False, timeout=WITHIN_S) as client:
+            with bidding(client) as bidders:
+                for number in (signal.SIGKILL, signal.SIGTERM):
+                    pids = node_pids(script)
+                    assert len(pids) == 3
+                    for pid in pids:
+                        bidders.wait_for_sales()
+                        script.skip_output()
+                        os.kill(pid, number)
+                        script.expect("(?s)listens at.* is up")
+            bidders.check_ledger(str(folder / "auction.db"))
+
+
+def test_browser_sees_a_bid_its_sale_and_the_settlement(tmp_path) -> None:
+    with auction_house(copy_example(tmp_path), 1) as (script, address), chromium() as browser:
+        bidder, watcher = (open_page(browser, address).page for _ in range(2))
+        bidder.fill("#bidder", "<b>Ada")
+        bidder.click("#wine button")
+        expect(watcher.locator("#wine .last")).to_have_text("Lot 1 went to <b>Ada for 10.", timeout=WITHIN_S * 1000)
+        expect(watcher.locator("#settled")).to_contain_text("1, for 10", timeout=WITHIN_S * 1000)
+        late = watcher.request.post(f"{address}/rooms/wine/bids", data={"lot": 1, "bidder": "Bob", "price": 20})
+        assert (late.status, late.json()) == (409, {"detail": "lot 1 is not on sale"})
+    assert "Traceback" not in script.output()
+
+
+@pytest.mark.timeout(630)
+def test_own_tests_of_the_example_pass() -> None:
+    ran = run_python("-m", "pytest", "-p", "no:cacheprovider", str(ROOT / "examples/auction"), timeout_s=600)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
