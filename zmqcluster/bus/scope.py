@@ -24,8 +24,7 @@ from zmqcluster.core import Gap, Scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
-from zmqcluster.runtime.lifecycle.phase import phase_of
-from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+from zmqcluster.runtime.lifecycle.phase import phase_of, shutdown_plan
 
 __all__ = ["bus_scope_of"]
 
@@ -66,7 +65,7 @@ class BusScope:
     def add(self, endpoint: OpenBus) -> None:
         if not self.endpoints:
             self._addressing.addressees[self._name] = self
-            self._scheduler.node_local.setdefault(DRAINS, {})[self._name] = self._drain
+            shutdown_plan(self._scheduler).drains[self._name] = self._drain
             self.topics.set_bus(is_open=True)
         self.endpoints[endpoint] = None
         self._history_bounds[endpoint.history_bytes] += 1
@@ -82,7 +81,7 @@ class BusScope:
         self._on_endpoints_changed()
         if not self.endpoints:
             del self._addressing.addressees[self._name]
-            del self._scheduler.node_local[DRAINS][self._name]
+            del shutdown_plan(self._scheduler).drains[self._name]
             self.topics.set_bus(is_open=False)
             self.topics.remove_if_unused()
             self.loss_log.close()

@@ -28,7 +28,8 @@ from zmqcluster.otp.supervision.child_table import Strategy
 from zmqcluster.otp.supervision.start_child import NotStarted, Started, is_stop_request, start_child
 from zmqcluster.otp.supervision.stop_child import stop_child
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.runtime.lifecycle.first_process import end_last, first_pid
+from zmqcluster.runtime.lifecycle.first_process import first_pid
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.process import exit, trap_exits
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import NodeKey
@@ -84,7 +85,7 @@ class Applications(SystemServer):
         self._node_end_reason: Any = None
         current_scheduler().node_local[APPLICATIONS] = {}
         if parent() is None:
-            end_last(current_pid())
+            shutdown_plan().late_processes.append(current_pid())
 
     # --- start
     async def handle_call(self, request: Any, caller: Call) -> Any:

@@ -22,7 +22,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.exits import Normal
 from zmqcluster.native.annotations import signature
-from zmqcluster.runtime.lifecycle.first_process import close_at_end
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.process import register
 from zmqcluster.support.node_local import NodeKey
 
@@ -84,7 +84,7 @@ class Shared(Generic[T]):
             try:
                 made.set_result(await self._open(stack))
                 trap_exits(True)
-                close_at_end(current_pid())
+                shutdown_plan().resources.append(current_pid())
                 while (await receive(Exit)).reason == Normal():
                     pass
             except Exception as error:

@@ -43,7 +43,8 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.lazy_nodes import LAZY_NODES
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
-from zmqcluster.runtime.lifecycle.shutdown import DRAINS, has_drained
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
+from zmqcluster.runtime.lifecycle.shutdown import has_drained
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.runtime.node_options import NodeOptions
@@ -406,7 +407,7 @@ def _loop_of_buses() -> asyncio.AbstractEventLoop | None:
 
 def _drain_buses_with(scheduler: Scheduler) -> None:
     """Keep the workers of this stopping node for the work that other programs have given to the functions of Buses."""
-    drains = scheduler.node_local[DRAINS]
+    drains = shutdown_plan(scheduler).drains
 
     def begin(limit_s: float) -> asyncio.Future[None]:
         del drains["buses"]  # a node drains again after its tree, when a handler's ``run`` may be waiting for its end
@@ -423,7 +424,7 @@ async def _drain_buses_after(steps: asyncio.Future[None], limit_s: float) -> Non
     ends: list[asyncio.Future[None]] = []
     for node in nodes_on(loop):
         if node.is_of_bus:
-            for begin in list(node.scheduler.node_local.get(DRAINS, {}).values()):
+            for begin in list(shutdown_plan(node.scheduler).drains.values()):
                 ends.append(node.scheduler.context.copy().run(begin, limit_s))
     if ends:
         await asyncio.wait(ends, timeout=until_s - loop.time())

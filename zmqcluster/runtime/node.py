@@ -56,9 +56,10 @@ from zmqcluster.runtime.connections.node_subscriptions import NodeEvent, NodeSel
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.isolation import Isolation
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.log_escaping import escape_logs
 from zmqcluster.runtime.loop_lag import LoopLag
-from zmqcluster.runtime.node_loop import AFTER_STOP, check_main_guard, claim_thread, keep_node, release_node
+from zmqcluster.runtime.node_loop import check_main_guard, claim_thread, keep_node, release_node
 from zmqcluster.runtime.node_options import KeywordOptions, NodeOptions, checked_options, init_signature
 from zmqcluster.runtime.remote.callers import Callers
 from zmqcluster.runtime.remote.service import RemoteService
@@ -383,8 +384,9 @@ class Node:
             if threads is not None and not threads.is_default:
                 self._scheduler.node_local.pop(THREAD_POOL)
                 threads.shutdown(wait=False)
-            for callback in self._scheduler.node_local.pop(AFTER_STOP, []):
-                callback()
+            callbacks = shutdown_plan(self._scheduler).after_leaving
+            while callbacks:
+                callbacks.pop(0)()
         if self._until_loop_ends:
             await self._until_loop_ends.aclose()
 

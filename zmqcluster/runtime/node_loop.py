@@ -6,7 +6,6 @@ import contextlib
 import signal
 import threading
 from asyncio import AbstractEventLoop
-from collections.abc import Callable
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -15,10 +14,8 @@ from zmqcluster.errors import NameInUse, UsageError
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
 from zmqcluster.support.forks import reset_in_child
-from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
-    "AFTER_STOP",
     "SECOND_THREAD",
     "check_main_guard",
     "claim_thread",
@@ -40,7 +37,6 @@ SECOND_THREAD = (
     "zc.Background in place of zc.run or zc.running, and `await client.arun(...)` without `async with client`"
 )
 NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run on it
-AFTER_STOP: NodeKey[list[Callable[[], None]]] = NodeKey("runtime.after_stop")  # ``Node.stop`` calls these
 
 _threads: WeakKeyDictionary[AbstractEventLoop, int] = WeakKeyDictionary()  # the thread of each loop that has had a node
 _main_loops: WeakSet[AbstractEventLoop] = WeakSet()  # those of them in the main thread: no other handles signals

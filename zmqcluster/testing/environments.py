@@ -16,7 +16,7 @@ from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.errors import ProcessExit, ServerExited
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.lifecycle.first_process import CLOSED
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit, monitor, receive
@@ -116,9 +116,9 @@ class Environment:
 
     def _close_shared(self) -> bool:
         """Close the resources of ``@shared``, which may own processes and tasks. Return whether there were any."""
-        schedulers = [each.scheduler for each in self._running_nodes() if each.scheduler.node_local.get(CLOSED)]
+        schedulers = [each.scheduler for each in self._running_nodes() if shutdown_plan(each.scheduler).resources]
         for scheduler in schedulers:
-            keepers = scheduler.node_local[CLOSED]
+            keepers = shutdown_plan(scheduler).resources
             while keepers:
                 self._shut_down(scheduler, keepers.pop())
         return bool(schedulers)

@@ -265,3 +265,27 @@ def test_settings_of_a_bus_inside_of_run(start: Start) -> None:
     assert node == "app@127.0.0.1"
     assert "its arguments topologies=, cluster= differ" in refusal
     assert logged.count("starts a second node in this program, because it has the arguments store=, topologies=") == 1
+
+
+def test_server_publishes_through_a_blocking_bus_that_has_closed(start: Start) -> None:
+    """It does so on the node's loop, and in a thread."""
+    listener = start("""
+        with zc.Bus("f") as bus, bus.subscribe("n") as messages:
+            print("ready")
+            print(messages.get().value, messages.get().value)
+    """)
+    source = """
+        bus = zc.Bus("f")
+        class Last(zc.GenServer):
+            def init(self):
+                zc.trap_exits()
+            async def terminate(self, reason):
+                bus.publish("n", 1)
+                await asyncio.to_thread(bus.publish, "n", 2)
+        with zc.Background([Last], name="app@127.0.0.1", topologies=[zc.Local()]) as cluster:
+            cluster.start()
+            with bus:
+                bus.subscribers("n", min_count=1, timeout_s=30)
+    """
+    output(start(source))
+    assert output(listener) == "1 2"

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import sys
 import threading
 import time
 from collections.abc import Callable
@@ -37,9 +36,8 @@ from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
-from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
-from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS, ShutdownTime
-from zmqcluster.runtime.node_loop import AFTER_STOP
+from zmqcluster.runtime.lifecycle.phase import PROCESSES, is_ending_processes, shutdown_plan
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
 
@@ -216,16 +214,16 @@ class BusAttachment:
 
     def _watch(self, scheduler: Scheduler) -> None:
         """Have the node send the outbox before it stops, and tell of its end. Raises if it is too late for that."""
-        last_calls = scheduler.node_local.get(LAST_CALLS, [])
-        if last_calls is None or scheduler.has_left:
+        plan = shutdown_plan(scheduler)
+        if scheduler.node_local.get(PROCESSES) == "ended" or scheduler.has_left:
             raise self.portal.node_ended()
         if PORTALS not in scheduler.node_local:
             portals = scheduler.node_local.setdefault(PORTALS, set())
-            finish_before_stop(lambda: all(each.outbox.is_empty for each in portals))
-            scheduler.node_local.setdefault(AFTER_STOP, []).append(partial(_check_all, portals))
+            plan.finish_checks.append(lambda: all(each.outbox.is_empty for each in portals))
+            plan.after_leaving.append(partial(_check_all, portals))
         scheduler.node_local[PORTALS].add(self.portal)
-        if LAST_CALLS in scheduler.node_local:
-            last_calls.append(self._on_node_end)
+        if is_ending_processes(scheduler):
+            plan.after_processes.append(self._on_node_end)
         else:
             watcher = scheduler.spawn(forever(), label=f"Bus({self.scope!r})")
             at_end(watcher, self, self._on_node_end)
@@ -274,7 +272,7 @@ class BusAttachment:
     def on_dropped(self) -> None:
         """Its Bus was not closed, and is garbage now. A finalizer calls this, so it takes no lock."""
         portal = self.portal
-        if self.is_open and not (sys.is_finalizing() or portal.is_virtual or portal.has_lost_loop):
+        if self.is_open and not (portal.is_virtual or portal.has_lost_loop):
             portal.call_soon(self._after_drop)
 
     def _after_drop(self) -> None:
@@ -409,7 +407,7 @@ class BusAttachment:
             self.fail(self.portal.node_ended())
 
     def _on_node_end(self, _: object = None) -> None:
-        if self.is_open and self._scheduler is not None and LAST_CALLS in self._scheduler.node_local:
+        if self.is_open and self._scheduler is not None and is_ending_processes(self._scheduler):
             self.outbox.flush()  # the node stops gracefully, and still sends what it has
         self.fail(self.portal.node_ended())
 

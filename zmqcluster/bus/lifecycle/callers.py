@@ -73,8 +73,10 @@ def is_server_calling() -> bool:
     Tasks and threads do not record the process that has started them, and a server starts tasks even for
     ``asyncio.wait_for``. So during a shutdown, every task and thread of the node counts, unless ``main`` started it.
     """
+    scheduler = scheduler_in_context()
+    if scheduler is None or scheduler.owner.is_of_bus:  # a server on the node of a Bus stops with that Bus
+        return False
     task: object = None if asyncio._get_running_loop() is None else asyncio.current_task()
     if isinstance(task, Process):
         return is_server(task)
-    scheduler = scheduler_in_context()
-    return scheduler is not None and is_program_stopping(scheduler) and not STARTED_BY_MAIN.get()
+    return is_program_stopping(scheduler) and not STARTED_BY_MAIN.get()

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from copy import copy
 from functools import partial
@@ -133,10 +134,11 @@ class Lifetime(Usage):
         self._lock = threading.RLock()
         _lifetimes.add(self)
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """The program has dropped its Bus, and each subscription, request and stream of it."""
-        for attachment in self.attachments():
-            attachment.on_dropped()
+        if not is_finalizing():  # at that point, the variables of modules may already be None
+            for attachment in self.attachments():
+                attachment.on_dropped()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(f"a Bus cannot be pickled: write zc.Bus({self.scope!r}) in the other process, or in a module")

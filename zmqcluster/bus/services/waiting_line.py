@@ -19,7 +19,7 @@ from zmqcluster.bus.services.tickets import NO_DEMAND, TICKET, UPDATE, Demand, L
 from zmqcluster.core import Balancer, Call, MemberLoad, PendingRequest, Scheduler
 from zmqcluster.errors import ClusterError, Overloaded, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.lifecycle.shutdown import LAST_CALLS
+from zmqcluster.runtime.lifecycle.phase import is_ending_processes
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
 
@@ -97,7 +97,7 @@ class WaitingLine:
     # --- members
 
     def _look_up_members(self) -> None:
-        if LAST_CALLS in self._scheduler.node_local:
+        if is_ending_processes(self._scheduler):
             # The node ends its processes. A look-up would start the replica of the groups again, and delay that.
             self._members = {}
             for request in list(self._requests.values()):

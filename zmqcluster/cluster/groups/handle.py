@@ -42,8 +42,7 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.lifecycle.phase import phase_of
-from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+from zmqcluster.runtime.lifecycle.phase import phase_of, shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
@@ -85,7 +84,7 @@ class GroupsServer(MapReplica):
         picker.set_profile(scheduler.node, NodeProfile(labels, is_stopping, is_picking))
         self._missing_labels: set[str] = set()  # those that the log has named
         self._drain = MemberDrain(name.partition(":")[2], self._memberships, self._announce_stop)
-        scheduler.node_local.setdefault(DRAINS, {})[name] = self._drain.begin
+        shutdown_plan(scheduler).drains[name] = self._drain.begin
 
     def handle_call(self, request: Any, caller: Call) -> Any:
         """Take the profile of a peer that stops, or confirm that one member has left; see drain.py."""
@@ -103,7 +102,7 @@ class GroupsServer(MapReplica):
 
     def remove_core(self) -> None:
         super().remove_core()
-        del self._scheduler.node_local[DRAINS][self._name]
+        del shutdown_plan(self._scheduler).drains[self._name]
 
     def on_core_removed(self) -> None:
         super().on_core_removed()
@@ -458,7 +457,7 @@ async def drain_member(groups: Groups, group: Any, member: Pid, peers: Iterable[
 
 async def drain_members(groups: Groups, limit_s: float) -> None:
     """The node stops: return when the drain of its members has ended."""
-    begin = current_scheduler().node_local.get(DRAINS, {}).get(groups._name)
+    begin = shutdown_plan().drains.get(groups._name)
     if begin is not None:
         await asyncio.shield(begin(limit_s))
 

@@ -28,7 +28,7 @@ from zmqcluster.durable.state.state_writer import LISTENER, StateWriter
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.process import receive, register, spawn
 from zmqcluster.stores.store import Key, Store
 
@@ -66,7 +66,7 @@ class WriterProcess(StateWriter):
         self._upgrade = StoreUpgrade(self)
         self._other_stores = OtherStores(store)
         self._is_telling_of_duplicates = False
-        finish_before_stop(lambda: not (self.count_work() or self.backlogs))
+        shutdown_plan().finish_checks.append(lambda: not (self.count_work() or self.backlogs))
 
     def spawn_process(self) -> None:
         self.pid = spawn(self.run)

@@ -22,7 +22,8 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.suspects import Suspects
 from zmqcluster.durable.state.orphans import Orphans
-from zmqcluster.runtime.lifecycle.shutdown import DRAINING, DRAINS
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
+from zmqcluster.runtime.lifecycle.shutdown import DRAINING
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 
@@ -52,7 +53,7 @@ def node_jobs() -> NodeJobs:
     if pool is None:
         pool = NodeJobs()
         node_local[NODE_JOBS] = pool
-        node_local.setdefault(DRAINS, {})["jobs"] = pool.drain.begin
+        shutdown_plan().drains["jobs"] = pool.drain.begin
         node_local[DRAINING] = pool.drain.times_left_s
     return pool
 

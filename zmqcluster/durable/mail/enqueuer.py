@@ -23,7 +23,7 @@ from zmqcluster.durable.mail.letter import Body, letter_id, new_letter
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.state.workers_interface import Wakers
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
-from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import register
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites, Stage
@@ -78,7 +78,7 @@ class Enqueuer:
         self._row: Change | None = None  # the last change of this node's row
         self._number = 0
         self._used_ms = 0
-        finish_before_stop(self._finish)
+        shutdown_plan().finish_checks.append(self._finish)
 
     @property
     def last_id(self) -> bytes:

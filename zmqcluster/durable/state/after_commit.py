@@ -20,7 +20,7 @@ from zmqcluster.durable.state.saved_state import SavedState, is_dry_run, own_sta
 from zmqcluster.errors import ConfigError, TooManyCallbacks
 from zmqcluster.ids import Pid
 from zmqcluster.native.data_copies import copy_data
-from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key
@@ -134,5 +134,5 @@ def _running() -> set[Pid]:
     node_local = current_scheduler().node_local
     if RUNNING not in node_local:
         running = node_local[RUNNING] = set[Pid]()
-        finish_before_stop(lambda: not running)
+        shutdown_plan().finish_checks.append(lambda: not running)
     return node_local[RUNNING]

@@ -69,7 +69,7 @@ from zmqcluster.errors import (
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
-from zmqcluster.runtime.lifecycle.first_process import finish_before_stop
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.constants import BUSY_BYTES
 from zmqcluster.support.node_local import NodeKey
@@ -115,7 +115,7 @@ class SendQueue:
         self.budget = SendBudget()
         self._slots: defaultdict[str, StartSlots] = defaultdict(StartSlots)  # by kind
         self._stamp = 0
-        finish_before_stop(lambda: not any(self.casts_counts.values()))
+        shutdown_plan().finish_checks.append(lambda: not any(self.casts_counts.values()))
 
     def next_stamp(self) -> int:
         """Return the stamp of a ``once`` call: the time in microseconds, strictly increasing."""

@@ -45,7 +45,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.lifecycle.shutdown import DRAINS
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.workers_node import list_workers_node
 from zmqcluster.support.node_local import NodeKey
@@ -98,7 +98,7 @@ class WorkersSupervisor(Supervisor):
         list_workers_node(kind)
         node_jobs().drain.open(kind, self._steps_s)
         node_jobs().limit_lingering(kind, starter.max_awake)
-        current_scheduler().node_local[DRAINS]["workers"] = _begin_to_vacate  # after that of the jobs
+        shutdown_plan().drains["workers"] = _begin_to_vacate  # after that of the jobs
         current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
         stop = await super().init(children)
         if stop is None:

@@ -1,8 +1,7 @@
 """The first process of a node runs its program. After its exit, what it had started is shut down gracefully.
 
 start_first_process ──> main(*arguments), or a supervision tree ──> the result
-stop_remaining ───────> the servers that it had started with ``start_link``, then those of ``end_last``; then it waits
-                        for the work of ``finish_before_stop``, and stops the processes of ``close_at_end``
+stop_remaining ───────> the servers that it had started with ``start_link``, and steps 3 to 5 of phase.py
 """
 
 from __future__ import annotations
@@ -32,21 +31,17 @@ from zmqcluster.integrations.sentry import WorkScope, scope_of_caller
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.forked_child import end_child_of_loop
-from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase
+from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase, shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
-    "CLOSED",
     "FAILURE",
     "ON_OWN_END",
     "STARTED_BY_MAIN",
     "Main",
-    "close_at_end",
-    "end_last",
     "fail_program",
-    "finish_before_stop",
     "first_pid",
     "is_stopping",
     "run_tree",
@@ -62,9 +57,6 @@ ENDED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.ended")  # the result of 
 RETURNED: NodeKey[Any] = NodeKey("runtime.returned")  # what ``main`` has returned after an exit signal
 FAILURE: NodeKey[str] = NodeKey("runtime.failure")  # the text of the error of ``fail_program``
 ON_OWN_END: NodeKey[Callable[[], None]] = NodeKey("runtime.own_end")  # called if it ends without SIGTERM or SIGINT
-LAST: NodeKey[list[Pid]] = NodeKey("runtime.last")  # the processes of ``end_last``
-CLOSED: NodeKey[list[Pid]] = NodeKey("runtime.closed")  # the processes of ``close_at_end``
-FINISHED: NodeKey[list[Callable[[], bool]]] = NodeKey("runtime.finished")  # the functions of ``finish_before_stop``
 STARTED_BY_MAIN = ContextVar("zmqcluster.main", default=False)  # True in ``main``, and in its tasks and threads
 FINISH_S_MAX = 5.0  # the same as the shutdown time of a supervised child
 
@@ -99,21 +91,6 @@ def fail_program(error: Exception) -> None:
         scheduler.node_local[FAILURE] = str(error)
         scheduler.node_local[ENDED].set_exception(error)
         scheduler.exit(first, first, Shutdown("the program ends"))
-
-
-def end_last(pid: Pid) -> None:
-    """Keep ``pid`` until the first process has exited, then shut it down before the other processes."""
-    current_scheduler().node_local.setdefault(LAST, []).append(pid)
-
-
-def close_at_end(pid: Pid) -> None:
-    """Shut ``pid`` down after all that ``stop_remaining`` stops or waits for, because those may use it."""
-    current_scheduler().node_local.setdefault(CLOSED, []).append(pid)
-
-
-def finish_before_stop(is_finished: Callable[[], bool]) -> None:
-    """Let the processes that no supervisor stops outlive the first one until ``is_finished()``."""
-    current_scheduler().node_local.setdefault(FINISHED, []).append(is_finished)
 
 
 def is_stopping() -> bool:
@@ -194,14 +171,13 @@ async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
     if not (drained := drain(node.scheduler, time)).done():
         await asyncio.wait((drained, time.stop_now), return_when=asyncio.FIRST_COMPLETED)
     await wait_for_children(node, first, time)
-    for pid in reversed(node.scheduler.node_local.pop(LAST, [])):
-        await _wait(node, time, _shut_down, pid)
-    checks = node.scheduler.node_local.get(FINISHED, ())
+    plan = shutdown_plan(node.scheduler)
+    while plan.late_processes:
+        await _wait(node, time, _shut_down, plan.late_processes.pop())
     in_node = node.scheduler.context.copy().run
-    await time.wait_until(lambda: all(map(in_node, checks)), lambda: ["durable servers"], FINISH_S_MAX)
-    closed = node.scheduler.node_local.get(CLOSED, [])
-    while closed:
-        await _wait(node, time, _shut_down, closed.pop())
+    await time.wait_until(lambda: all(map(in_node, plan.finish_checks)), lambda: ["durable servers"], FINISH_S_MAX)
+    while plan.resources:
+        await _wait(node, time, _shut_down, plan.resources.pop())
 
 
 async def wait_for_children(node: Node, first: Pid, time: ShutdownTime) -> None:

@@ -2,8 +2,7 @@
 
     processes ──exit signal──> their cleanup ──> asyncio tasks ──cancel──> theirs ──> threads of asyncio.to_thread
 
-Before the first exit signal, the steps of jobs finish and the members of groups answer their calls (``DRAINS``),
-while all that they use still runs.
+phase.py lists all steps of a shutdown.
 
 The limit is ``shutdown_s`` of ``run``, counted from the signal or from the end of ``main``. After a signal, the tasks
 and threads that remain when all processes have exited get at most ``REST_S_MAX`` of it. Whatever still runs then is
@@ -24,7 +23,7 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.introspection import is_idle_pool_thread
-from zmqcluster.runtime.lifecycle.phase import phase_of, set_phase
+from zmqcluster.runtime.lifecycle.phase import PROCESSES, phase_of, set_phase, shutdown_plan
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
@@ -33,9 +32,7 @@ from zmqcluster.support.node_log import log_fields
 
 __all__ = [
     "DRAINING",
-    "DRAINS",
     "DRAIN_SHARE",
-    "LAST_CALLS",
     "REPORT_S",
     "SHUTDOWN_S",
     "ShutdownTime",
@@ -60,14 +57,9 @@ NAMES_SHOWN = 5
 PAUSE_S_MAX = 0.05
 DRAIN_SHARE = 0.8  # of the limit; the rest is for the processes and their last commits
 
-# By owner. Each gets a time limit, and returns a future of the end of its work, which precedes the exit signals.
-DRAINS: NodeKey[dict[str, Callable[[float], asyncio.Future[None]]]] = NodeKey("runtime.drains")
-DRAINED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.drained")  # the end of all those, from ``stop_program`` on
+DRAINED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.drained")  # the end of all drains, from ``stop_program`` on
 # Returns the seconds that are left to each step that drains, by its name for the log.
 DRAINING: NodeKey[Callable[[], dict[str, float]]] = NodeKey("runtime.draining")
-# It exists from when all processes have their exit signal, and is None once they have ended. A process that starts
-# meanwhile gets no signal, so whoever needs to learn of the node's end adds a callback instead.
-LAST_CALLS: NodeKey[list[Callable[[], None]] | None] = NodeKey("runtime.last_calls")
 
 
 def checked_shutdown_s(limit_s: float) -> float:
@@ -146,7 +138,7 @@ def begin_to_stop(scheduler: Scheduler, time: ShutdownTime) -> None:
 def drain(scheduler: Scheduler, time: ShutdownTime) -> asyncio.Future[Any]:
     """Begin the graceful shutdown. The future is done when the program may get its exit signal."""
     begin_to_stop(scheduler, time)
-    begins = list(scheduler.node_local.get(DRAINS, {}).values())
+    begins = list(shutdown_plan(scheduler).drains.values())
     ends = [scheduler.context.copy().run(begin, DRAIN_SHARE * time.left_s) for begin in begins]
     if pending := [end for end in ends if not end.done()]:
         # Shielded: a waiter that is cancelled must not end a drain for the others.
@@ -191,8 +183,7 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
         time.next_report.cancel()
     if time.left_s == 0:
         _log_left_behind(_busy_processes(scheduler), "ended by force")
-    last_calls: list[Callable[[], None]] = []
-    scheduler.node_local[LAST_CALLS] = last_calls
+    scheduler.node_local[PROCESSES] = "ending"
     scheduler.exit_all()
 
     def left() -> list[str]:
@@ -201,9 +192,10 @@ async def end_processes(scheduler: Scheduler, time: ShutdownTime) -> None:
     if time.left_s > 0 and not await time.wait_until(lambda: scheduler.process_count == 0, left, time.limit_s):
         _log_left_behind(_processes(scheduler, scheduler.busy_pids()), "ended by force")
     scheduler.context.copy().run(scheduler.close)  # end callbacks look their node up, and the loop may have several
-    scheduler.node_local[LAST_CALLS] = None
-    for callback in last_calls:
-        scheduler.context.copy().run(callback)
+    scheduler.node_local[PROCESSES] = "ended"
+    callbacks = shutdown_plan(scheduler).after_processes
+    while callbacks:
+        scheduler.context.copy().run(callbacks.pop(0))
 
 
 async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:

@@ -39,7 +39,7 @@ from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.current_node import node as own_node
-from zmqcluster.runtime.node_loop import AFTER_STOP
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import lost_broadcasts, overload_counts
 from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
 from zmqcluster.support.frozen import frozen
@@ -410,7 +410,7 @@ class Inspector(SystemServer):
         events = RecentEvents(scheduler.node, shows_values=own_node().inspect_values)
         self._events: RecentEvents = scheduler.node_local.setdefault(RECENT_EVENTS, events)
         self._events.attach()
-        scheduler.node_local.setdefault(AFTER_STOP, []).append(self._events.detach)  # a stop may skip ``terminate``
+        shutdown_plan(scheduler).after_leaving.append(self._events.detach)  # a stop may skip ``terminate``
 
     def terminate(self, reason: Any) -> None:
         if is_expected(reason):  # after a crash, the next inspector takes them over
