@@ -19,6 +19,7 @@ The modules are imported at their first use, because pytest imports the plugin i
     simulated_network.py          its network
     seeded_faults.py              the random latencies and faults of that network
     simulated_store.py            its database
+    queue_tables.py               reads the stored queues in that database
     trace.py                      the events of a run
     checkers.py                   the safety and liveness properties of a cluster
 

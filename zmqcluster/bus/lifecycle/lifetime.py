@@ -2,7 +2,7 @@
 of its last block. Each such run is one ``BusAttachment`` to a node.
 
 A forked child opens an attachment of its own. So does a Bus without a block whose node has ended, such as a test's.
-Each node of a simulation stands for a program, and has a separate ``Usage`` of the Bus.
+Each node of a simulation stands for a program, and has a separate ``BusUsage`` of the Bus.
 
 Servers may outlive the block of ``main``. After a close they get a further attachment, which only sends, and which ends
 with its node.
@@ -56,10 +56,10 @@ ON_OTHER_NODE = (
     "start the supervisor before you use the Bus"
 )
 
-USAGES: NodeKey[WeakKeyDictionary[Lifetime, Usage]] = NodeKey("bus.usages")  # of a simulated node
+USAGES: NodeKey[WeakKeyDictionary[Lifetime, BusUsage]] = NodeKey("bus.usages")  # of a simulated node
 
 
-class Usage:
+class BusUsage:
     """The state of a Bus in one program. The lock of its ``Lifetime`` guards the changes.
 
     Attributes:
@@ -74,7 +74,7 @@ class Usage:
         self.blocks_count = 0
         self._is_closed = False
         self._test = current_test()  # in which it was closed
-        self._of_servers: Usage | None = None
+        self._of_servers: BusUsage | None = None
 
     @property
     def is_closed(self) -> bool:
@@ -99,10 +99,10 @@ class Usage:
             self.node = None
         return self.node
 
-    def of_servers(self) -> Usage:
+    def of_servers(self) -> BusUsage:
         """Return the usage through which servers send while this one is closed."""
         if self._of_servers is None:
-            self._of_servers = Usage()
+            self._of_servers = BusUsage()
         self._of_servers.node = self.node
         return self._of_servers
 
@@ -115,7 +115,7 @@ def _is_usable(attachment: BusAttachment) -> bool:
     return attachment.is_open and not attachment.portal.has_lost_loop
 
 
-class Lifetime(Usage):
+class Lifetime(BusUsage):
     """It is itself the usage of the real program, so that the core finds ``current`` without a call."""
 
     def __init__(
@@ -157,14 +157,14 @@ class Lifetime(Usage):
     def expect_threads(self) -> None:
         self._node_choice.expect_threads()
 
-    def _usage(self) -> Usage:
+    def _usage(self) -> BusUsage:
         """Return the usage of the caller's program."""
         scheduler = simulated_node()
         if scheduler is None:
             return self
         usages = scheduler.node_local.setdefault(USAGES, WeakKeyDictionary())
         if self not in usages:
-            usages[self] = Usage(scheduler)
+            usages[self] = BusUsage(scheduler)
         return usages[self]
 
     def attachment(self) -> BusAttachment:
@@ -237,7 +237,7 @@ class Lifetime(Usage):
         new = self._new_attachment(is_listed=not (self._is_tool or is_of_servers))
         return new.assign_node(partial(self._start, usage, will_block=will_block))
 
-    def _start(self, usage: Usage, new: BusAttachment, *, will_block: bool) -> BusAttachment:
+    def _start(self, usage: BusUsage, new: BusAttachment, *, will_block: bool) -> BusAttachment:
         """Return ``new``, unless another attachment is open or starting."""
         with self._lock:
             ended = usage.current
