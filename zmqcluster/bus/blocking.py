@@ -431,7 +431,7 @@ class Bus(GuardedBlock):
 
         Args:
             topic: The topic of all the messages: at most 256 characters, without wildcards.
-            values: The payloads: any iterable except a string, bytes or a mapping. A collection, such as a list, is
+            values: The payloads: any iterable except a string, bytes or a mapping. A list, tuple, set or range is
                 checked completely before anything is stored. A generator is checked chunk by chunk, and a chunk is
                 stored only when it is full or the generator has ended.
             headers: Optional strings that consumers find in ``message.headers``, the same for all the messages.

@@ -39,7 +39,8 @@ def test_many_values_arrive_in_order_and_once(bus, store):
     assert bus.enqueue_many("t", values[:700], ids=values[:700]) == values[:700]
     assert bus.enqueue_many("t", values + values[-1:], ids=values + values[-1:]) == values + values[-1:]
     assert bus.stored_queue("q").counts().waiting == len(values)
-    assert [each[0] for each in execute(store, TASKS)] == values
+    stored = execute(store, "SELECT id, value FROM zmqcluster_messages ORDER BY number")
+    assert stored == [(each, zc.encode(each)) for each in values]
 
 
 def test_delayed_message_is_not_early(bus):

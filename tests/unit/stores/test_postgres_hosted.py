@@ -200,7 +200,7 @@ def test_an_answer_that_no_socket_announces_is_read(url: str, monkeypatch: pytes
         await store.identity()
         opened = store._client._connection
         assert isinstance(opened, connection.Connection)
-        monkeypatch.setattr(opened, "_pq", Buffering(opened._pq))
+        monkeypatch.setattr(opened, "pq", Buffering(opened.pq))
         assert (await asyncio.wait_for(store.load([KEY]), WITHIN_S))[0].state is not None
         await store.close()
 

@@ -12,7 +12,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.queues.appending import MessageBatch
-from zmqcluster.stores.queues.database import BytesList, NotCommitted, TextList
+from zmqcluster.stores.queues.database import NotCommitted, TextList
 from zmqcluster.stores.queues.definitions import create_queue, read_scope
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
@@ -56,7 +56,7 @@ def test_parameters_arrive_unchanged(unusual_url):
         for value in [*TEXTS, *BINARIES, 0, -(2**63), 2**63 - 1]:
             statement = f"SELECT :value AS {type(value).__name__}_value, 7 % 4"
             assert await database.read((statement, {"value": value})) == [[(value, 3)]]
-        for values in (TextList(TEXTS), TextList(), BytesList(BINARIES), BytesList(), [-1, 2**62], []):
+        for values in (TextList(TEXTS), TextList(), [-1, 2**62], []):
             statement = f"SELECT unnest(:values) AS {type(values).__name__}_item"
             assert await database.read((statement, {"values": values})) == [[(each,) for each in values]]
         with pytest.raises(ConfigError, match="NUL"):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sized
+from collections import deque
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import contextmanager
-from itertools import repeat, tee
+from itertools import islice, repeat, tee
 from typing import Any, NamedTuple
 
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
@@ -16,7 +17,10 @@ __all__ = ["EnqueueManyCall"]
 
 CHUNK_MAX = 1_000
 CHUNK_BYTES_MAX = 2**20
-END: Any = object()  # of the ids
+# These can be read twice. Another object that has a length may still wrap a generator, as a progress bar does.
+COLLECTIONS = (list, tuple, range, set, frozenset, deque, KeysView, ValuesView, ItemsView)
+UNEQUAL = "enqueue_many needs one id for each value, and got {} ids than values"
+SHARED = ". If both come from one generator, make a list of it first"
 
 
 class EncodedChunk(NamedTuple):
@@ -32,9 +36,9 @@ class EnqueueManyCall:
         self._options = options
         self._values = _checked_iterable(values, "values")
         self._ids = None if ids is None else _checked_iterable(ids, "ids")
-        if isinstance(values, Sized) and isinstance(ids, Sized) and len(values) != len(ids):
+        if isinstance(values, COLLECTIONS) and isinstance(ids, COLLECTIONS) and len(values) != len(ids):
             raise ConfigError(f"enqueue_many needs one id for each value, and got {len(ids)} for {len(values)}")
-        if isinstance(values, Iterator) and ids is values:  # each would otherwise get every second item
+        if ids is values and not isinstance(values, COLLECTIONS):  # each would otherwise get half of the items
             self._values, self._ids = tee(self._values)
         self._confirmed_ids: list[str] = []
 
@@ -60,9 +64,9 @@ class EnqueueManyCall:
 
     def _check_collections(self) -> Iterator[object]:
         """Raise for a bad item in an argument that can be read twice. Yield after each chunk."""
-        if isinstance(self._values, Collection):
+        if isinstance(self._values, COLLECTIONS):
             yield from _chunks(self._values, None)
-        if isinstance(self._ids, Collection):
+        if isinstance(self._ids, COLLECTIONS):
             yield from _chunks(repeat(None, len(self._ids)), self._ids)
 
     def _commits(self) -> Iterator[tuple[list[str], CommitWait]]:
@@ -94,21 +98,24 @@ def _checked_iterable(given: object, name: str) -> Iterable[Any]:
 
 def _chunks(values: Iterable[object], ids: Iterable[object] | None) -> Iterator[EncodedChunk]:
     """Check and encode the arguments. Raises ConfigError, EncodeError and FrameTooLarge."""
-    remaining_ids = None if ids is None else iter(ids)
-    chunk = EncodedChunk([], [])
+    remaining_values = iter(values)
+    remaining_ids = iter(() if ids is None else ids)
+    while encoded := _next_values(remaining_values):
+        # Read after the values, so that ids which are drawn from the same generator soon run out.
+        given_ids = [checked_id(each) for each in islice(remaining_ids, len(encoded))]
+        if ids is not None and len(given_ids) < len(encoded):
+            raise ConfigError(UNEQUAL.format("fewer") + SHARED)
+        yield EncodedChunk(given_ids, encoded)
+    for _ in remaining_ids:
+        raise ConfigError(UNEQUAL.format("more"))
+
+
+def _next_values(values: Iterator[object]) -> list[bytes]:
+    chunk = []
     size_bytes = 0
-    for value in values:
-        chunk.values.append(encoded := checked_value(value))
+    for value in islice(values, CHUNK_MAX):
+        chunk.append(encoded := checked_value(value))
         size_bytes += len(encoded)
-        if remaining_ids is not None:
-            if (message_id := next(remaining_ids, END)) is END:
-                raise ConfigError("enqueue_many needs one id for each value, and got fewer ids than values")
-            chunk.ids.append(checked_id(message_id))
-        if len(chunk.values) >= CHUNK_MAX or size_bytes >= CHUNK_BYTES_MAX:
-            yield chunk
-            chunk = EncodedChunk([], [])
-            size_bytes = 0
-    if remaining_ids is not None and next(remaining_ids, END) is not END:
-        raise ConfigError("enqueue_many needs one id for each value, and got more ids than values")
-    if chunk.values:
-        yield chunk
+        if size_bytes >= CHUNK_BYTES_MAX:
+            break
+    return chunk

@@ -13,11 +13,11 @@ from psycopg.pq.abc import PGresult
 
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import BIGINT, BOOLEAN, BYTEA, INTEGER, SMALLINT, Row
-from zmqcluster.stores.queues.database import BytesList, TextList
+from zmqcluster.stores.queues.database import TextList
 
 __all__ = ["literal", "text_rows", "type_name"]
 
-TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", BytesList: b"bytea[]", bytes: b"bytea"}
+TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", bytes: b"bytea"}
 DECODERS: dict[int, Callable[[bytes], Any]] = {
     BOOLEAN: b"t".__eq__,
     BYTEA: lambda field: unhexlify(memoryview(field)[2:]),
@@ -36,9 +36,7 @@ def literal(value: Any) -> bytes:
     if isinstance(value, str):
         return _quoted(value) + b"::text"
     if isinstance(value, bytes):
-        return _binary(value)
-    if isinstance(value, BytesList):
-        return b"ARRAY[%b]::bytea[]" % b",".join(map(_binary, value))
+        return b"decode('%b','base64')" % b2a_base64(value, newline=False)
     if isinstance(value, TextList):
         items = ['"' + each.replace("\\", "\\\\").replace('"', '\\"') + '"' for each in value]
         return _quoted("{" + ",".join(items) + "}") + b"::text[]"
@@ -49,10 +47,6 @@ def _quoted(text: str) -> bytes:
     if "\0" in text:  # it would end the request
         raise Rejected("a text has the character NUL, which PostgreSQL cannot store", "")
     return b"E'%b'" % text.replace("\\", "\\\\").replace("'", "''").encode()
-
-
-def _binary(value: bytes) -> bytes:
-    return b"decode('%b','base64')" % b2a_base64(value, newline=False)
 
 
 def text_rows(result: PGresult) -> list[Row]:

@@ -10,9 +10,10 @@ version when one of them changes, and the transaction stores nothing if the copy
 from __future__ import annotations
 
 import json
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zmqcluster.stores.queues.database import NOW_MS, BytesList, Query, TextList, Transact, scope_lock_key
+from zmqcluster.stores.queues.database import NOW_MS, Query, TextList, Transact, scope_lock_key
 from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
 from zmqcluster.stores.sqlite.statements import write
 
@@ -52,16 +53,16 @@ WITH new AS (
 SELECT number FROM new
 """
 # The server holds the lock while it sends the answer, which therefore stays small: it names the dropped messages by
-# their positions.
+# their positions. The values come joined together, because the server takes long to parse a thousand literals.
 POSTGRES_APPEND = f"""
 WITH head AS (
     SELECT ({POSTGRES_VERSION}) = :version AS is_current, {NOW_MS} AS now_ms
 ), new AS (
     INSERT INTO zmqcluster_messages (scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
     SELECT :scope, :publisher, now_ms + delay_ms, CASE WHEN topic = ANY(:matched) THEN 'matched' ELSE 'unmatched' END,
-        id, topic, now_ms + delay_ms + keep_ms, headers, value
-    FROM head, unnest(:ids, :topics, :keeps_ms, :headers, :values, :delays_ms)
-        AS given(id, topic, keep_ms, headers, value, delay_ms)
+        id, topic, now_ms + delay_ms + keep_ms, headers, substr(:values, start::int, size::int)
+    FROM head, unnest(:ids, :topics, :keeps_ms, :headers, :starts, :sizes, :delays_ms)
+        AS given(id, topic, keep_ms, headers, start, size, delay_ms)
     WHERE is_current
     ON CONFLICT (id, topic, scope) DO NOTHING RETURNING number, id, topic, time_ms
 ), tasks AS (
@@ -172,6 +173,7 @@ class MessageBatch(NamedTuple):
 
     def _parameters_of_all(self) -> dict[str, Any]:
         ids, topics, keeps_ms, headers, values, delays_ms = zip(*self.messages, strict=True)
+        sizes = list(map(len, values))
         return {
             "scope": self.scope,
             "tombstone_scope": cancelled_scope(self.scope),
@@ -181,7 +183,9 @@ class MessageBatch(NamedTuple):
             "topics": TextList(topics),
             "keeps_ms": list(keeps_ms),
             "headers": TextList(headers),
-            "values": BytesList(values),
+            "values": b"".join(values),
+            "starts": list(accumulate(sizes[:-1], initial=1)),
+            "sizes": sizes,
             "delays_ms": list(delays_ms),
             "matched": TextList(topic for topic, queues in self.queues.items() for _ in queues),
             "queues": [queue for queues in self.queues.values() for queue in queues],

@@ -28,7 +28,6 @@ __all__ = [
     "MAINTENANCE",
     "NOW_MS",
     "SHORT_LOCK_S",
-    "BytesList",
     "NotCommitted",
     "Query",
     "QueueDatabase",
@@ -54,10 +53,6 @@ class Sql(NamedTuple):
 
 class TextList(list[str]):
     """A parameter that is an array of text in PostgreSQL. A plain list is an array of integers."""
-
-
-class BytesList(list[bytes]):
-    """A parameter that is an array of binary values in PostgreSQL."""
 
 
 Query = tuple[Sql | str, dict[str, Any]]

@@ -32,9 +32,33 @@ def test_no_values_store_nothing(world):
     assert enqueue_many(world, []) == enqueue_many(world, iter([]), ids=[]) == world.store.ids() == []
 
 
-def test_one_generator_can_be_both_the_values_and_the_ids(world):
-    names = iter(NAMES)
+class ProgressBar:
+    """Like tqdm, it looks like a collection, and can be read only once."""
+
+    def __init__(self, items):
+        self._items = iter(items)
+
+    def __iter__(self):
+        yield from self._items
+
+    def __len__(self):
+        raise TypeError("a generator has no length")
+
+    def __contains__(self, item):
+        return item in self._items
+
+
+@pytest.mark.parametrize("read_once", [iter, ProgressBar])
+def test_one_generator_can_be_both_the_values_and_the_ids(world, read_once):
+    names = read_once(NAMES)
     assert enqueue_many(world, names, ids=names) == world.store.ids() == NAMES
+
+
+def test_ids_that_are_drawn_from_the_generator_of_the_values_are_refused(world):
+    numbers = iter(range(2))
+    with pytest.raises(zc.ConfigError, match="one generator"):
+        enqueue_many(world, numbers, ids=map(str, numbers))
+    assert world.store.ids() == []
 
 
 @pytest.mark.parametrize(
@@ -78,12 +102,12 @@ def test_bad_argument_raises_before_anything_is_stored(world, arguments, error):
     assert world.store.ids() == []
 
 
-@pytest.mark.parametrize(("ids", "text"), [(NAMES[:-1], "fewer ids"), ([*NAMES, "z"], "more ids")])
-def test_generator_of_another_length_raises_and_counts_the_confirmed(world, ids, text):
+@pytest.mark.parametrize(("ids", "text", "count"), [(NAMES[:-1], "fewer ids", 6), ([*NAMES, "z"], "more ids", 8)])
+def test_generator_of_another_length_raises_and_counts_the_confirmed(world, ids, text, count):
     with pytest.raises(zc.ConfigError, match=text) as raised:
         enqueue_many(world, NAMES, ids=iter(ids))
-    assert raised.value.__notes__ == ["enqueue_many had confirmed the first 6 messages"]
-    assert world.store.ids() == NAMES[:6]
+    assert raised.value.__notes__ == [f"enqueue_many had confirmed the first {count} messages"]
+    assert world.store.ids() == NAMES[:count]
 
 
 def test_outage_says_how_many_are_confirmed_and_a_repeat_is_safe(world):
