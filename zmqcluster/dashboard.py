@@ -1,4 +1,7 @@
-"""``zc.dashboard``: mounts the dashboard, which is in tools/dashboard/, in a web application."""
+"""The web dashboard of a cluster, as an ASGI application to mount in your own.
+
+The implementation is in tools/dashboard/.
+"""
 
 from __future__ import annotations
 

@@ -126,13 +126,15 @@ def hash64(key):
 
 @cython.final
 cdef class HashRing:
-    """Assigns keys to members evenly, by consistent hashing. If a member leaves, only its keys move.
+    """An immutable consistent-hashing ring, which assigns keys evenly to members. If a member leaves, only its keys
+    move.
 
     Args:
-        members: names, each of weight 1, or a mapping of names to weights.
-        points_per_weight: with 512 and up to 100 members, the largest share is within 10 % of the mean.
+        members: The members' names, each with weight 1, or a mapping of names to weights. By default the ring is empty.
+        points_per_weight: The number of points on the ring for each unit of weight. With the default, 512, and up to
+            100 members, the largest share is within 10 % of the mean.
     Raises:
-        ConfigError: a name is not a str, a weight is not a whole number from 1, or there are more than 2 ** 24 points.
+        ConfigError: A name is not a string, a weight is not a positive integer, or there are more than 2 ** 24 points.
     """
 
     cdef readonly tuple members
@@ -166,23 +168,31 @@ cdef class HashRing:
         return {member: self._weights[member] for member in self.members}
 
     def add(self, member, weight=1):
-        """Return a ring with ``member``. If it is a member already, it gets the new weight.
+        """Return a new ring with one more member. With n equal members before, about 1/(n + 1) of the keys move, all to
+        the new member.
 
-        With n equal members before, about 1/(n + 1) of the keys move, all of them to the new member.
+        Args:
+            member: The member's name. If it is already a member, it gets the new weight.
+            weight: The member's relative share of the keys. Defaults to 1.
         """
         return HashRing({**self._weights, member: weight}, self.points_per_weight)
 
     def remove(self, member):
-        """Return a ring without ``member``, if it was one. Only the keys that it owned move."""
+        """Return a new ring without a member. Only the keys that this member owned move.
+
+        Args:
+            member: The member's name. It need not be a member.
+        """
         return HashRing({name: self._weights[name] for name in self.members if name != member}, self.points_per_weight)
 
     def owner(self, key):
-        """Return the member that owns ``key``.
+        """Return the member that owns a key, in constant time.
 
+        Args:
+            key: A string or bytes.
         Raises:
-            NoMember: the ring is empty; retry after a nodeup.
-            ConfigError: ``key`` is neither str nor bytes.
-        Cost: O(1).
+            NoMember: The ring is empty.
+            ConfigError: The key is neither a string nor bytes.
         """
         return self.members[self.points[first_point(self, key)].member]
 

@@ -18,12 +18,13 @@ cdef inline uint64_t mix(uint64_t id, uint64_t incarnation) noexcept:
 @cython.no_gc
 @cython.freelist(256)
 cdef class Pid:
-    """Identifies a process of one incarnation of a node.
+    """The address of a process, which is valid on every node of the cluster. ``spawn`` and ``zc.self()`` return one.
 
     Args:
-        node: the node's full name.
-        incarnation: the start of the node.
-        id: unique within that incarnation.
+        node: The full name of the node.
+        incarnation: Identifies one start of that node, so that an identifier from before a restart matches nothing
+            afterwards.
+        id: A number that is unique within that incarnation.
     """
 
     def __init__(self, str node not None, uint64_t incarnation, uint64_t id):
@@ -56,7 +57,14 @@ cdef class Pid:
 @cython.no_gc
 @cython.freelist(256)
 cdef class Ref:
-    """Identifies a monitor, a timer or a request of one incarnation of a node."""
+    """A unique reference to a monitor, a timer, an alias or a request.
+
+    Args:
+        node: The full name of the node.
+        incarnation: Identifies one start of that node, so that an identifier from before a restart matches nothing
+            afterwards.
+        id: A number that is unique within that incarnation.
+    """
 
     def __init__(self, str node not None, uint64_t incarnation, uint64_t id):
         self.node = node

@@ -258,11 +258,29 @@ def message(
 def message(
     cls: type[T] | None = None, *, tag: str | None = None, encode: Hook | None = None, decode: Hook | None = None
 ) -> type[T] | Callable[[type[T]], type[T]]:
-    """Decorator: the values of this class can be sent. See ``register_message``.
+    """Decorate a class so that its instances can be sent to other nodes and stored.
+
+    The class can be a dataclass, a pydantic model, an attrs class, a msgspec struct, a named tuple or an enum. A class
+    needs no decorator if it appears in the annotation of a durable attribute, of a typed method, or of a field of a
+    registered class.
+
+    Example::
+
+        @zc.message
+        @dataclass
+        class Tick:
+            symbol: str
+            price: float
 
     Args:
-        encode: for any other class, a function that returns a value that can be sent, such as bytes.
-        decode: makes an object of the class from that value. Both may run in any thread.
+        cls: The class. Subclasses must be decorated separately. Omit it in order to pass options, as in
+            ``@zc.message(tag="tick")``.
+        tag: The class's name in messages. Defaults to ``module:qualname``.
+        encode: For any other kind of class, a function that converts an instance to a value that can be sent, such as
+            bytes. It may run in any thread.
+        decode: The function that converts that value back to an instance. It may run in any thread.
+    Raises:
+        ConfigError: The class is not supported, or the class or the tag is already registered.
     """
     if cls is None:
         return lambda decorated: message(decorated, tag=tag, encode=encode, decode=decode)

@@ -61,8 +61,8 @@ class DynamicSupervisor(SystemServer):
 
     Example::
 
-        sessions = await zc.DynamicSupervisor.start_link(max_children=1000)
-        pid = await sessions.start_child((Session, "ada"))
+        counters = await zc.DynamicSupervisor.start_link(max_children=1000)
+        pid = await counters.start_child((Counter, 10))
     """
 
     is_supervisor: ClassVar[bool] = True

@@ -83,7 +83,10 @@ def index_rule(test: Callable[[Contract, IndexStore], Awaitable[None]]) -> Calla
 
 
 class IndexStoreContract(ContractBase):
-    """The rules for indexes as tests for pytest. It needs the methods that ``StoreContract`` needs."""
+    """A pytest suite that checks how a custom store keeps the entries of an ``Index``.
+
+    Subclass it, and override ``create_database`` and ``open_store``, as for ``StoreContract``.
+    """
 
     # --- commits
 

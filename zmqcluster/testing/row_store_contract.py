@@ -97,7 +97,9 @@ def _keys_of(pages: Sequence[Page[Any]], field: int) -> list[tuple[list[bytes], 
 
 
 class RowStoreContract(ContractBase):
-    """The rules for rows and mail as tests for pytest. It needs the methods that ``StoreContract`` needs::
+    """A pytest suite that checks how a custom store keeps logs, tables and stored messages.
+
+    Subclass it, and say how your store is opened::
 
         class TestFileStoreRows(RowStoreContract):
             def create_database(self, folder):
@@ -106,7 +108,7 @@ class RowStoreContract(ContractBase):
             def open_store(self, database):
                 return FileStore(database)
 
-    A store that talks to a server inherits from ``ServerRowStoreContract``, which adds faults of the network.
+    For a store that connects to a server, subclass ``ServerRowStoreContract``, which also tests network faults.
     """
 
     # --- what a change commits

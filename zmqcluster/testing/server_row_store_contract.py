@@ -26,7 +26,11 @@ def _held(key: Key) -> Change:
 
 
 class ServerRowStoreContract(RowStoreContract, ServerContractBase):
-    """``RowStoreContract``, and the rules for faults of the network. It needs what ``ServerStoreContract`` needs."""
+    """A pytest suite for a custom store that connects to a database server. It has the tests of ``RowStoreContract``,
+    and also tests network faults.
+
+    Subclass it, and override the same four methods as for ``ServerStoreContract``.
+    """
 
     @row_rule
     async def test_interrupted_change_is_committed_as_a_whole_or_not_at_all(self, direct: RowStore) -> None:

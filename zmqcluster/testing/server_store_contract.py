@@ -126,13 +126,18 @@ class ServerContractBase(ContractBase):
 
 
 class ServerStoreContract(StoreContract, ServerContractBase):
-    """``StoreContract``, and the rules for faults of the network and the server. It needs two more methods::
+    """A pytest suite for a custom store that connects to a database server. It has the tests of ``StoreContract``, and
+    also tests network faults and a crash of the server.
 
-    def server_address(self, database):
-        return "127.0.0.1", 6379
+    Subclass it, and override these two methods in addition to ``create_database`` and ``open_store``.
 
-    def open_store_at(self, database, host, port):
-        return RedisStore(f"redis://{host}:{port}/{database}")
+    Example::
+
+        def server_address(self, database):
+            return "127.0.0.1", 6379
+
+        def open_store_at(self, database, host, port):
+            return RedisStore(f"redis://{host}:{port}/{database}")
     """
 
     def crash_server(self, database: Any) -> None:

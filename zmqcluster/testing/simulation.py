@@ -333,7 +333,9 @@ class Simulation:
         return any(map(self.node(name).scheduler.is_alive, self._machine(name).programs))
 
     def end_programs(self) -> None:
-        """Signal the programs of all nodes to stop, the latest first. Returns at once."""
+        """Tell the programs of all running nodes to stop, beginning with the most recently started. The call returns
+        immediately.
+        """
         for name in reversed(self.running):
             for pid in reversed(self._machine(name).programs):
                 _tell_to_end(self.node(name), pid)
@@ -529,9 +531,10 @@ class Simulation:
         return pid
 
     def check_starts(self) -> None:
-        """Raise the error of the first tree of ``start`` or ``spawn`` that could not start, since the last check.
+        """Raise the error of the first supervision tree that ``start`` or ``spawn`` has failed to start since the last
+        check.
 
-        The end of the ``with`` block and the fixture ``cluster`` call it.
+        The simulation calls this method itself at the end of its ``with`` block, and so does the fixture ``cluster``.
         """
         errors, self._start_errors = self._start_errors, []
         if errors:
@@ -557,16 +560,20 @@ class Simulation:
 
     @property
     def replay(self) -> str:
-        """The command that replays this seed."""
+        """The shell command that runs the current test or script again with this simulation's seed."""
         return replay_line(self.seed)
 
     def failure_note(self) -> str:
-        """Return the text for a failure: trees that could not start, the end of the trace, and how to replay it."""
+        """Return a text that helps to debug a failed test: the supervision trees that failed to start, the end of the
+        trace, and the command that replays the run.
+        """
         errors = [f"{error.__notes__[-1]}: {error}" for error in self._start_errors]
         return "\n".join([*errors, self.trace.tail(), self.replay])
 
     def close(self) -> None:
-        """Close the loop and all coroutines, those of killed nodes too. No node shuts down gracefully."""
+        """Close the simulation's event loop and all coroutines, including those of killed nodes. The nodes do not shut
+        down gracefully.
+        """
         tasks = [] if self.loop.is_closed() else asyncio.all_tasks(self.loop)
         self.loop.close()
         with self.loop.closing_generators():

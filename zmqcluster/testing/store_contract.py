@@ -104,7 +104,9 @@ class ContractBase:
 
 
 class StoreContract(ContractBase):
-    """The rules of a store as tests for pytest. Inherit them, and say how your store is opened::
+    """A pytest suite that checks a custom store against the rules that durable servers rely on.
+
+    Subclass it, and say how your store is opened::
 
         class TestFileStore(StoreContract):
             def create_database(self, folder):
@@ -113,7 +115,7 @@ class StoreContract(ContractBase):
             def open_store(self, database):
                 return FileStore(database)
 
-    A store that talks to a server inherits from ``ServerStoreContract``, which adds faults of the network.
+    For a store that connects to a server, subclass ``ServerStoreContract``, which also tests network faults.
     """
 
     async def remove_tombstones(self, database: Any) -> None:

@@ -102,7 +102,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     @property
     def timers(self) -> list[Callback]:
-        """The timers that are set, in no order."""
+        """The loop's pending timer callbacks, in no particular order."""
         return [timer for timer in self._callbacks.timers if not timer.cancelled()]
 
     def cell(self, name: str) -> Context:

@@ -263,7 +263,7 @@ class Groups:
         return self._core().local_members(group)
 
     def which_groups(self) -> list[Any]:
-        """Return the groups that have members, as far as this node knows."""
+        """Return a list of the groups that have members on any node, according to this node's replica."""
         return self._core().groups()
 
     def which_local_groups(self) -> list[Any]:

@@ -113,7 +113,7 @@ class Table(Collection, Generic[K, V]):
             self[key] = value
 
     def clear(self) -> None:
-        """Remove all entries. They are deleted from the store in steps, after the commit."""
+        """Remove all entries from the table. They are deleted from the store in steps, after the commit."""
         state = self._source.writable(self._name)
         state.pending_rows().reserve(0, "a write to", self._name)
         drop(state, self._name)

@@ -15,10 +15,13 @@ cdef extern from *:
 
 
 def decode(data):
-    """Return the value whose bytes ``data`` is.
+    """Deserialise the bytes that ``encode`` has returned, and return the value.
 
+    Args:
+        data: The encoded value, as bytes, a bytearray or a memoryview.
     Raises:
-        DecodeError: it is not exactly one well-formed value; ``offset`` is where the innermost malformed one begins.
+        DecodeError: The data is not exactly one well-formed value. The error's ``offset`` is where the innermost
+            malformed value begins.
     """
     cdef bytes held
     cdef Cursor cursor

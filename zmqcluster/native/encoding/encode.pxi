@@ -28,13 +28,16 @@ cdef extern from *:
 
 
 def encode(value):
-    """Return the bytes of ``value``, from which ``decode`` makes an equal one.
+    """Serialise a value to bytes in the format of messages between nodes. ``decode`` turns the bytes back into an equal
+    value.
 
-    They have only the notes that this needs: the fields of a plain ``@message`` class are there by position.
+    The fields of a plain ``@message`` class are written by position, without their names.
 
+    Args:
+        value: Any value that can be sent to another node.
     Raises:
-        EncodeError: a part of it cannot be sent; the error names the path to that part.
-        FrameTooLarge: it takes more than MESSAGE_BYTES_MAX bytes.
+        EncodeError: A part of the value cannot be encoded. The error names the path to that part.
+        FrameTooLarge: The result exceeds the size limit of a message.
     """
     return encoded(value, False)
 

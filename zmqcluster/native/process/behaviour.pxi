@@ -28,7 +28,13 @@ cdef object checked_timeout(object timeout_s):
 
 @cython.final
 cdef class Reply(ServerAction):
-    """Reply with ``value``. With ``timeout_s``, handle_info gets TIMEOUT if no message comes within that time."""
+    """A result of a call's handler that sends a reply, and can set an idle timeout.
+
+    Args:
+        value: The reply.
+        timeout_s: If no message arrives within this many seconds, the server's ``handle_info`` receives ``TIMEOUT``. By
+            default there is no idle timeout.
+    """
     __match_args__ = ("value", "timeout_s")
     cdef readonly object value
 
@@ -42,7 +48,12 @@ cdef class Reply(ServerAction):
 
 @cython.final
 cdef class NoReply(ServerAction):
-    """Reply later with ``reply(caller, value)``. ``timeout_s`` as for Reply."""
+    """A result of a server's handler that sends no reply now. Answer the call later with ``zc.reply(caller, value)``.
+
+    Args:
+        timeout_s: If no message arrives within this many seconds, the server's ``handle_info`` receives ``TIMEOUT``. By
+            default there is no idle timeout.
+    """
     __match_args__ = ("timeout_s",)
 
     def __init__(self, *, timeout_s=None):
@@ -54,7 +65,12 @@ cdef class NoReply(ServerAction):
 
 @cython.final
 cdef class Stop(ServerAction):
-    """Stop the server with ``reason``: run terminate, then send ``reply`` if one is given."""
+    """A result of a server's ``init`` or handler that stops the server.
+
+    Args:
+        reason: The exit reason, which ``terminate`` receives. Defaults to ``Normal()``.
+        reply: The reply to the current call, which is sent after ``terminate`` has run. By default none is sent.
+    """
     __match_args__ = ("reason",)
     cdef readonly object reason
     cdef readonly object reply
@@ -73,7 +89,13 @@ cdef class Stop(ServerAction):
 
 @cython.final
 cdef class Continue(ServerAction):
-    """Send ``reply`` if one is given, then run handle_continue(value) before the next message is handled."""
+    """A result of a server's ``init`` or handler that makes the server run ``handle_continue`` before it handles the
+    next message.
+
+    Args:
+        value: The argument for ``handle_continue``.
+        reply: The reply to the current call, which is sent first. By default none is sent.
+    """
     __match_args__ = ("value",)
     cdef readonly object value
     cdef readonly object reply
@@ -92,7 +114,7 @@ cdef class Continue(ServerAction):
 
 @cython.final
 cdef class Ignore(ServerAction):
-    """Returned by init: the server does not start, and this is not a failure."""
+    """A result of a server's ``init`` that abandons the start. A supervisor does not treat this as a failure."""
 
     def __reduce__(self):
         return Ignore, ()

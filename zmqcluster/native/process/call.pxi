@@ -9,11 +9,11 @@ cdef enum CallState:
 
 @cython.final
 cdef class Call(Runnable):
-    """A request that waits for its reply. The server uses it to reply; the caller awaits it.
+    """A request that is waiting for its reply. A server gets it as the ``caller`` of ``handle_call``, or from
+    ``zc.caller()``.
 
-    The object itself goes into the mailbox of a local server, so replying needs no look-up. If the server ends first,
-    the call fails with ServerExited. A reply that comes after the timeout is ignored. A call from another node holds
-    the connection and the number with which the reply is sent back.
+    The server replies through this object, and the caller awaits it. If the server exits first, the call fails with
+    ``ServerExited``. A reply that arrives after the timeout is ignored.
     """
     __match_args__ = ("request",)
     cdef readonly str method
@@ -96,7 +96,13 @@ cdef class Call(Runnable):
         return self.fail_with(error)
 
     def reply(self, value):
-        """Send ``value`` to the caller; ignored if the caller has given up. Raises AlreadyReplied."""
+        """Send the reply to the caller. If the caller has given up, the reply is ignored.
+
+        Args:
+            value: The result that the caller receives.
+        Raises:
+            AlreadyReplied: The call already has a reply.
+        """
         if self.begin_reply():
             self.scheduler.loop.call_soon_threadsafe(self.reply, value)
             return
@@ -107,7 +113,13 @@ cdef class Call(Runnable):
         self.reply_with(value)
 
     def fail(self, error not None):
-        """Raise ``error`` in the caller. Raises AlreadyReplied."""
+        """Make the call raise an exception in the caller.
+
+        Args:
+            error: The exception.
+        Raises:
+            AlreadyReplied: The call already has a reply.
+        """
         if self.begin_reply():
             self.scheduler.loop.call_soon_threadsafe(self.fail, error)
             return

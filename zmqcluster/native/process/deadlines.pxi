@@ -121,11 +121,11 @@ cdef int report_shed(Process process, str reason, Py_ssize_t count) except -1:
 
 
 def time_left_s():
-    """The seconds until the caller of the running handler times out; 0.0 if it has.
+    """Return the time until the caller of the current handler times out, in seconds. After the timeout, return 0.0.
 
-    None if there is no deadline: outside the handler of a call, for a call whose timeout is None or 0, and for one
-    from a node whose release sends none. Calls that the handler makes keep their own timeouts; to pass the deadline
-    on, give it to ``within``.
+    The result is None if there is no deadline: outside the handler of a call, for a call whose timeout is None or 0,
+    and for a call from a node whose release sends no deadline. Calls that the handler makes have their own timeouts. To
+    pass the deadline on, use ``server.method.within(zc.time_left_s())``.
     """
     cdef Call call
     if not is_in_process():

@@ -2,7 +2,12 @@
 
 @cython.final
 cdef class Exit:
-    """An exit signal, as a process that traps exits receives it: ``pid`` ended or called exit(), with ``reason``."""
+    """The message that a process which traps exits receives in place of an exit signal.
+
+    Attributes:
+        pid: The linked process that has exited, or the process that called ``exit``.
+        reason: The exit reason.
+    """
     __match_args__ = ("pid", "reason")
     cdef readonly object pid
     cdef readonly object reason
@@ -23,7 +28,13 @@ cdef class Exit:
 
 @cython.final
 cdef class Down:
-    """A monitored process ended. ``object`` is what was monitored: a Pid, or (name, node)."""
+    """The message that a monitor sends when the monitored process has exited.
+
+    Attributes:
+        ref: The ref that ``monitor`` returned.
+        object: What was monitored: a pid, or ``(name, node)``.
+        reason: The exit reason.
+    """
     __match_args__ = ("ref", "object", "reason")
     cdef readonly object ref
     cdef readonly object object

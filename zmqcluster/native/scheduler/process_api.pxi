@@ -137,33 +137,49 @@ def get_node_local(key):
 # --- messages
 
 def self():
-    """The pid of the running process. Raises NotInProcess elsewhere."""
+    """Return the pid of the current process.
+
+    Raises:
+        NotInProcess: The caller is not a process. For example, it is a plain asyncio task.
+    """
     return require_running("self()").pid()
 
 
 def send(dest, message):
-    """Send ``message``. It arrives at most once, after everything that this process sent to the same process before.
+    """Send a message to a process, without waiting.
 
+    The message arrives at most once, and after all earlier messages from this process to the same receiver. A message
+    to the pid of a process that has exited is dropped.
+
+    Args:
+        dest: The receiver: a pid, a handle, a local name, ``(name, node)``, an alias, or a name in a registry.
+        message: The message. For another node, it must be a value that can be encoded.
     Raises:
-        NotRegistered: a local name that does not exist. A message to the pid of a dead process is dropped.
-        EncodeError: the message cannot be sent to another node; the error names the path to the value.
-        LinkBusy: too many bytes wait for that node. MailboxFull: the mailbox is full, and its policy is ``refuse``.
+        NotRegistered: No process has this local name.
+        EncodeError: The message cannot be encoded for another node. The error names the path to the offending value.
+        LinkBusy: Too many bytes are waiting to be sent to the receiver's node.
+        MailboxFull: The receiver's mailbox is full, and its policy is ``"refuse"``.
     """
     send_to(require_scheduler("send()"), dest, message)
 
 
 def receive(match=None, *, timeout_s=None):
-    """Await the next message, or the first that ``match`` accepts. Other messages stay, in their order.
+    """Wait for the next message in the current process's mailbox, or for the first message that matches a pattern.
+    Other messages stay in the mailbox, in their order.
 
-    In a durable server, the messages that drive its alarms, inbox and jobs stay too, whatever ``match`` is.
+    In a durable server, the internal messages for its alarms, inbox and jobs always stay in the mailbox.
 
     Args:
-        match: a type or a union of types (their instances), ``...`` (anything), a tuple of such patterns (a tuple of
-            that length, part by part), a function (what it accepts), or any other value (its equal of the same type).
-        timeout_s: 0 checks the mailbox once; None waits forever.
+        match: A pattern. A type or a union of types matches their instances, ``...`` matches anything, a tuple of
+            patterns matches a tuple of that length item by item, and a function matches what it accepts. Any other
+            value matches an equal value of the same type. By default any message matches.
+        timeout_s: Maximum time to wait, in seconds. 0 checks the mailbox once. The default, None, means no limit.
+    Returns:
+        The message, which is removed from the mailbox.
     Raises:
-        TimeoutError: nothing matched within ``timeout_s``; nothing was taken. NotInProcess: not awaited by a process.
-        ConfigError: ``match`` is no valid pattern, such as ``list[int]``.
+        TimeoutError: No message matched in time. Nothing was removed.
+        NotInProcess: The caller is not a process.
+        ConfigError: ``match`` is not a valid pattern. For example, ``list[int]`` is not.
     """
     cdef Process process = require_running("receive()")
     if process.receive_unawaited:
@@ -214,14 +230,29 @@ def coroutine_of(function, tuple arguments not None):
 
 
 def spawn(function, *arguments, str name=None, bound=None, str policy not None="drop_new"):
-    """Start a process that runs ``function(*arguments)``; return its pid at once.
+    """Start a process, and return its pid immediately. A process is like an asyncio task with a mailbox, and runs on
+    this node's event loop.
+
+    Example::
+
+        async def echo() -> None:
+            sender, text = await zc.receive()
+            zc.send(sender, text)
+
+        zc.send(zc.spawn(echo), (zc.self(), "hello"))
+        assert await zc.receive(str) == "hello"
 
     Args:
-        name: registered before the process runs.
-        bound: messages its mailbox holds at most; None for no bound. Exit and Down messages are always accepted.
-        policy: what a full mailbox does: ``drop_new``, ``drop_old``, or ``refuse`` (``send`` raises MailboxFull).
+        function: The function that the new process runs.
+        *arguments: The arguments for the function.
+        name: A local name, which is registered before the process runs. By default the process has none.
+        bound: Maximum number of messages in the mailbox. ``Exit`` and ``Down`` messages are always accepted. The
+            default, None, sets no bound.
+        policy: What a full mailbox does: ``"drop_new"``, the default, ``"drop_old"``, or ``"refuse"``, with which
+            ``send`` raises ``MailboxFull``.
     Raises:
-        AlreadyRegistered: ``name`` is taken; nothing was started.
+        AlreadyRegistered: The name is taken. Nothing was started.
+
     Source: erlang:spawn/3; the bound is ours.
     """
     return start_process(require_scheduler("spawn()"), coroutine_of(function, arguments), False, False, name, None,
@@ -325,12 +356,14 @@ cdef uint8_t alias_ends(object mode, tuple modes) except 255:
 # --- servers
 
 def caller():
-    """The caller of the request that the running server handles: for ``reply``, after the handler returned NoReply.
+    """Return the ``Call`` that the current server is handling, so that a method which returns ``NoReply`` can answer it
+    later with ``zc.reply``.
 
-    This is the Call that ``handle_call`` receives as an argument. Typed methods use this function instead.
+    This is the same object that ``handle_call`` receives as its ``caller`` argument.
 
     Raises:
-        UsageError: the running process handles no call.
+        UsageError: The current process is not handling a call.
+
     Source: gen_server's From.
     """
     cdef Process process = require_running("caller()")

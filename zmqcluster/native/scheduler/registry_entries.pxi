@@ -19,7 +19,12 @@ cdef class TableLookup:
     """Base class of ``Registry``. It has no fields, so that Python can copy and pickle its subclass."""
 
     def lookup(self, key):
-        """The processes that hold ``key``, each with its value."""
+        """Return a list of the entries for a key, each with a ``pid`` and a ``value``. The list is empty if no process
+        holds the key.
+
+        Args:
+            key: The key.
+        """
         cdef dict entries = require_scheduler("lookup()").node_local.get(self._entries_key)
         if entries is None or type(key) is not str:
             return self._entries_of(key)

@@ -255,17 +255,41 @@ DEFAULT_TIMEOUT_S = 5.0         # Source: gen_server:call/2
 
 # ``...`` means that there is no request: inspect.signature shows only defaults that can be written as a literal.
 def call(dest=..., request=..., timeout_s=DEFAULT_TIMEOUT_S, *, read_only=False, raises=()):
-    """``await call(dest, request)`` calls a server's handle_call. As a decorator, ``@call`` makes a typed method.
+    """Decorate a server's method as a request that returns a reply, or send a request to a server's ``handle_call``.
+
+    With ``@zc.call``, callers write ``await server.method(...)``. ``server.method.within(10)(...)`` sets the timeout,
+    and ``server.method.once(key)(...)`` adds an idempotency key for a durable server. As a function, it is used as
+    ``await zc.call(dest, request)``. Both forms raise the errors below.
+
+    Example::
+
+        class Account(zc.GenServer):
+            balance = 0
+
+            @zc.call(raises=ValueError)
+            def withdraw(self, amount: int) -> int:
+                if amount > self.balance:
+                    raise ValueError("insufficient funds")
+                self.balance -= amount
+                return self.balance
 
     Args:
-        timeout_s: CallTimeout is raised after this time, and a later reply is ignored. None waits forever.
-        read_only: of the decorator. The method changes nothing, so ``Workers`` may retry it.
-        raises: for the decorator: the exception class, or tuple of classes, with which the method refuses a call.
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        request: The value that the server's ``handle_call`` receives.
+        timeout_s: Maximum time to wait for the reply, in seconds. Defaults to 5. None means no limit. A later reply is
+            ignored.
+        read_only: For the decorator: True declares that the method changes nothing, so ``Workers`` may retry it.
+            Defaults to False.
+        raises: For the decorator: the exception class, or tuple of classes, with which the method refuses a call. The
+            caller gets such an exception, and the server keeps running. Any other exception crashes the server.
     Raises:
-        NoProcessError: the server does not exist. CallingSelf: the caller is the server.
-        ServerExited: the server ended before it replied; the request may have been handled.
-        NoConnectionError: the connection to its node was lost; the request may have been handled.
-        CallTimeout: no reply in time; the call may still run. Overloaded, its subclass: it was refused at once.
+        NoProcessError: The server does not exist.
+        CallingSelf: The caller is the server itself.
+        ServerExited: The server exited before it replied. It may have handled the request.
+        NoConnectionError: The connection to the server's node was lost. The server may have handled the request.
+        CallTimeout: No reply arrived in time. The server may still handle the request.
+        Overloaded: The request was refused immediately. This is a subclass of ``CallTimeout``.
+
     Source: gen_server:call/3.
     """
     if request is ...:
@@ -280,9 +304,16 @@ def call(dest=..., request=..., timeout_s=DEFAULT_TIMEOUT_S, *, read_only=False,
 
 
 def cast(dest, request=...):
-    """``cast(dest, request)`` sends a request to a server's handle_cast. As a decorator it makes a typed method.
+    """Decorate a server's method as a one-way message, or send a one-way request to a server's ``handle_cast``.
 
-    A server that does not exist, or a node that cannot be reached, is no error. Source: gen_server:cast/2.
+    With ``@zc.cast``, senders write ``server.method(...)``, without ``await``. As a function, it is used as
+    ``zc.cast(dest, request)``. The sender gets no error if the server does not exist, or if its node is unreachable.
+
+    Args:
+        dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
+        request: The value that the server's ``handle_cast`` receives.
+
+    Source: gen_server:cast/2.
     """
     if request is ...:
         return CastMethod(decorated("cast", dest))

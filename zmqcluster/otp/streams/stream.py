@@ -31,7 +31,7 @@ class Stream(AsyncIterator[T_co]):
         return item
 
     async def aclose(self) -> None:
-        """Stop the generator, and wait for its cleanup if its node can be reached."""
+        """Stop the stream's generator, and wait for its cleanup if its node is reachable."""
         await self._reading.aclose()
 
     def __del__(self) -> None:

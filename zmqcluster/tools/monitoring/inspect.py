@@ -220,7 +220,14 @@ class CallInfo:
 @message(tag="inspect.overload")
 @frozen
 class OverloadInfo:
-    """How many calls or messages were refused, expired, dropped or paused since the node started."""
+    """Counts the calls or messages that were refused, expired, dropped or paused for one reason, since the node
+    started.
+
+    Attributes:
+        reason: What happened, such as ``"send_refused"``.
+        subject: What was affected, such as a server or a node.
+        count: How often it happened.
+    """
 
     reason: str
     subject: str
