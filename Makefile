@@ -239,7 +239,8 @@ bench-peers: $(venv)/.built  ## install the optional baselines of `make bench`, 
 
 ### The manual
 
-reference: $(venv)/.built  ## write the generated tables of docs/reference, and count the manual's words
+reference: $(venv)/.built  ## write the API reference and the generated tables of docs/reference, and count the manual's words
+	@PYTHONPATH=. $(python) docs/site/reference.py
 	@PYTHONPATH=. $(python) docs/site/tables.py
 
 picture: $(venv)/.built  ## take the README's picture of the dashboard again; needs chromium

@@ -1,27 +1,27 @@
 """Documentation site: ``make docs`` writes it to ``build/docs/html``.
 
-    pages.py      the markdown of the repository ─┐
-    topics.py     the public names by topic ──────┼─> build/docs/pages ──Sphinx──> build/docs/html
+    pages.py      the markdown of the repository ─┬─> build/docs/pages ──Sphinx──> build/docs/html
     llms.txt      the list of pages for models ───┘
 
-The result can be read without a server or a network.
+The result can be read without a server or a network. .github/workflows/docs.yml publishes it.
+
+``make reference`` writes the generated parts of that markdown: tables.py the tables, and reference.py the API
+reference, from the names in topics.py and their docstrings, which public_api.py reads.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-from pages import INDEX, collect_pages, read_tables
-from reference import write_page
-from topics import TOPICS
+from pages import API, INDEX, collect_pages, read_tables
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 TOCTREE = "\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
+SUBPAGES = "\n```{{toctree}}\n:hidden:\n\n{pages}\n```\n"
 SUMMARY = "A ZeroMQ message bus without a broker, with registry, groups, supervision and durable workers on top."
 
 
@@ -29,17 +29,19 @@ def lay_pages(folder: Path) -> None:
     """Write all pages that Sphinx reads to ``folder``."""
     pages = collect_pages(ROOT)
     tables = read_tables(pages["docs/index.md"])
-    navigation = {"Overview": ["docs/index", "examples/README"]}
+    [api_pages] = read_tables(pages[f"{API}.md"]).values()
+    api_rows = [(f"reference/{name}", text) for name, text in api_pages]
+    navigation = {"Overview": ["docs/index", API, "examples/README"]}
     navigation |= {head.capitalize(): [f"docs/{name}" for name, _ in rows] for head, rows in tables.items()}
-    navigation["API reference"] = [_reference(title) for title in TOPICS]
+    navigation["Reference"].remove(API)
+    pages[f"{API}.md"] += SUBPAGES.format(pages="\n".join(name for name, _ in api_pages))
     pages[INDEX] += "".join(TOCTREE.format(caption=head, pages="\n".join(rows)) for head, rows in navigation.items())
-    pages |= {f"{_reference(title)}.rst": write_page(title) for title in TOPICS}
     for name, text in pages.items():
         path = folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
     shutil.copytree(ROOT / "docs" / "images", folder / "docs" / "images")
-    folder.with_name("llms.txt").write_text(list_for_models(tables), encoding="utf-8")
+    folder.with_name("llms.txt").write_text(list_for_models(tables | {"api": api_rows}), encoding="utf-8")
 
 
 def list_for_models(tables: dict[str, list[tuple[str, str]]]) -> str:
@@ -51,16 +53,11 @@ def list_for_models(tables: dict[str, list[tuple[str, str]]]) -> str:
     return "\n".join([*lines, ""])
 
 
-def _reference(title: str) -> str:
-    return f"reference/{title.lower().replace(' ', '-')}"
-
-
 def main(folder: Path) -> int:
     shutil.rmtree(folder, ignore_errors=True)
     lay_pages(folder / "pages")
     command = [sys.executable, "-m", "sphinx", "--quiet", "--fail-on-warning", "--keep-going", "-b", "html", "-c", HERE]
-    environment = {**os.environ, "PYTHONPATH": f"{HERE}:{ROOT}", "SPHINX_AUTODOC_IGNORE_NATIVE_MODULE_TYPE_STUBS": "1"}
-    failed = subprocess.run([*command, folder / "pages", folder / "html"], env=environment).returncode
+    failed = subprocess.run([*command, folder / "pages", folder / "html"]).returncode
     if not failed:
         shutil.move(folder / "llms.txt", folder / "html")
         print(f"open {folder / 'html' / 'index.html'}")

@@ -12,9 +12,11 @@ import os
 import re
 from pathlib import Path
 
-__all__ = ["INDEX", "collect_pages", "read_tables"]
+__all__ = ["API", "INDEX", "collect_pages", "read_tables"]
 
 INDEX = "index.md"  # what README.md of the repository is called on the site
+API = "docs/reference/api"
+API_HEADING = re.compile(r"^(##|###) (?:(\w+) )?`([\w.]+)`$", re.MULTILINE)
 LINK = re.compile(r"(?<=\]\()([^)#:\s]+)(?=[)#])")
 WARNING = re.compile(r"^> \[!WARNING\]\n((?:>.*\n)+)", re.MULTILINE)  # as GitHub spells it
 IMAGES = {".svg", ".png"}
@@ -32,6 +34,8 @@ def collect_pages(root: Path) -> dict[str, str]:
             continue
         if source.suffix == ".md":
             text = WARNING.sub(_warning_directive, source.read_text(encoding="utf-8"))
+            if page.startswith(f"{API}/"):
+                text = API_HEADING.sub(_searchable_heading, text)
             targets = {link: _target(link, source) for link in LINK.findall(text)}
             pages[page] = LINK.sub(lambda link: _link(targets[link[1]], page, root), text)  # noqa: B023  called here
             waiting += [target for target in targets.values() if target.suffix not in IMAGES]
@@ -45,6 +49,15 @@ def read_tables(page: str) -> dict[str, list[tuple[str, str]]]:
     tables = re.findall(r"^\| ([a-z ]+) \|.*\|\n((?:\|.*\n)+)", page, re.MULTILINE)
     row = re.compile(r"^\| \[[^]]+\]\(([^)]+)\.md\) \| (.*) \|$", re.MULTILINE)
     return {head: found for head, rows in tables if (found := row.findall(rows))}
+
+
+def _searchable_heading(heading: re.Match[str]) -> str:
+    """Declare the name in a heading of the API reference, so that the search ranks it as a Python object."""
+    level, kind, name = heading.groups()
+    if kind == "module":
+        return heading[0]
+    kind = kind or ("function" if level == "##" else "method")
+    return f"```{{py:{kind}}} {name}\n:no-typesetting:\n```\n\n{heading[0]}"
 
 
 def _warning_directive(warning: re.Match[str]) -> str:

@@ -201,7 +201,7 @@ def main() -> None:
         if (current := with_current_tables(page)) != page:
             path.write_text(current, "utf-8")
             print(f"wrote docs/reference/{path.name}")
-    manual = "\n".join(path.read_text("utf-8") for path in DOCS.rglob("*.md"))
+    manual = "\n".join(path.read_text("utf-8") for path in DOCS.rglob("*.md") if path.parent.name != "api")
     by_hand = len(GENERATED.sub("", manual).split())
     print(f"the manual has {by_hand:,} hand-written words, and {len(manual.split()) - by_hand:,} generated ones")
 

@@ -23,9 +23,9 @@ from types import ModuleType
 import pytest
 
 import zmqcluster
+from tests.support.repository.documented_code import MANUAL as PAGES
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted((ROOT / "docs").rglob("*.md"))
 OWN_PROCESS = {"metrics"}  # it counts by method, and other tests have used up the number of methods that are counted
 HEAD = re.compile(r"^ *```(?:python|py)\b(.*)$", re.MULTILINE)
 BLOCK = re.compile(r"^```python runnable\n(.*?)^```\n(?:\n?```text\n(.*?)^```$)?", re.DOTALL | re.MULTILINE)

@@ -1,14 +1,11 @@
-"""The documentation site has all pages and public names; ``make docs`` builds it and fails on a warning."""
+"""The documentation site has all pages; ``make docs`` builds it and fails on a warning."""
 
 from __future__ import annotations
 
 import sys
-from collections import Counter
 from pathlib import Path
 
 import pytest
-
-import zmqcluster
 
 ROOT = Path(__file__).parents[2]
 
@@ -16,16 +13,7 @@ ROOT = Path(__file__).parents[2]
 @pytest.fixture(autouse=True)
 def modules_of_the_site(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(str(ROOT / "docs" / "site"))
-    for name in ("docstrings", "pages", "topics"):
-        monkeypatch.delitem(sys.modules, name, raising=False)
-
-
-def test_each_public_name_is_on_one_page_of_the_reference() -> None:
-    from topics import TOPICS
-
-    shown = Counter(name for names in TOPICS.values() for name in names.split())
-    assert {name: count for name, count in shown.items() if count > 1} == {}
-    assert shown.keys() - {"pydantic_ai.JobDurability", "testing"} == set(zmqcluster.__all__)
+    monkeypatch.delitem(sys.modules, "pages", raising=False)
 
 
 def test_navigation_has_every_page_of_the_manual() -> None:
@@ -38,16 +26,16 @@ def test_navigation_has_every_page_of_the_manual() -> None:
     assert "(../index.md)" in pages["docs/index.md"]
     listed = [f"docs/{name}.md" for rows in read_tables(pages["docs/index.md"]).values() for name, _ in rows]
     assert listed[0] == "docs/bus/start.md"
+    listed += [f"docs/reference/{name}.md" for name, _ in read_tables(pages["docs/reference/api.md"])["api reference"]]
     assert {page for page in manual if "/decisions/" not in page} - set(listed) == {"docs/index.md"}
 
 
-def test_the_message_of_an_error_is_shown_with_the_names_of_its_fields() -> None:
-    from docstrings import replace_docstring
+def test_names_of_the_api_reference_are_declared_for_the_search() -> None:
+    from pages import collect_pages
 
-    lines = str(zmqcluster.MailboxFull.__doc__).splitlines()
-    replace_docstring(None, "class", "zmqcluster.MailboxFull", zmqcluster.MailboxFull, None, lines)
-    shown = "The mailbox of *dest* is full (*bound* messages); this message was not delivered."
-    assert lines[0].replace("\\ ", "") == shown
+    page = collect_pages(ROOT)["docs/reference/api/bus.md"]
+    assert "```{py:class} Bus\n" in page
+    assert "```{py:method} Bus.enqueue\n" in page
 
 
 def test_source_code_becomes_a_page(tmp_path: Path) -> None:

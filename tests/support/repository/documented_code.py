@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
-MANUAL = sorted((ROOT / "docs").rglob("*.md"))
+API = ROOT / "docs/reference/api"  # its blocks are signatures and short examples, which test_api_reference.py checks
+MANUAL = sorted(page for page in (ROOT / "docs").rglob("*.md") if page.parent != API)
 BLOCK = re.compile(r"^```python ?(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 FILE_NAME = re.compile(r"[` ]([\w/]+)\.py(?:`:)?$", re.MULTILINE)  # ends the text before a block, or its first line
 NOT_STRICT = (  # mypy's defaults, but it also reads the bodies of functions without annotations
