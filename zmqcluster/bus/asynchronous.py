@@ -138,7 +138,8 @@ class AsyncBus:
         """Make the bus a child of a supervisor, as in ``zc.Supervisor.start_link([bus, Pricer])``.
 
         The bus uses the node of that supervisor. It opens before the later children start, and closes after they have
-        stopped. If the bus has node settings that differ from those of that node, its start fails with ``ConfigError``.
+        stopped. It stays open while the supervisor restarts other children, also with ``strategy="one_for_all"``. If
+        the bus has node settings that differ from those of that node, its start fails with ``ConfigError``.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.lifecycle.supervised import child_spec_of

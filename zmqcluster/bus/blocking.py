@@ -740,3 +740,7 @@ class Bus(GuardedBlock):
             raise UsageError(f"write `with zc.Bus({scope}) as bus:`, or `async with zc.AsyncBus({scope}) as bus:`")
 
         __aenter__ = __aexit__ = _refuse
+
+        def child_spec(self) -> None:
+            """Raise ``ConfigError``: only an ``AsyncBus`` can be the child of a supervisor."""
+            raise ConfigError(f"{self!r} is blocking, so it cannot be a child: use zc.AsyncBus({self.scope!r})")

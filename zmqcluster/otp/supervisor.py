@@ -325,6 +325,8 @@ class Supervisor(SystemServer):
 
     async def _stop_group(self, entry: ChildEntry) -> None:
         for member in reversed(self._children.restart_group(entry, self._strategy)):
+            if member.pid is not None and getattr(member.spec.server, "outlasts_siblings", False):  # an AsyncBus
+                continue
             await self._stop(member)
             member.cancel_restart()
 

@@ -1,6 +1,9 @@
 """``SupervisedBus``: the process that keeps an AsyncBus open as the child of a supervisor.
 
 The child counts as one more ``async with`` block of the Bus, from its start until its exit.
+
+The supervisor does not restart this child together with a sibling that has crashed. A close would end the handlers that
+``main`` has registered, and nothing would register them again.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ def child_spec_of(lifetime: Lifetime) -> ChildSpec:
 
 
 class SupervisedBus(GenServer):
+    outlasts_siblings = True
+
     async def init(self, lifetime: Lifetime) -> None:
         set_label(f"AsyncBus({lifetime.scope!r})")
         trap_exits(True)
