@@ -112,6 +112,32 @@ def test_killed_child_is_restarted_and_still_closes(pair):
     pair.run_on("a", main)
 
 
+@pytest.mark.parametrize("strategy", ["one_for_all", "rest_for_one"])
+@pytest.mark.parametrize("bus_is_first", [True, False])
+def test_crash_of_a_sibling_leaves_the_bus_and_the_handlers_of_main_running(pair, strategy, bus_is_first):
+    async def version():
+        return 8
+
+    async def main():
+        clerk = zc.ChildSpec("clerk", Clerk, name="clerk")
+        await zc.Supervisor.start_link([bus, clerk] if bus_is_first else [clerk, bus], strategy=strategy)
+        await bus.serve("version", version)
+        waiting = asyncio.create_task(bus.wait())
+        Clerk.at("clerk").crash()
+        await asyncio.sleep(1)
+        assert (await bus.request("node"), await bus.request("version")) == ("a", 8)
+        assert waiting.cancel()
+
+    pair.start("a")
+    pair.run_on("a", main)
+
+
+def test_blocking_bus_is_refused_as_a_child(pair):
+    pair.start("a")
+    with pytest.raises(zc.StartFailed, match=r"use zc.AsyncBus\('shop'\)"):
+        pair.run_on("a", lambda: zc.Supervisor.start_link([zc.Bus("shop")]))
+
+
 # --- a server that outlives the block of main
 
 
@@ -158,6 +184,64 @@ def test_call_in_progress_uses_the_bus_during_a_graceful_stop(pair, in_task):
     start(pair, a=main, b=run_partner)
     assert pair.run_on("b", sell) == ["done", "done"]
     assert heard == ["sold", 1]
+
+
+class Basket(zc.GenServer, durable="supervised_bus.baskets"):
+    items: list[str] = []
+
+    @zc.call
+    def add(self, item):
+        self.items.append(item)
+        zc.after_commit(bus.publish, "news", self.items)
+
+    @zc.call
+    def pay(self):
+        zc.after_commit(announce_payment)
+        self.record.start()
+
+    @zc.job
+    async def record(basket: "Basket"):
+        await zc.step("enqueue", record_payment)
+
+
+async def announce_payment():
+    await asyncio.sleep(2)
+    await bus.publish("news", "announced")
+
+
+async def record_payment():
+    await asyncio.sleep(1)
+    await bus.enqueue("sales", "recorded")
+
+
+baskets = zc.Workers(Basket)
+
+
+def test_publication_after_a_commit_has_no_later_change(pair):
+    async def main():
+        await zc.Supervisor.start_link([bus, baskets])
+        await baskets["k"].add("a")
+        await asyncio.gather(baskets["k"].add("b"), baskets["k"].add("c"))
+        await asyncio.sleep(1)
+
+    start(pair, a=None, b=run_partner)
+    pair.run_on("a", main)
+    assert heard == [["a"], ["a", "b"], ["a", "b", "c"]]
+
+
+@pytest.mark.parametrize("children", [[bus, baskets], [baskets]], ids=["child", "block"])
+def test_jobs_and_commit_callbacks_use_the_bus_during_a_graceful_stop(pair, children):
+    async def main():
+        await zc.Supervisor.start_link(children)
+        async with bus:
+            await bus.wait()
+
+    start(pair, a=main, b=run_partner)
+    pair.run_on("a", lambda: baskets["k"].pay())
+    pair.run_ms(100)
+    pair.stop("a")
+    pair.run_ms(2_000)
+    assert sorted(heard) == ["announced", "recorded"]
 
 
 def test_closed_bus_only_sends_and_only_for_servers(pair):

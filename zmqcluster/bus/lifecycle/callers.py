@@ -71,12 +71,11 @@ def is_server_calling() -> bool:
     """Return whether the caller is a server, which may still send through a closed Bus.
 
     Tasks and threads do not record the process that has started them, and a server starts tasks even for
-    ``asyncio.wait_for``. So during a shutdown, every task and thread of the node counts, unless ``main`` started it.
+    ``asyncio.wait_for``. Jobs and the callbacks of ``after_commit`` run in processes of their own. So during a
+    shutdown, everything on the node counts, except for ``main`` and its tasks and threads.
     """
     scheduler = scheduler_in_context()
     if scheduler is None or scheduler.owner.is_of_bus:  # a server on the node of a Bus stops with that Bus
         return False
     task: object = None if asyncio._get_running_loop() is None else asyncio.current_task()
-    if isinstance(task, Process):
-        return is_server(task)
-    return is_program_stopping(scheduler) and not STARTED_BY_MAIN.get()
+    return is_server(task) or (is_program_stopping(scheduler) and not STARTED_BY_MAIN.get())

@@ -33,6 +33,7 @@ log = logging.getLogger("zmqcluster.durable")
 RUNNING_MAX = 50_000  # callbacks on a node; one that already waits for its commit starts in any case
 CALLBACK_BYTES = 2_048  # of its process; it counts towards the bound of one commit
 RUNNING: NodeKey[set[Pid]] = NodeKey("durable.commit_callbacks")
+BUS_SENDS = ("publish", "enqueue", "enqueue_many", "request")
 FAILED = "%s %r: after_commit(%s) has failed, and is not retried. Such errors are not logged again for a minute"
 INTERRUPTED = "%s %r: after_commit(%s) was interrupted, and is not retried. Others are not logged for a minute"
 
@@ -49,6 +50,9 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
     The function runs on the event loop, in a process of its own, so pass it values and not ``self``. For blocking code,
     write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for the function. A node that
     shuts down gives it 5 seconds after the servers have stopped.
+
+    The arguments of a broadcast, and of a Bus's ``publish``, ``enqueue`` and ``request``, are copied at once. Any other
+    function gets its arguments as they are by then, so pass it a copy of a value that a later handler may change.
 
     The functions of one server start in the order of its commits, and what they send or broadcast arrives in the order
     of sending. A function that first awaits something may be overtaken by the next one.
@@ -71,7 +75,7 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
         return
     state = own_state("after_commit()")
     name = getattr(function, "__qualname__", type(function).__name__)
-    if _is_broadcast(function):  # a later handler may change the message, if that is a part of the state
+    if _sends_arguments(function):  # a later handler may change the message, if that is a part of the state
         arguments = copy_data(arguments)
         keywords = copy_data(keywords)
     callback = CommitCallback(state.writer, state.store_key, name, partial(function, *arguments, **keywords))
@@ -84,11 +88,12 @@ def after_commit(function: Callable[P, object], /, *arguments: P.args, **keyword
         state.pending_rows().reserve(CALLBACK_BYTES, "the callback", name).callbacks.append(callback)
 
 
-def _is_broadcast(function: object) -> bool:
-    """Return whether this is a method of PubSub or Groups that broadcasts. The program may have imported neither."""
+def _sends_arguments(function: object) -> bool:
+    """Return whether this is a method of PubSub, Groups or a Bus that sends a value. None of them may be imported."""
     if not inspect.ismethod(function) or not inspect.isfunction(function.__func__):
         return False
-    return "broadcast" in function.__name__ and function.__module__.startswith("zmqcluster.")
+    is_sending = "broadcast" in function.__name__ or function.__name__ in BUS_SENDS
+    return is_sending and function.__module__.startswith("zmqcluster.")
 
 
 def start_after_deletion(state: SavedState) -> None:
