@@ -40,10 +40,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("support.constants.REMOTE_CALLS_MAX"), budget],
-        "requests that wait at one caller": [
-            of("bus.services.waiting_line.REQUESTS_PER_MEMBER_MAX"),
-            of("bus.services.waiting_line.BYTES_PER_MEMBER_MAX") / MIB,
-        ],
+        "requests that wait at one caller": [of("bus.services.waiting_line.REQUESTS_PER_MEMBER_MAX")],
         "requests that wait for one": [
             of("bus.services.member.WAITING_MAX"),
             of("bus.services.member.WAITING_BYTES_MAX") / MIB,

@@ -12,6 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus.services import offers, waiting_line
+from zmqcluster.bus.services.member import WAITING_BYTES_MAX
 from zmqcluster.bus.services.member import WAITING_MAX
 from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.testing import Conditions
@@ -207,20 +208,23 @@ def test_line_is_bounded(shop, monkeypatch):
     assert shop.outcomes_after(1_000, numbers) == ["done"] * 4 + ["Overloaded"]
 
 
-def test_line_is_bounded_in_bytes_and_has_room_again_once_it_is_empty(shop, monkeypatch):
-    monkeypatch.setattr(waiting_line, "BYTES_PER_MEMBER_MAX", 1_500)
-    shop.serve("ab")
+def test_burst_of_large_requests_may_exceed_the_bytes_of_all_servers(shop):
+    async def size_of(data):
+        await asyncio.sleep(0.05)
+        return len(data)
 
-    async def ask_with_large_arguments():
-        asked = [ask(shop.pool.services["x"], f"{shop.asked_count} {each}" + "." * 1_000, 0, 0) for each in range(5)]
-        return await asyncio.gather(*asked, return_exceptions=True)
+    async def ask_all():
+        return await asyncio.gather(*[ask(shop.pool.services["x"], data, timeout_s=None) for _ in range(count)])
 
+    data = bytes(1024 * 1024)
+    count = 2 * WAITING_BYTES_MAX // len(data) + 10
+    for name in "ab":
+        shop.pool.serve(name, size_of)
+    shop.cluster.run_ms(100)
     for _ in range(2):
-        shop.ask("c", 1, then_ms=100)
-        shop.ask("c", 1, then_ms=100)
-        outcomes = shop.cluster.run_on("x", ask_with_large_arguments)
-        assert [each if each == "done" else type(each) for each in outcomes] == ["done"] * 3 + [zc.Overloaded] * 2
-        shop.cluster.run_ms(1_000)
+        shop.cluster.spawn("x", lambda: ask(shop.pool.services["x"], b""))
+    shop.cluster.run_ms(200)
+    assert shop.cluster.run_on("x", ask_all, within_ms=60_000) == [len(data)] * count
 
 
 def test_burst_of_quick_requests_may_exceed_the_queues_of_all_servers(shop):

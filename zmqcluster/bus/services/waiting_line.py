@@ -26,8 +26,8 @@ from zmqcluster.support.node_local import NodeKey
 __all__ = ["WaitingLine"]
 
 # Far more than a member's queue takes, because a whole ``gather`` enters the line before any offer can be read.
+# For the same reason there is no bound in bytes, which would fail a large ``gather`` that can finish in time.
 REQUESTS_PER_MEMBER_MAX = 100_000
-BYTES_PER_MEMBER_MAX = 64 * 1024 * 1024  # of the encoded arguments; as much as a member's queue takes
 REVIEW_S = 0.02  # while requests wait: so soon a new member gets a ticket, and the others an update
 HOLD_S = 0.05  # so long a frozen caller idles a member, once
 HOLD_DOUBLINGS_MAX = 5
@@ -53,7 +53,6 @@ class WaitingLine:
         self._now_s = now_s
         self._id = LineId(scheduler.node, next(scheduler.node_local.setdefault(LINE_NUMBERS, itertools.count())))
         self._requests: dict[int, PendingRequest] = {}  # by number
-        self._size_bytes = 0
         self._numbers: list[int] = []  # a heap, which may still have those of removed requests
         self._members: dict[Pid, MemberLoad] = {}
         self._tickets: dict[Pid, SentTicket] = {}
@@ -66,19 +65,16 @@ class WaitingLine:
             if not self._members:
                 return False
             self._review_soon()
-        has_too_many = len(self._requests) >= REQUESTS_PER_MEMBER_MAX * len(self._members)
-        has_too_much = self._size_bytes >= BYTES_PER_MEMBER_MAX * len(self._members)
-        if (has_too_many or has_too_much) and not request.handed_back_count:
+        is_full = len(self._requests) >= REQUESTS_PER_MEMBER_MAX * len(self._members)
+        if is_full and not request.handed_back_count:
             service = f"the service {request.name!r}"
             raise Overloaded(service, request.timeout_s, len(self._requests), "its queue is full")
         self._requests[request.number] = request
-        self._size_bytes += _size_bytes_of(request)
         heapq.heappush(self._numbers, request.number)
         return True
 
     def remove(self, request: PendingRequest) -> None:
         del self._requests[request.number]
-        self._size_bytes -= _size_bytes_of(request)
         if len(self._numbers) > 2 * len(self._requests):
             self._numbers = sorted(self._requests)
         if not self._requests:
@@ -185,8 +181,3 @@ class WaitingLine:
         ticket.is_updating = False
         if ticket.told is not None and not self._requests:  # the last review had to leave it out
             self._review_soon()
-
-
-def _size_bytes_of(request: PendingRequest) -> int:
-    """The arguments of a stream begin with the Pid of its reader."""
-    return sum([len(argument) for argument in request.arguments if type(argument) is bytes])
