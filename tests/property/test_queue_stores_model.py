@@ -18,7 +18,7 @@ from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.exchange import ExchangeTransaction, leases_of
-from zmqcluster.stores.queues.exchange_records import Exchange, Fetch, Heartbeat, Lookahead
+from zmqcluster.stores.queues.exchange_records import Exchange, Fetch, Heartbeat, QueueLookahead
 from zmqcluster.stores.queues.records import (
     ACKNOWLEDGED,
     FAILED,
@@ -180,7 +180,7 @@ class Comparison:
             is_ordered,
             outcomes,
             choice((None, fetch, fetch, fetch)),
-            choice((None, Lookahead(after_number, 0, choice((False, True))))),
+            choice((None, QueueLookahead(after_number, 0, choice((False, True))))),
             choice((None, None, None, Heartbeat([], []), Heartbeat(numbers[1:], numbers))),
         )
         await self.send(self.commit_exchange, exchange)

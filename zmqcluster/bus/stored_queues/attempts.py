@@ -1,4 +1,4 @@
-"""``Attempt``: one call of a consumer's handler with one message.
+"""``HandlerAttempt``: one call of a consumer's handler with one message.
 
 As with ``on``, a plain function runs in a thread. An async function runs in a task, and so does an awaitable that a
 plain function returns.
@@ -25,9 +25,9 @@ from zmqcluster.core import current_tracer
 from zmqcluster.stores.queues.records import FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
-__all__ = ["CURRENT_ATTEMPT", "Attempt", "ConsumerHandler"]
+__all__ = ["CURRENT_ATTEMPT", "ConsumerHandler", "HandlerAttempt"]
 
-CURRENT_ATTEMPT: ContextVar[Attempt | None] = ContextVar("zmqcluster.attempt", default=None)
+CURRENT_ATTEMPT: ContextVar[HandlerAttempt | None] = ContextVar("zmqcluster.attempt", default=None)
 
 
 class ConsumerHandler(NamedTuple):
@@ -35,10 +35,10 @@ class ConsumerHandler(NamedTuple):
 
     options: ConsumerOptions
     runner: HandlerRunner
-    on_ended: Callable[[Attempt, BaseException | None], None]
+    on_ended: Callable[[HandlerAttempt, BaseException | None], None]
 
 
-class Attempt:
+class HandlerAttempt:
     """Its methods are for any thread, unless they say otherwise.
 
     Attributes:

@@ -27,7 +27,7 @@ from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailu
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity
-from zmqcluster.bus.stored_queues.attempts import CURRENT_ATTEMPT, Attempt, ConsumerHandler
+from zmqcluster.bus.stored_queues.attempts import CURRENT_ATTEMPT, ConsumerHandler, HandlerAttempt
 from zmqcluster.bus.stored_queues.bus_queues import queues_of
 from zmqcluster.bus.stored_queues.leases import new_holder
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
@@ -60,7 +60,7 @@ FAILING = (
     f"%s has failed {FAILURES_MIN} different messages in a row. Until one succeeds, it takes at most one retry a "
     "second. If the cause is in this program, such as a broken process pool, restart it"
 )
-NO_SERVER = "%s is waiting for its server, and keeps trying. No attempt is counted: %s"
+NOT_STARTED = "%s cannot start its handler, and keeps trying. No attempt is counted: %s"
 NO_LOOP = "%s stops, because its event loop has ended"
 RETURNED = "%s has no more time for its stop, and returns its unfinished messages to its queue: %d"
 UNSAVED = "%s has stopped without reaching its store. The messages that it held run again when their leases have ended"
@@ -118,7 +118,7 @@ class StoredQueueConsumer(BackgroundCalls):
         self._lock = threading.RLock()  # for the following attributes
         self._throttle = FetchThrottle(queues.pause_of(self._queue))
         self._planner = ExchangePlanner(definition, new_holder(queues.node), options.concurrency, self._throttle)
-        self._attempts: dict[Attempt, None] = {}  # the oldest first
+        self._attempts: dict[HandlerAttempt, None] = {}  # the oldest first
         self._activity = ConsumerActivity(self._clock())
         self._driver_wakes_s = -inf  # the driver looks at the planner again by this time
 
@@ -267,7 +267,7 @@ class StoredQueueConsumer(BackgroundCalls):
                 attempts[0].run_in_thread()
             exchange = self._next_exchange_in_thread()
 
-    def _run_then_work(self, attempt: Attempt) -> None:
+    def _run_then_work(self, attempt: HandlerAttempt) -> None:
         attempt.run_in_thread()
         self._work(self._next_exchange_in_thread())
 
@@ -282,7 +282,7 @@ class StoredQueueConsumer(BackgroundCalls):
 
     # --- in any thread
 
-    def _on_exchanged(self, exchange: Exchange, result: ExchangeResult) -> list[Attempt]:
+    def _on_exchanged(self, exchange: Exchange, result: ExchangeResult) -> list[HandlerAttempt]:
         """Return the attempts that the caller has to start."""
         planner = self._planner
         with self._lock:
@@ -295,7 +295,7 @@ class StoredQueueConsumer(BackgroundCalls):
                 if is_held_back:
                     planner.on_outcome(TaskOutcome(message.lease, RELEASED), now_s)
                 else:
-                    attempts.append(attempt := Attempt(self._handler, message, now_s))
+                    attempts.append(attempt := HandlerAttempt(self._handler, message, now_s))
                     self._attempts[attempt] = None
                     self._activity.on_attempt(message.lease.topic)
             self._after_exchange(now_s)
@@ -350,7 +350,7 @@ class StoredQueueConsumer(BackgroundCalls):
 
     # --- attempts, in any thread
 
-    def _start(self, attempt: Attempt) -> None:
+    def _start(self, attempt: HandlerAttempt) -> None:
         try:
             if self._options.is_async:
                 attempt.start_task()
@@ -363,10 +363,10 @@ class StoredQueueConsumer(BackgroundCalls):
             with self._lock:
                 self._wake_driver_if_needed()
 
-    async def _run_in_virtual_time(self, attempt: Attempt) -> None:
+    async def _run_in_virtual_time(self, attempt: HandlerAttempt) -> None:
         attempt.on_returned(*await self._runner.run_in_thread(attempt.call_in_thread))
 
-    def _on_attempt_ended(self, attempt: Attempt, error: BaseException | None) -> None:
+    def _on_attempt_ended(self, attempt: HandlerAttempt, error: BaseException | None) -> None:
         if error is not None:
             with self._lock:
                 del self._attempts[attempt]  # so no timeout ends it while its error is examined
@@ -380,7 +380,7 @@ class StoredQueueConsumer(BackgroundCalls):
             if self._scheduler.virtual or not attempt.is_in_thread:  # a thread goes on to the next exchange itself
                 self._wake_driver_if_needed()
 
-    def _outcome_of_error(self, attempt: Attempt, error: BaseException) -> TaskOutcome:
+    def _outcome_of_error(self, attempt: HandlerAttempt, error: BaseException) -> TaskOutcome:
         lease = attempt.lease
         if self._is_cut_off or lease not in self._planner.running:  # the latter has already failed by its timeout
             return TaskOutcome(lease, RELEASED)
@@ -388,7 +388,7 @@ class StoredQueueConsumer(BackgroundCalls):
             with self._lock:
                 self._throttle.on_not_started(self._clock())
             if self._throttle.not_started_count > NOT_STARTED_QUIET_COUNT:
-                self._warn(NO_SERVER, error)
+                self._warn(NOT_STARTED, error)
             return TaskOutcome(lease, RELEASED)
         self._note_failure(attempt, error.pause_s if isinstance(error, ServerFailure) else 0.0)
         if not attempt.is_cancelled:
@@ -398,7 +398,7 @@ class StoredQueueConsumer(BackgroundCalls):
             error = TimeoutError(text).with_traceback(error.__traceback__)
         return self._retries.after_timeout(lease, error, still_runs=False)
 
-    def _note_failure(self, attempt: Attempt, pause_s: float) -> None:
+    def _note_failure(self, attempt: HandlerAttempt, pause_s: float) -> None:
         with self._lock:
             was_failing = self._throttle.is_failing
             self._throttle.on_failure(attempt.lease, self._clock() + pause_s if pause_s else -inf)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from math import inf
 
 from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S
-from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, Fetch, Lookahead, Outlook, Source
+from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, Fetch, Outlook, QueueLookahead, Source
 
 __all__ = ["FetchSchedule"]
 
@@ -72,10 +72,10 @@ class FetchSchedule:
             return Fetch(source, 1, allows_suspect=allows_suspect)
         return Fetch(source, count_max, self.after_number, self._from_due_ms, allows_suspect)
 
-    def lookahead(self, *, from_start: bool, allows_suspect: bool) -> Lookahead:
+    def lookahead(self, *, from_start: bool, allows_suspect: bool) -> QueueLookahead:
         if from_start or self.is_ordered:
-            return Lookahead(allows_suspect=allows_suspect)
-        return Lookahead(self.after_number, self._from_due_ms, allows_suspect)
+            return QueueLookahead(allows_suspect=allows_suspect)
+        return QueueLookahead(self.after_number, self._from_due_ms, allows_suspect)
 
     def _available_s(self, source: Source) -> float:
         return max(self._due_s[source], self._contested_until_s.get(source, -inf))

@@ -23,8 +23,8 @@ __all__ = [
     "Fetch",
     "Heartbeat",
     "HeartbeatResult",
-    "Lookahead",
     "Outlook",
+    "QueueLookahead",
     "Source",
     "outcome_values",
 ]
@@ -62,7 +62,7 @@ class Fetch(NamedTuple):
         return PAUSED, self.from_due_ms, 0, UNLIMITED
 
 
-class Lookahead(NamedTuple):
+class QueueLookahead(NamedTuple):
     """Find the first task of each source, after the fetch. The attributes are those of ``Fetch``."""
 
     after_number: int = 0
@@ -97,12 +97,12 @@ class Exchange(NamedTuple):
     is_ordered: bool
     outcomes: Sequence[TaskOutcome] = ()
     fetch: Fetch | None = None
-    lookahead: Lookahead | None = None
+    lookahead: QueueLookahead | None = None
     heartbeat: Heartbeat | None = None
 
 
 class Outlook(NamedTuple):
-    """The answer to a ``Lookahead``. None stands for an empty source. Times are by the database's clock."""
+    """The answer to a ``QueueLookahead``. None stands for an empty source. Times are by the database's clock."""
 
     now_ms: int
     new_number: int | None

@@ -19,7 +19,7 @@ def test_missing_server_costs_no_attempt_and_few_transactions(world, caplog):
     world.pass_s(30)
     assert world.store.tasks("failed_count") == {"x": 0, "y": 0}
     assert world.store.requests["b"] < 4 * 30
-    assert "is waiting for its server" in caplog.text
+    assert "cannot start its handler" in caplog.text
     world.supervise("b", TILL)
     assert sorted((each.id, each.tries) for each in world.messages) == [("x", 1), ("y", 1)]
 

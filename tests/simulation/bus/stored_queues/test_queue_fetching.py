@@ -73,6 +73,15 @@ def test_frozen_consumer_delays_one_message_briefly(crowd):
         assert crowd.handled()[-1] == each
 
 
+def test_consumer_that_becomes_busy_passes_on_a_due_time(crowd):
+    began_s = crowd.now_s()
+    crowd.enqueue("quick later", delay_s=1)
+    crowd.enqueue("slow")
+    crowd.pass_s(1.2)
+    assert crowd.tries[-1].message.id == "quick later"
+    assert 1 <= crowd.tries[-1].began_s - began_s <= 1.1
+
+
 # --- a consumer that fails everything
 
 
