@@ -5,11 +5,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, sql
+from tests.support.postgres_server import WITHIN_S, Server, new_database, pgbouncer, sql
 from tests.support.running import until
 from tests.support.stores.stalling_proxy import StallingProxy
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres import PostgresStore, queue_connection
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import NotCommitted, TextList
@@ -124,6 +124,24 @@ def test_producer_that_is_silent_within_a_request_does_not_block_a_new_queue(mis
 
     with closing(StallingProxy(url)) as proxy:
         with_database(proxy.url, test)
+
+
+def test_late_answer_is_awaited_until_another_server_is_the_primary(monkeypatch):
+    monkeypatch.setattr(queue_connection, "LATE_S", 0.01)
+
+    async def test(database):
+        assert await database.read(("SELECT 1 FROM pg_sleep(0.2)", {})) == [[(1,)]]
+        proxy.stall(lambda *_: 0, count=1_000)
+        with pytest.raises(OSError, match="another server has become the primary"):
+            await database.write(("SELECT 1", {}))
+        assert await database.read(("SHOW unix_socket_directories", {})) == [[(str(second.folder),)]]
+
+    with closing(Server()) as first, closing(Server()) as second:
+        for server in (first, second):
+            server.start("-c fsync=off")
+            asyncio.run(QueueStore(PostgresStore(server.url)).open())
+        with closing(StallingProxy(first.url)) as proxy:
+            with_database(f"{proxy.url},{second.folder}", test)
 
 
 def test_server_is_asked_to_detect_a_lost_client():

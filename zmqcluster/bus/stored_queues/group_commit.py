@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.stores.queues.appending import Appended, MessageBatch
-from zmqcluster.stores.queues.database import Transact
+from zmqcluster.stores.queues.database import SqliteConnection, Transact
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
-
-if TYPE_CHECKING:
-    import sqlite3
 
 __all__ = ["GroupCommit", "PendingMessages", "QueueMatcher"]
 
@@ -79,7 +75,7 @@ class GroupCommit:
     def has_async_caller(self) -> bool:
         return any(each.is_async for each in self.sent)
 
-    def run_on_sqlite(self, connection: sqlite3.Connection, now_ms: int) -> Appended | None:
+    def run_on_sqlite(self, connection: SqliteConnection, now_ms: int) -> Appended | None:
         return self._batch.run_on_sqlite(connection, now_ms) if self._begin() else NOTHING_APPENDED
 
     def run_on_postgres(self, transact: Transact) -> Appended | None:

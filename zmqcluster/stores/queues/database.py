@@ -14,12 +14,10 @@ even as its last, and reads all of it. So each statement must fit only the index
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from sqlite3 import Connection as SqliteConnection
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from zmqcluster.stores.queues.records import queue_id
-
-if TYPE_CHECKING:
-    import sqlite3
 
 __all__ = [
     "JOIN_MESSAGE",
@@ -34,6 +32,7 @@ __all__ = [
     "QueueTransaction",
     "Rows",
     "Sql",
+    "SqliteConnection",
     "TextList",
     "Transact",
     "scope_lock_key",
@@ -103,7 +102,7 @@ class Transact(Protocol):
 class QueueTransaction(Protocol[T_co]):
     """A change of the tables, written out for each database. Its methods may be called in any thread."""
 
-    def run_on_sqlite(self, connection: sqlite3.Connection, now_ms: int) -> T_co:
+    def run_on_sqlite(self, connection: SqliteConnection, now_ms: int) -> T_co:
         """Execute the statements. The connection is in a write transaction, which commits when this returns."""
         ...
 
