@@ -193,8 +193,8 @@ def check_stored_queues(first, step, store):
     """Their first use starts what stays until the close."""
 
     def read_state():
-        appender = bus._lifetime.current.endpoint.start_stored_queues(None)
-        return state_of_both(bus), len(appender._pending), len(appender.queues.wakeups._members)
+        queues = bus._lifetime.current.endpoint.start_stored_queues(None)
+        return state_of_both(bus), len(queues.appender._calls), len(queues.of_node.wakeups._consumers)
 
     with zc.Bus("plant", store=store) as bus:
         consume(bus)

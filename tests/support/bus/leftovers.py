@@ -12,7 +12,7 @@ def open_things(bus):
     addressing = endpoint.topics.addressing
     servers = endpoint.start_services().servers()
     members = [server.member() for server in servers]
-    appender = endpoint.stored_queues
+    queues = endpoint.stored_queues
     return {
         "subscriptions": len(endpoint.topics.addressed),
         "members of the queue": len(addressing.table.members_of(endpoint.topics.scope, "packers")),
@@ -24,9 +24,9 @@ def open_things(bus):
         "waits": len(attachment.portal._waiters),
         "tasks": len(attachment.portal._tasks),
         "inquiries": len(addressing.start_inquiries()._open),
-        "calls of enqueue": len(appender._pending) if appender else 0,
-        "members of stored queues": len(appender.queues.wakeups._all_members()) if appender else 0,
-        "users of the store": appender.queues.users_count if appender else 0,
+        "calls of enqueue": len(queues.appender._calls) if queues else 0,
+        "consumers": sum(map(len, queues.of_node.wakeups._consumers.values())) if queues else 0,
+        "users of the store": queues.of_node.users_count if queues else 0,
         "buses": len(endpoint._shared.endpoints),
         "processes": len(current_scheduler().pids()),
     }
