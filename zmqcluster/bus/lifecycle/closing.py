@@ -49,7 +49,7 @@ async def finish_work(
     await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
 
 
-def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, bool]]:
+def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, None]]:
     """Return a wait for each kind of open request that may come from a server: see ``is_server_calling``."""
     requests = portal.requests.copy()
     of_servers = {request for request, caller in requests.items() if is_server(caller)}
