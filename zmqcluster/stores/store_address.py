@@ -30,7 +30,7 @@ ADDRESS = re.compile(
     r"|(?:^|[\s;?&])(?:host|hostaddr|server|dbname|database|service|user|data source|\w*password|pwd)\s*=",
     re.IGNORECASE | re.DOTALL,
 )
-KNOWN_SCHEME = re.compile(r"\s*(?:postgres(?:ql)?|pgsql|sqlite3?)(?:\+\w+)?", re.IGNORECASE)
+KNOWN_SCHEME = re.compile(r"(?:.*\s)?(?:postgres(?:ql)?|pgsql|sqlite3?)(?:\+\w+)?", re.IGNORECASE)
 # After a slash too many, or & in place of ?, libpq would take the password for a part of the database's name.
 PASSWORD_IN_PATH = re.compile(r"/[^?]*?(?::[^?]*@|[;&\s]\w*(?:password|pwd)\s*=)", re.IGNORECASE)
 HIDDEN = "..."
