@@ -1,5 +1,7 @@
 """``enqueue_many``: its order, its chunks, and what its caller learns of an error."""
 
+import itertools
+
 import pytest
 
 import zmqcluster as zc
@@ -54,8 +56,9 @@ def test_one_generator_can_be_both_the_values_and_the_ids(world, read_once):
     assert enqueue_many(world, names, ids=names) == world.store.ids() == NAMES
 
 
-def test_ids_that_are_drawn_from_the_generator_of_the_values_are_refused(world):
-    numbers = iter(range(2))
+@pytest.mark.parametrize("count", [2, 6, 8])
+def test_ids_that_are_drawn_from_the_generator_of_the_values_are_refused(world, count):
+    numbers = iter(range(count))
     with pytest.raises(zc.ConfigError, match="one generator"):
         enqueue_many(world, numbers, ids=map(str, numbers))
     assert world.store.ids() == []
@@ -86,6 +89,10 @@ def test_generator_is_read_one_chunk_at_a_time(world, value, expected):
         ({"values": [*NAMES, object()]}, zc.EncodeError),
         ({"ids": "abcdefgh"}, zc.ConfigError),
         ({"ids": NAMES[1:]}, zc.ConfigError),
+        ({"ids": iter(NAMES[1:])}, zc.ConfigError),
+        ({"ids": map(str, itertools.count())}, zc.ConfigError),
+        ({"ids": set(NAMES)}, zc.ConfigError),
+        ({"values": iter(NAMES), "ids": iter([*NAMES[1:], 7])}, zc.ConfigError),
         ({"ids": [*NAMES[1:], 7]}, zc.ConfigError),
         ({"ids": [*NAMES[1:], "a\0"]}, zc.ConfigError),
         ({"delay_s": -1}, zc.ConfigError),
@@ -105,9 +112,16 @@ def test_bad_argument_raises_before_anything_is_stored(world, arguments, error):
 @pytest.mark.parametrize(("ids", "text", "count"), [(NAMES[:-1], "fewer ids", 6), ([*NAMES, "z"], "more ids", 8)])
 def test_generator_of_another_length_raises_and_counts_the_confirmed(world, ids, text, count):
     with pytest.raises(zc.ConfigError, match=text) as raised:
-        enqueue_many(world, NAMES, ids=iter(ids))
+        enqueue_many(world, iter(NAMES), ids=ids)
     assert raised.value.__notes__ == [f"enqueue_many had confirmed the first {count} messages"]
     assert world.store.ids() == NAMES[:count]
+
+
+def test_ids_without_an_end_are_not_read_for_ever(world, monkeypatch):
+    monkeypatch.setattr(module, "IDS_AHEAD_MAX", 4)
+    with pytest.raises(zc.ConfigError, match="more ids"):
+        enqueue_many(world, iter(NAMES), ids=map(str, itertools.count()))
+    assert world.store.ids() == list("01234567")
 
 
 def test_outage_says_how_many_are_confirmed_and_a_repeat_is_safe(world):
