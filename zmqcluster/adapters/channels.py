@@ -405,8 +405,9 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
             if (self._serve, channel) in self._tasks or not local.has_messages():
                 return True
             expires_s, payload = local.messages.popleft()
+        began_s = monotonic()
         try:
-            left_s = max(0.0, expires_s - monotonic())
+            left_s = max(0.0, expires_s - began_s)
             async with asyncio.timeout(None) as local.handover:
                 is_taken = await self.bus.request(address, payload, left_s, timeout_s=left_s)
         except (NoMember, Overloaded):
@@ -424,7 +425,10 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         with self._lock:
             self._channels[channel].messages.appendleft((expires_s, payload))
             self._wake(self._channels[channel])
-        return False
+        if monotonic() - began_s < HANDOVER_S:
+            return False
+        await asyncio.sleep(TICK_S)  # the reader was too busy to call ``receive``, so a close waits for one more try
+        return True
 
     async def _finish_forwarding(self, limit_s: float) -> None:
         """Before the Bus closes: give slow readers time to take their messages."""

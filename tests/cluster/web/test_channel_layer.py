@@ -353,3 +353,27 @@ async def test_flush_withdraws_a_message_that_waits_for_its_reader(layers):
         await eventually(lambda: sender._channels["work"].handover is not None)
         await flusher.flush()
     await assert_empty(sender, reader, "work")
+
+
+@in_real_time
+async def test_close_tries_again_when_a_busy_reader_has_refused_a_message(layers, monkeypatch):
+    """A worker that was busy for ``READING_S`` refuses the waiting message just before it reads again."""
+    sender, reader, _ = layers
+    monkeypatch.setattr(adapter, "TICK_S", 1.0)
+    are_sent = asyncio.Event()
+    offered = []
+
+    async def take(payload, expiry_s):
+        await are_sent.wait()
+        offered.append(adapter.unpack_trusted(payload)["n"])
+        return len(offered) > 1
+
+    await reader.bus.serve("named.work", take)
+    async with reader.bus.subscribe("named.work"):
+        await sender.bus.subscribers("named.work", min_count=1)
+        for number in range(3):
+            await sender.send("work", {"n": number})
+        await asyncio.sleep(adapter.HANDOVER_S)
+        are_sent.set()
+        await sender.close()
+    assert offered == [0, 0, 1, 2]
