@@ -267,3 +267,32 @@ def test_handler_that_raises_or_is_slow_neither_harms_the_node_nor_loses_records
     printed, logged = start(source).communicate()
     assert printed.split()[:2] == ["0", "2"]
     assert "OSError: planted\n1\n" in logged
+
+
+def test_only_handlers_that_may_wait_for_the_node_cost_a_thread(start, tmp_path):
+    source = f"""
+        import logging, logging.handlers
+        from zmqcluster.program.host.log_relay import LOG_RELAY
+        log = logging.getLogger("zmqcluster.bus")
+        log.addFilter(lambda record: print(threading.current_thread().name))
+        logging.basicConfig(handlers=[logging.StreamHandler(), logging.FileHandler("{tmp_path}/log")])
+        class OwnHandler(logging.StreamHandler):
+            pass
+        class OwnStream:
+            pass
+        async def work():
+            log.warning("anything")
+        with zc.Bus("f") as bus:
+            bus.serve("work", work)
+            for handler in (
+                logging.NullHandler(),
+                OwnHandler(),
+                logging.StreamHandler(OwnStream()),
+                logging.handlers.MemoryHandler(1),
+            ):
+                logging.root.addHandler(handler)
+                bus.request("work", timeout_s=30)
+                LOG_RELAY.flush()
+                logging.root.removeHandler(handler)
+    """
+    assert start(source).communicate()[0].split() == ["zmqcluster", *["zmqcluster-log"] * 3]

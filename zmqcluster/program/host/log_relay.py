@@ -2,14 +2,16 @@
 
 A logging handler holds its lock while it runs. If the handler waits for the node, as ``enqueue`` does, and the node's
 thread logs meanwhile, the two would wait for each other forever. The handler also could not wait for the node if it ran
-in the node's thread. So the host's thread never runs a handler for a record of zmqcluster.
+in the node's thread. So for zmqcluster's records, the host's thread runs only the standard handlers that write files.
 
-Instead it starts a *relay* thread, and waits briefly for that thread to finish. Ordinary handlers have therefore seen a
-record when the logging call returns. While a handler takes longer, further records queue up in order.
+If there is any other handler, the host's thread starts a *relay* thread, and waits briefly for that thread to finish. A
+quick handler has therefore seen a record when the logging call returns. While a handler takes longer, further records
+queue up in order.
 """
 
 from __future__ import annotations
 
+import io
 import logging
 import threading
 import traceback
@@ -50,7 +52,7 @@ class LogRelay:
         for name in names:
             filters = logging.getLogger(name).filters
             if self._filter not in filters:
-                filters.insert(0, self._filter)  # first, so that the other filters run only in the relay thread
+                filters.insert(0, self._filter)  # first, so that the other filters run only once
         self._sources.add(threading.get_ident())
         try:
             yield
@@ -68,6 +70,8 @@ class LogRelay:
         """Return whether the calling thread is to handle the record itself."""
         if threading.get_ident() not in self._sources:
             return True
+        if self._thread is None and _only_writes_files(logging.getLogger(record.name)):
+            return True  # a thread would make the record ten times as expensive
         if len(self._records) >= RECORDS_MAX:
             _write_to_stderr(record)
             return False
@@ -103,6 +107,16 @@ class LogRelay:
                     with suppress(OSError, ValueError):  # stderr is closed
                         traceback.print_exc()
                 _write_to_stderr(record)
+
+
+def _only_writes_files(logger: logging.Logger) -> bool:
+    """Return whether no handler of this logger or its ancestors can wait for the node."""
+    for handler in logger.handlers:
+        has_file = type(getattr(handler, "stream", None)) is io.TextIOWrapper
+        is_standard = type(handler).__module__ in ("logging", "logging.handlers")
+        if not (is_standard and (has_file or isinstance(handler, logging.NullHandler))):
+            return False
+    return not logger.propagate or logger.parent is None or _only_writes_files(logger.parent)
 
 
 def _write_to_stderr(record: logging.LogRecord) -> None:
