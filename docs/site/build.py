@@ -41,7 +41,7 @@ def lay_pages(folder: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
     shutil.copytree(ROOT / "docs" / "images", folder / "docs" / "images")
-    folder.with_name("llms.txt").write_text(list_for_models(tables | {"api": api_rows}), encoding="utf-8")
+    folder.with_name("llms.txt").write_text(list_for_models(tables | {"classes and functions": api_rows}), encoding="utf-8")
 
 
 def list_for_models(tables: dict[str, list[tuple[str, str]]]) -> str:

@@ -35,8 +35,8 @@ VALUES = {  # these have no docstring of their own
         '(``"one_for_all"``), or that child and those started after it (``"rest_for_one"``).'
     ),
     "TIMEOUT": "The message that a server's ``handle_info`` receives when its idle timeout has expired.",
-    "sys.DONE": "The value that a debug function returns in order to remove itself.",
-    "erpc.Outcome": "The outcome of a call on one node: ``Returned`` or ``Failed``.",
+    "sys.DONE": "A debug function that ``sys.install`` has added to a server returns this value to remove itself.",
+    "erpc.Outcome": "The outcome of ``erpc.multicall`` on one node: ``Returned`` or ``Failed``.",
     "inspect.Order": "The orders in which ``inspect.processes`` can sort its result.",
 }
 

@@ -84,7 +84,7 @@ class Bus(GuardedBlock):
             assert readings.get(timeout_s=5).value == 4.5
 
     Args:
-        scope: The name of the bus. A ``PubSub`` with the same scope shares its topics.
+        scope: The namespace for topics and services. A ``PubSub`` with the same scope shares its topics.
         shutdown_s: Maximum time that ``close`` may take, in seconds. The default, None, means 60 seconds.
         history_bytes: Memory for recently published messages, in bytes. They are replayed to subscribers that missed
             them during a network outage or a pause. Defaults to 8 MiB. Each message counts as its topic and value plus

@@ -314,7 +314,7 @@ class GenServer(Starter):
         Args:
             old_version: The ``version`` with which a durable state was saved, or the ``old_version`` that was passed to
                 ``sys.change_code``.
-            extra: The ``extra`` that was passed to ``sys.change_code``.
+            extra: The ``extra`` that was passed to ``sys.change_code``. Otherwise None.
         """
 
     async def _change_code(self, old_version: Any, extra: Any) -> None:

@@ -165,7 +165,7 @@ class StateMachine(GenServer):
         Args:
             old_version: The ``version`` with which a durable state was saved, or the ``old_version`` that was passed to
                 ``sys.change_code``.
-            extra: The ``extra`` that was passed to ``sys.change_code``.
+            extra: The ``extra`` that was passed to ``sys.change_code``. Otherwise None.
         """
 
     # --- callbacks of GenServer: each message becomes an event

@@ -57,7 +57,7 @@ EPILOG = "An ENDPOINT such as tcp://127.0.0.1:5556 is bound. If the peer binds, 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.epilog = EPILOG
     add = options.add_argument
-    add("scope", type=utf_8_text, help="the name of the Bus")
+    add("scope", type=utf_8_text, help="the scope of the Bus")
     for name, about in ENDPOINT_OPTIONS.items():
         add(f"--{name}", dest=name, nargs=2, action="append", default=[], metavar=("ENDPOINT", "PATTERN"), help=about)
     add("--format", choices=list(FORMATS), default="json", help="format of payloads; default: json")

@@ -32,7 +32,7 @@ INEXACT = "without tap --exact, objects are replayed as dicts, and values such a
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("scope", type=utf_8_text, help="the name of the Bus or PubSub")
+    options.add_argument("scope", type=utf_8_text, help="the scope of the Bus or PubSub")
     options.usage = "%(prog)s [options] scope TOPIC VALUE\n       %(prog)s [options] scope < RECORDING"
     options.add_argument(
         "words", nargs="*", type=utf_8_text, metavar="TOPIC VALUE", help="VALUE is JSON, a literal of Python, or text"

@@ -48,7 +48,7 @@ HEADER = ("SCOPE", "QUEUE", "WAITING", "RUNNING", "FAILED", "OLDEST", "ORDERED",
 def _configure(options: argparse.ArgumentParser) -> None:
     add_text = partial(options.add_argument, type=utf_8_text)
     add_flag = partial(options.add_argument, action="store_const", const=True)
-    add_text("--scope", help="the name of a Bus; default: all")
+    add_text("--scope", help="the scope of a Bus; default: all")
     add_text("--queue", help="the name of a stored queue; default: all")
     options.add_argument("--json", action="store_true", help="print a line of JSON for each queue or message")
     add_text("--show", metavar="ID", help="print a message with its value and its last traceback")

@@ -23,7 +23,7 @@ __all__ = ["REQUEST"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("scope", type=utf_8_text, help="the name of the Bus")
+    options.add_argument("scope", type=utf_8_text, help="the scope of the Bus")
     options.add_argument("name", type=utf_8_text, help="the name of the service")
     options.add_argument(
         "words", nargs="*", type=utf_8_text, metavar="ARGUMENT", help="JSON, a literal of Python, or else text"

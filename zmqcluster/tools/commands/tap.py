@@ -92,7 +92,7 @@ class TapBacklog(Sink):
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("scope", type=utf_8_text, help="the name of the Bus or PubSub")
+    options.add_argument("scope", type=utf_8_text, help="the scope of the Bus or PubSub")
     options.add_argument(
         "pattern", nargs="?", default=">", type=utf_8_text, help="in quotes, such as 'ticks.*.eur'; default: all topics"
     )

@@ -36,7 +36,7 @@ DURATIONS = ("MEAN", "P99")
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
-    options.add_argument("scope", nargs="?", help="the name of a Bus or PubSub; default: all")
+    options.add_argument("scope", nargs="?", help="the scope of a Bus or PubSub; default: all")
     options.add_argument("--node", help="a node of the cluster; default: those of this host")
     options.add_argument(
         "--interval", type=non_negative, default=INTERVAL_S, metavar="SECONDS", help="how long it measures the rates"
