@@ -12,8 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus.services import offers, waiting_line
-from zmqcluster.bus.services.member import WAITING_BYTES_MAX
-from zmqcluster.bus.services.member import WAITING_MAX
+from zmqcluster.bus.services.member import WAITING_BYTES_MAX, WAITING_MAX
 from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.testing import Conditions
 

@@ -132,6 +132,19 @@ def test_crash_of_a_sibling_leaves_the_bus_and_the_handlers_of_main_running(pair
     pair.run_on("a", main)
 
 
+def test_restart_of_the_whole_supervisor_warns_of_the_lost_handlers(pair, caplog):
+    async def main():
+        clerk = zc.ChildSpec("clerk", Clerk, name="clerk")
+        await zc.Supervisor.start_link([(zc.Supervisor, [bus]), clerk], strategy="one_for_all")
+        Clerk.at("clerk").crash()
+        await asyncio.sleep(1)
+        assert await bus.request("node") == "a"
+
+    pair.start("a")
+    pair.run_on("a", main)
+    assert caplog.text.count("list the Bus in the topmost supervisor") == 1
+
+
 def test_blocking_bus_is_refused_as_a_child(pair):
     pair.start("a")
     with pytest.raises(zc.StartFailed, match=r"use zc.AsyncBus\('shop'\)"):

@@ -46,6 +46,10 @@ REOPENED = (
     "Bus(%r) starts again without its services and retained values, which have ended with its node or that node's "
     "event loop: serve and publish them again, or keep that loop running"
 )
+RESTARTED = (
+    "AsyncBus(%r) was restarted by a supervisor, without its handlers, services, consumers and retained values. Only "
+    "servers that restart with it register theirs again. To keep the others, list the Bus in the topmost supervisor"
+)
 PRELOADED = (
     "Bus(%r): this worker lacks what was started before its fork, which runs only in gunicorn's master: %.500s. "
     "Start that in the hook post_worker_init, or leave out --preload"
@@ -66,12 +70,14 @@ class BusUsage:
         current: its latest attachment, until the close of that has finished.
         node: the node of its supervisor, or its simulated node.
         blocks_count: the number of ``with`` blocks and supervisors that keep it open.
+        has_lost_state: its supervisor has closed it while the program goes on, and it had handlers or retained values.
     """
 
     def __init__(self, node: Scheduler | None = None) -> None:
         self.current: BusAttachment | None = None
         self.node = node
         self.blocks_count = 0
+        self.has_lost_state = False
         self._is_closed = False
         self._test = current_test()  # in which it was closed
         self._of_servers: BusUsage | None = None
@@ -316,6 +322,9 @@ class Lifetime(BusUsage):
             raise ConfigError(ON_OTHER_NODE.format(self.scope))
         usage.node = scheduler
         self.begin_block()
+        if usage.has_lost_state:
+            usage.has_lost_state = False
+            log.warning(RESTARTED, self.scope)
 
     def end_block(self, failure: Exception | None = None) -> BusAttachment | None:
         """As ``begin_close``, if this was the last block. If it is interrupted, the block still counts."""
@@ -329,6 +338,7 @@ class Lifetime(BusUsage):
                 is_counted = False
                 attachment = None if usage.blocks_count else usage.mark_closed()
             if attachment is not None:
+                usage.has_lost_state = failure is not None and attachment.is_open and attachment.endpoint.has_state
                 attachment.close(failure)
         except BaseException:
             if not is_counted:
