@@ -15,6 +15,7 @@ from tests.reference.queue_model import Message, QueueModel
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.queues import cancelling, progress, repairs
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.exchange import ExchangeTransaction, leases_of
@@ -27,6 +28,7 @@ from zmqcluster.stores.queues.records import (
     NewMessage,
     QueueDefinition,
     TaskOutcome,
+    cancelled_scope,
 )
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
@@ -70,6 +72,10 @@ class Comparison:
             self.create: 1,
             self.delete: 3,
             self.pass_hour: 2,
+            self.inspect: 4,
+            self.cancel: 2,
+            self.retry: 2,
+            self.purge: 0.5,
         }
         for step in self.chance.choices(list(weights), list(weights.values()), k=STEPS_COUNT):
             await step()
@@ -159,6 +165,45 @@ class Comparison:
             if self.model.append(number, message):
                 expected.append((each.id, each.topic))
         assert sorted(appended.new) == sorted(expected)
+        dropped = {(each.id, each.topic) for each in batch.messages} - set(expected)
+        cancelled = {(id, topic) for id, topic in dropped if self.model.has(cancelled_scope(batch.scope), topic, id)}
+        assert set(appended.cancelled) - set(expected) == cancelled
+
+    # --- the methods of ``bus.stored_queue``
+
+    def any_id(self, queue):
+        return self.chance.choice([self.chance.choice(IDS), *(self.model.messages[each].id for each in queue.tasks)])
+
+    async def inspect(self):
+        queue = self.any_queue()
+        counts = self.model.counts(queue)
+        assert await progress.exact_counts(self.database, queue.definition) == counts
+        final = await progress.final_counts(self.database, queue.definition)
+        assert final == (counts if self.model.is_finished(queue) else None)
+        for each in (self.any_id(queue), self.chance.choice(IDS)):
+            assert await progress.status_of(self.database, queue.definition, each) == self.model.status(queue, each)
+
+    async def cancel(self):
+        queue = self.any_queue()
+        message_id = self.any_id(queue)
+        tasks = self.model.tasks_with_id(queue, message_id)
+        numbers = [number for number, task in tasks.items() if task.state != "running"]
+        await self.check_removal(queue, numbers, cancelling.cancel(self.database, queue.definition, message_id))
+
+    async def purge(self):
+        queue = self.any_queue()
+        numbers = [number for number, task in queue.tasks.items() if task.state in ("waiting", "paused")]
+        await self.check_removal(queue, numbers, cancelling.purge(self.database, queue.definition))
+
+    async def check_removal(self, queue, numbers, removal):
+        assert await removal == len(numbers)
+        [rows] = await self.database.read((MESSAGES, {}))
+        self.model.remove(queue, numbers, {(scope, topic, id): number for number, scope, topic, id, *_ in rows})
+
+    async def retry(self):
+        queue = self.any_queue()
+        message_id = self.any_id(queue)
+        assert await repairs.retry(self.database, queue.definition, message_id) == self.model.retry(queue, message_id)
 
     # --- exchanges
 

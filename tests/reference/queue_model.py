@@ -1,8 +1,8 @@
 """A plain model of the tables of stored queues. Its clock counts hours, and each backoff ends with the hour."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from zmqcluster.stores.queues.records import QueueDefinition, TaskLease
+from zmqcluster.stores.queues.records import QueueDefinition, TaskLease, cancelled_scope
 
 HOUR_MS = 3_600_000
 UNDELAYED, DUE, LATER = range(3)
@@ -56,14 +56,16 @@ class QueueModel:
 
     def append(self, number, message):
         """Return whether it is new."""
-        key = (message.scope, message.topic, message.id)
-        if any((each.scope, each.topic, each.id) == key for each in self.messages.values()):
+        if self.has(message.scope, message.topic, message.id):
             return False
         assert number > max(self.messages, default=0)
         self.messages[number] = message
         for queue in self.queues.values():
             self._offer(queue, number)
         return True
+
+    def has(self, *key):
+        return any((each.scope, each.topic, each.id) == key for each in self.messages.values())
 
     def _offer(self, queue, number):
         message = self.messages[number]
@@ -75,8 +77,11 @@ class QueueModel:
     def create(self, wanted, past_h):
         return self.queues.setdefault(wanted.id, Queue(wanted, self.now_h - past_h, list(self.messages))).definition
 
-    def backfill(self, queue, count):
-        page = [number for number in queue.unread if number in self.messages][:count]
+    def backfill(self, queue, size_bytes):
+        page = []
+        for number in queue.unread:
+            if number in self.messages and sum(len(self.messages[each].value) for each in page) < size_bytes:
+                page.append(number)
         for number in page:
             self._offer(queue, number)
         queue.unread = [number for number in queue.unread if page and number > page[-1]]
@@ -86,6 +91,42 @@ class QueueModel:
             is_needed = any(number in queue.tasks for queue in self.queues.values())
             if message.is_matched and message.due_h + message.keep_h <= self.now_h and not is_needed:
                 del self.messages[number]
+
+    # --- the methods of ``bus.stored_queue``
+
+    def counts(self, queue):
+        statuses = [_status(task) for task in queue.tasks.values()]
+        return tuple(statuses.count(each) for each in ("waiting", "delayed", "running", "failed"))
+
+    def is_finished(self, queue):
+        waiting, delayed, running, failed = self.counts(queue)
+        return not running and (not waiting + delayed or (queue.definition.is_ordered and failed > 0))
+
+    def status(self, queue, message_id):
+        statuses = {_status(task) for task in self.tasks_with_id(queue, message_id).values()}
+        if any((each.scope, each.id) == (queue.definition.scope, message_id) for each in self.messages.values()):
+            statuses.add("done")
+        return next((each for each in ("delayed", "waiting", "running", "failed", "done") if each in statuses), None)
+
+    def tasks_with_id(self, queue, message_id):
+        return {number: task for number, task in queue.tasks.items() if self.messages[number].id == message_id}
+
+    def remove(self, queue, numbers, stored_numbers):
+        """``stored_numbers`` has the numbers that the store has given the tombstones, by scope, topic and id."""
+        tombstones = {}
+        for number in numbers:
+            del queue.tasks[number]
+            message = self.messages[number]
+            key = (cancelled_scope(message.scope), message.topic, message.id)
+            if not self.has(*key):
+                tombstones[stored_numbers[key]] = replace(message, scope=key[0], value=b"")
+        self.messages.update(sorted(tombstones.items()))
+
+    def retry(self, queue, message_id):
+        tasks = [each for each in self.tasks_with_id(queue, message_id).values() if each.state in ("paused", "failed")]
+        for task in tasks:
+            task.state, task.due, task.failed_count = "paused", DUE, 0
+        return len(tasks)
 
     # --- the parts of an exchange
 
@@ -169,3 +210,9 @@ class QueueModel:
         message = self.messages[number]
         identity = (message.id, message.topic, message.time_ms, message.time_ms + message.keep_h * HOUR_MS)
         return TaskLease(number, task.holder, task.token, task.failed_count, task.is_suspect, *identity)
+
+
+def _status(task):
+    if task.state in ("running", "failed"):
+        return task.state
+    return "delayed" if task.due == LATER else "waiting"

@@ -19,7 +19,7 @@ from zmqcluster.bus.stored_queues.bus_queues import queues_of
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.errors import ConfigError, NoConnectionError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-from zmqcluster.stores.queues import cancelling, progress, repairs, summary
+from zmqcluster.stores.queues import cancelling, progress, repairs
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, read_scope
 from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
@@ -76,7 +76,7 @@ class QueueControl:
         return await self._change(partial(cancelling.cancel, message_id=message_id)) > 0
 
     async def retry(self, message_id: str) -> bool:
-        return await self._change(partial(_retry, message_id=message_id)) > 0
+        return await self._change(partial(repairs.retry, message_id=message_id)) > 0
 
     async def purge(self) -> int:
         return await self._change(cancelling.purge)
@@ -151,8 +151,3 @@ def _poll_pause_s(waited_s: float) -> float:
 
 async def _definition(_: QueueDatabase, queue: QueueDefinition) -> QueueDefinition:
     return queue
-
-
-async def _retry(database: QueueDatabase, queue: QueueDefinition, message_id: str) -> int:
-    numbers = [task.number for task in await summary.tasks_with_id(database, queue, message_id)]
-    return len(await repairs.retry_failed(database, queue, numbers, fails_paused=True)) if numbers else 0

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from zmqcluster.stores.queues.database import LAST_NUMBER, MAINTENANCE, Query, QueueDatabase, Rows, Sql, within_step
 from zmqcluster.stores.queues.definitions import change_scope
 from zmqcluster.stores.queues.records import QueueDefinition
-from zmqcluster.stores.queues.summary import POSTGRES_TASKS, SQLITE_TASKS, QueuedTask
+from zmqcluster.stores.queues.summary import POSTGRES_TASKS, SQLITE_TASKS, QueuedTask, tasks_with_id
 
 __all__ = [
     "EXAMINE_AGAIN",
@@ -21,6 +21,7 @@ __all__ = [
     "drop_failed",
     "drop_unmatched",
     "failed_pages",
+    "retry",
     "retry_failed",
 ]
 
@@ -91,6 +92,12 @@ async def failed_pages(database: QueueDatabase, queue: QueueDefinition) -> Async
     """Yield the numbers of the failed messages, each time as many as one transaction may change."""
     async for page in _pages(database, FAILED_PAGE, queue=queue.id):
         yield [number for number, _ in page]
+
+
+async def retry(database: QueueDatabase, queue: QueueDefinition, message_id: str) -> int:
+    """Give the messages with this id all their attempts again, if they are failed or paused. Return their number."""
+    numbers = [task.number for task in await tasks_with_id(database, queue, message_id)]
+    return len(await retry_failed(database, queue, numbers, fails_paused=True)) if numbers else 0
 
 
 async def retry_failed(
