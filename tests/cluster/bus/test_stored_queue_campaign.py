@@ -105,6 +105,7 @@ class Campaign:
         queue_journal.check_nothing_is_lost(events)
         queue_journal.check_order(events)
         if not self.has_store_crashed:
+            queue_journal.check_cancelled_never_run(events, self.victims)
             queue_journal.check_repeats(events, self.victims)
             queue_journal.check_one_at_a_time(events, self.victims)
         return events

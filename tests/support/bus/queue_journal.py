@@ -2,7 +2,8 @@
 
 All programs append to one file, so its order is that of the events, whatever their clocks say.
 
-    enqueuing ──> confirmed, refused or uncertain          began ──> returned or raised
+    enqueuing or delaying ──> confirmed, refused or uncertain          began ──> returned or raised
+    cancelling ──> cancelled or spared, unless its outcome is unknown
 """
 
 from __future__ import annotations
@@ -42,25 +43,37 @@ def ids_of(events: list[QueueEvent], kind: str, queue: str = "") -> list[str]:
 def check_nothing_is_lost(events: list[QueueEvent]) -> None:
     stored = {event.id for event in events if event.kind in ("confirmed", "began")}
     for queue in CONCURRENCY:
-        lost = stored.difference(ids_of(events, "returned", queue))
+        withdrawn = set(ids_of(events, "cancelling", queue)).difference(ids_of(events, "spared", queue))
+        lost = stored.difference(ids_of(events, "returned", queue), withdrawn)
         assert not lost, f"{queue} has lost {lost}"
     denied = stored.intersection(ids_of(events, "refused"))
     assert not denied, f"{denied} ran, but were said not to be stored"
 
 
+def check_cancelled_never_run(events: list[QueueEvent], victims: Collection[str]) -> None:
+    """A cancelled message may have had a failed attempt, and a victim may run it after losing its lease."""
+    cancelled = {(event.id, event.queue) for event in events if event.kind == "cancelled"}
+    for event in events:
+        has_run = event.kind == "returned" and event.program not in victims
+        assert not (has_run and (event.id, event.queue) in cancelled), f"{event} was cancelled"
+
+
 def check_order(events: list[QueueEvent]) -> None:
-    """A message begins only after all have been handled that were confirmed before its ``enqueue``."""
+    """A message begins only after all have been handled that were confirmed before its ``enqueue``.
+
+    Delayed messages have no order.
+    """
     unhandled: set[str] = set()
     handled: set[str] = set()
     earlier: dict[str, set[str]] = {}
     for event in events:
-        if event.kind == "confirmed":
+        if event.kind == "confirmed" and event.id in earlier:
             unhandled = (unhandled | {event.id}) - handled
         elif event.kind == "enqueuing":
             earlier[event.id] = unhandled
         elif (event.kind, event.queue) == ("returned", ORDERED):
             handled.add(event.id)
-        elif (event.kind, event.queue) == ("began", ORDERED):
+        elif (event.kind, event.queue) == ("began", ORDERED) and event.id in earlier:
             assert earlier[event.id] <= handled, f"{event} has passed {earlier[event.id] - handled}"
 
 

@@ -1,6 +1,6 @@
 """A program of the campaign of stored queues. It enqueues, is a member of each queue, and obeys the lines of its input.
 
-    produce, rest    begin and end its stream of messages
+    produce, rest    begin and end its streams of messages. One of them also enqueues in bulk, delays and cancels
     hold, release    its functions do not return in between
     fill             enqueue as many messages as it can run at a time
     clock SECONDS    set the error of its wall clock
@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -45,6 +46,9 @@ class QueueProgram:
         self._is_released.set()
         self._producers: list[threading.Thread] = []
         self._clock_error_s = 0
+        self._clock_lock = threading.Lock()
+        self._bus: Any = None
+        self._result_of: Callable[[Any], Any] = lambda result: result  # of a call of the Bus
         true_ns = time.time_ns
         time.time_ns = lambda: true_ns() + self._clock_error_s * 10**9
         time.time = lambda: time.time_ns() / 10**9
@@ -53,18 +57,18 @@ class QueueProgram:
         with zc.Bus("campaign") as bus:
             for queue in CONCURRENCY:
                 bus.consume("work.*", partial(self._work, queue), **_options_of(queue))
-            threading.Thread(target=self._obey, args=[bus.enqueue], daemon=True).start()
+            self._bus = bus
+            threading.Thread(target=self._obey, daemon=True).start()
             bus.wait()
 
     async def run_async(self) -> None:
-        def enqueue(*arguments: Any, **options: Any) -> str:
-            return asyncio.run_coroutine_threadsafe(bus.enqueue(*arguments, **options), loop).result()
-
         loop = asyncio.get_running_loop()
+        self._result_of = lambda call: asyncio.run_coroutine_threadsafe(call, loop).result()
         async with zc.AsyncBus("campaign") as bus:
             for queue in CONCURRENCY:
                 await bus.consume("work.*", partial(self._work_async, queue), **_options_of(queue))
-            threading.Thread(target=self._obey, args=[enqueue], daemon=True).start()
+            self._bus = bus
+            threading.Thread(target=self._obey, daemon=True).start()
             await bus.wait()
 
     def _note(self, *fields: Any) -> None:
@@ -88,12 +92,13 @@ class QueueProgram:
         if raises:
             raise PlannedFailure
 
-    def _obey(self, enqueue: Callable[..., str]) -> None:
+    def _obey(self) -> None:
         for line in sys.stdin:
             match line.split():
                 case ["produce"]:
                     self._is_resting.clear()
-                    self._producers = [threading.Thread(target=self._produce, args=[enqueue, each]) for each in OPTIONS]
+                    steps = [*(partial(self._put, **each) for each in OPTIONS), self._use_other_operations]
+                    self._producers = [threading.Thread(target=self._produce, args=[each]) for each in steps]
                     for producer in self._producers:
                         producer.start()
                 case ["rest"]:
@@ -106,24 +111,41 @@ class QueueProgram:
                     self._is_released.set()
                 case ["fill"]:
                     for _ in range(CONCURRENCY["workers"]):
-                        self._put(enqueue, {})
+                        self._put()
                 case ["clock", seconds]:
-                    self._clock_error_s = int(seconds)
+                    with self._clock_lock:
+                        self._clock_error_s = int(seconds)
             print("done", flush=True)
 
-    def _produce(self, enqueue: Callable[..., str], options: dict[str, Any]) -> None:
+    def _produce(self, step: Callable[[], object]) -> None:
         while not self._is_resting.wait(self._random.uniform(0, PAUSE_S_MAX)):
-            self._put(enqueue, options)
+            step()
 
-    def _put(self, enqueue: Callable[..., str], options: dict[str, Any]) -> None:
-        message_id = f"{self._name}-{next(self._numbers)}"
-        self._note("enqueuing", message_id)
+    def _use_other_operations(self) -> None:
+        with self._clock_lock:  # a delay that begins while the host's clock is two days ahead would last so long
+            delay_s = 0 if self._clock_error_s else self._random.choice([0, 0.01, 0.5])
+            first, *_ = self._put(self._random.choice([1, 3]), delay_s=delay_s, timeout_s=None)
+        self._note("cancelling", first, "workers")
+        with suppress(zc.NoConnectionError):
+            is_cancelled = self._result_of(self._bus.stored_queue("workers").cancel(first))
+            self._note("cancelled" if is_cancelled else "spared", first, "workers")
+
+    def _put(self, messages_count: int = 1, **options: Any) -> list[str]:
+        ids = [f"{self._name}-{next(self._numbers)}" for _ in range(messages_count)]
+        values = [self._random.random() < RAISING_SHARE for _ in ids]
+        for each in ids:
+            self._note("delaying" if options.get("delay_s") else "enqueuing", each)
+        outcome = "confirmed"
         try:
-            enqueue("work.new", self._random.random() < RAISING_SHARE, id=message_id, **options)
+            if messages_count == 1:
+                self._result_of(self._bus.enqueue("work.new", values[0], id=ids[0], **options))
+            else:
+                self._result_of(self._bus.enqueue_many("work.new", values, ids=ids, **options))
         except zc.EnqueueError as error:
-            self._note("uncertain" if error.may_be_stored else "refused", message_id)
-        else:
-            self._note("confirmed", message_id)
+            outcome = "uncertain" if error.may_be_stored else "refused"
+        for each in ids:
+            self._note(outcome, each)
+        return ids
 
 
 def _options_of(queue: str) -> dict[str, Any]:

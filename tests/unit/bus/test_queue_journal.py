@@ -19,6 +19,10 @@ def run(name, queue=ORDERED, tries=1):
 FAULTS = {
     "has lost": (queue_journal.check_nothing_is_lost, enqueue("1") + run("1")),
     "not to be stored": (queue_journal.check_nothing_is_lost, enqueue("1", "refused") + run("1") + run("1", "workers")),
+    "was cancelled": (
+        partial(queue_journal.check_cancelled_never_run, victims=[]),
+        [QueueEvent("a", "cancelled", "1", "workers"), *run("1", "workers")],
+    ),
     "has passed": (queue_journal.check_order, enqueue("1") + enqueue("2") + run("2") + run("1")),
     "has repeated": (partial(queue_journal.check_repeats, victims=["b"]), run("1") + run("1")),
     "lost a try": (partial(queue_journal.check_repeats, victims=[]), run("1", tries=2)),
