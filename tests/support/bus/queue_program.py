@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sys
 import threading
 import time
@@ -122,8 +123,9 @@ class QueueProgram:
             step()
 
     def _use_other_operations(self) -> None:
-        with self._clock_lock:  # a delay that begins while the host's clock is two days ahead would last so long
-            delay_s = 0 if self._clock_error_s else self._random.choice([0, 0.01, 0.5])
+        with self._clock_lock:  # on SQLite, a delay that begins while the clock is two days ahead would last so long
+            is_store_wrong = self._clock_error_s and "://" not in os.environ["ZMQCLUSTER_STORE"]
+            delay_s = 0 if is_store_wrong else self._random.choice([0, 0.01, 0.5])
             first, *_ = self._put(self._random.choice([1, 3]), delay_s=delay_s, timeout_s=None)
         self._note("cancelling", first, "workers")
         with suppress(zc.NoConnectionError):
