@@ -32,12 +32,28 @@ class Call:
     node: str
     began_s: float
     keep_s: float
+    delay_s: float
     work_s: float
     failures_count: int
     is_poison: bool
+    is_invalid: bool  # its last attempt in WORKERS raises an error that is not retried, until an operator retries it
     ended_s: float = inf
     is_confirmed: bool = False
     may_be_stored: bool = True
+    may_be_retried: bool = False  # by an operator
+    is_retried: bool = False
+
+
+@dataclass(eq=False)
+class Removal:
+    """A cancel of one id in WORKERS, or else a purge. One whose outcome is unknown may still be committed."""
+
+    id: str | None
+    removed_count: int = 0  # of the tasks that it may have removed
+
+    def may_remove(self, task):
+        states = ("waiting", "paused") if self.id is None else ("waiting", "paused", "failed")
+        return task.queue == WORKERS and self.id in (None, task.id) and task.state in states
 
 
 class Task(NamedTuple):
@@ -54,24 +70,48 @@ class QueueChecks:
         self.calls = {}  # by id
         self.created_s = {}  # by queue
         self.absences = defaultdict(list)  # by node, each with its start and end
+        self.outages = defaultdict(list)  # of the whole store, likewise
         self.tasks = []
+        self._removals = []
+        self._removed_s = {}  # from WORKERS, by id
         self._kept = set()
         self._stored_s = {}
         self._waiting_s = {}  # by task and free member, since when
         self._problems = []
         world.store.on_change = self._on_commit
 
+    async def watch(self, removal, operation):
+        """Await a cancel or a purge, and compare its result with what has left the table meanwhile."""
+        self._removals.append(removal)
+        reported_count = await operation
+        self._removals.remove(removal)
+        if reported_count > removal.removed_count:
+            self._problems.append(f"not removed: {removal} has returned {reported_count}")
+
+    def _note_removed(self, tasks):
+        remaining = {(each.queue, each.id) for each in tasks}
+        for task in self.tasks:
+            for removal in self._removals:
+                if (task.queue, task.id) not in remaining and removal.may_remove(task):
+                    removal.removed_count += 1
+                    self._removed_s[task.id] = self.world.now_s()
+
+    def _expiry_s(self, message_id):
+        call = self.calls[message_id]
+        return self._stored_s[message_id] + call.delay_s + call.keep_s
+
     def _on_commit(self, node):
         """A node would take an exception for an outage, so ``check_moment`` raises it."""
         now_s = self.world.now_s()
         tasks = [Task(QUEUES[queue], *rest) for queue, *rest in self.world.store.select(ALL_TASKS)]
         ended = _leases(self.tasks) - _leases(tasks)
+        self._note_removed(tasks)
         self.tasks = tasks
         kept = set(self.world.store.ids())
         for each in kept - self._kept:
             self._stored_s[each] = now_s
         for each in sorted(self._kept - kept):
-            is_due = now_s + 0.001 >= self._stored_s[each] + self.calls[each].keep_s
+            is_due = now_s + 0.001 >= self._expiry_s(each)
             if not is_due or any(task.id is None for task in self.tasks):
                 self._problems.append(f"deleted early: {each} at {now_s:.3f}")
         self._kept = kept
@@ -119,17 +159,23 @@ class QueueChecks:
                 self._check_repeats(call, tries[queue, message_id])
         self._check_order()
         for each in self._kept - {task.id for task in self.tasks}:
-            assert self._stored_s[each] + self.calls[each].keep_s > self.world.now_s(), f"not deleted: {each}"
+            assert self._expiry_s(each) + POLLED_S_MAX > self.world.now_s(), f"not deleted: {each}"
 
     def _check_delivery(self, queue, message_id, tries):
         call = self.calls[message_id]
         states = [each.state for each in self.tasks if (each.queue, each.id) == (queue, message_id)]
         is_owed = call.is_confirmed and call.began_s + call.keep_s > self.created_s[queue] + SAVING_S
-        if call.is_poison and queue == WORKERS:
+        assert all(each.began_s + 0.001 >= call.began_s + call.delay_s for each in tries), f"early: {tries[0]}"
+        if queue == WORKERS and message_id in self._removed_s:
+            for each in tries:
+                is_excused = self._has_fault(each) or self._has_fault(call)
+                assert each.ended_s <= self._removed_s[message_id] or is_excused, f"removed, but runs: {each}"
+        elif call.is_poison and queue == WORKERS:
             assert states == ["failed"] or not is_owed, f"lost: the poison {message_id} is {states}"
         elif states == ["failed"]:
             has_fault = sum(map(self._has_fault, tries)) > 1
-            assert has_fault, f"failed without cause: {message_id} in {queue}"
+            is_invalid = call.is_invalid and queue == WORKERS and not call.is_retried
+            assert has_fault or is_invalid, f"failed without cause: {message_id} in {queue}"
         else:
             assert not states, f"unfinished: {message_id} is {states} in {queue}"
             assert any(each.has_returned for each in tries) or not is_owed, f"lost: {message_id} in {queue}"
@@ -139,9 +185,13 @@ class QueueChecks:
             return  # its retry may have come after the deletion
         for earlier, later in pairwise(each for each in tries if not self._has_fault(each)):
             assert not earlier.has_returned and earlier.ended_s <= later.began_s, f"runs twice: {earlier}, {later}"
-        if tries and not any(self.absences.values()):
+        if tries and not self._is_operated(tries[0]) and not any(self.absences.values()):
             numbers = sorted({each.message.tries for each in tries})
             assert numbers == list(range(1, call.failures_count + 2)), f"a try was lost: {numbers} of {tries[0]}"
+
+    def _is_operated(self, attempt):
+        message_id = attempt.message.id
+        return attempt.queue == WORKERS and (self.calls[message_id].may_be_retried or message_id in self._removed_s)
 
     def _check_order(self):
         tries = [each for each in self.world.tries if each.queue == AUDIT]
@@ -151,15 +201,18 @@ class QueueChecks:
         for each in tries:
             if each.has_returned:
                 handled_s[each.message.id] = min(each.ended_s, handled_s.get(each.message.id, inf))
-        for each in tries:
-            for other, call in self.calls.items():
+        undelayed = {message_id: call for message_id, call in self.calls.items() if not call.delay_s}
+        for each in (each for each in tries if each.message.id in undelayed):
+            for other, call in undelayed.items():
                 if call.is_confirmed and call.ended_s < self.calls[each.message.id].began_s:
                     assert handled_s[other] <= each.began_s, f"out of order: {each} has passed {other}"
 
     def _has_fault(self, work):
-        """``work`` is a try or a call."""
+        """``work`` is a try or a call. After an outage, the poison can kill a node before it has saved its outcomes."""
+        outages = [to_s for from_s, to_s in self.outages[work.node] if from_s - SAVING_S <= work.ended_s <= to_s]
+        saved_s = max(outages, default=work.ended_s) + SAVING_S
         absences = self.absences[work.node]
-        return any(from_s <= work.ended_s + SAVING_S and work.began_s <= to_s + 0.1 for from_s, to_s in absences)
+        return any(from_s <= saved_s and work.began_s <= to_s + 0.1 for from_s, to_s in absences)
 
 
 def _leases(tasks):

@@ -1,5 +1,6 @@
 """Campaign of stored queues: each node enqueues, and is a member of all queues. queue_checks.py has the checkers.
 
+Some messages are delayed, enqueued in bulk, or fail for good. An operator on each node cancels, purges and retries.
 The seed draws the load, and one of three kinds of run:
 
     calm      graceful restarts, cuts of the Bus and wrong clocks: nothing runs twice, and no try is lost
@@ -18,7 +19,7 @@ from functools import partial
 from math import inf
 
 import zmqcluster as zc
-from tests.simulation.bus.stored_queues.queue_checks import AUDIT, LATE, SAVING_S, WORKERS, Call, QueueChecks
+from tests.simulation.bus.stored_queues.queue_checks import AUDIT, LATE, SAVING_S, WORKERS, Call, QueueChecks, Removal
 from tests.simulation.durable.campaigns import run_command
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.queue_world import ObservedStore, QueueWorld
@@ -55,10 +56,11 @@ class QueueCampaign:
     async def program(self, name):
         bus = zc.AsyncBus(SCOPE)
         with suppress(zc.UsageError):  # its node stops
-            await self.join(bus, name, WORKERS, self.chance.choice((1, 3, 6)), retries=4)
+            await self.join(bus, name, WORKERS, self.chance.choice((1, 3, 6)), retries=4, retry_on=ValueError)
             await self.join(bus, name, AUDIT, 1, ordered=True)
             for _ in range(self.publishers_count):
                 zc.spawn_link(self.keep_enqueuing, bus, name)
+            zc.spawn_link(self.keep_operating, bus.stored_queue(WORKERS))
             await self.has_late_queue.wait()
             await self.join(bus, name, LATE, 2)
         await zc.forever()
@@ -79,36 +81,87 @@ class QueueCampaign:
         await asyncio.sleep(call.work_s if queue == WORKERS else call.work_s / 20)
         if message.tries <= call.failures_count:
             raise ValueError("a planned failure")
+        if call.is_invalid and not call.may_be_retried and queue == WORKERS:
+            raise KeyError("a permanent failure")
 
     async def keep_enqueuing(self, bus, name):
         choice = self.chance.choice
         with suppress(zc.UsageError):  # its node stops
             while self.has_load:
-                number = len(self.checks.calls)
-                call = Call(
-                    name,
-                    self.now_s(),
-                    keep_s=choice((SHORT_KEEP_S, LONG_KEEP_S)),
-                    work_s=choice((0, 0, 0, 0, 0.1, 0.1, 1, 1, 4, 35)),
-                    failures_count=choice((0, 0, 0, 1, 1, 2)),
-                    is_poison=number == self.poison_number,
-                )
-                self.checks.calls[f"m{number}"] = call
-                await self.enqueue(bus, f"m{number}", call)
-                await asyncio.sleep(choice((0, 1, 10, 25)))
+                shared = {"keep_s": choice((SHORT_KEEP_S, LONG_KEEP_S)), "delay_s": choice((0, 0, 0, 0, 0.3, 6, 30))}
+                await self.enqueue(bus, [self.new_call(name, **shared) for _ in range(choice((1, 1, 1, 1, 3)))])
+                await asyncio.sleep(choice((0, 1, 10, 35)))
 
-    async def enqueue(self, bus, message_id, call):
-        """After an error, repeat the call if the message is kept for long enough."""
+    def new_call(self, name, **shared):
+        """Return the id of its message."""
+        choice = self.chance.choice
+        number = len(self.checks.calls)
+        self.checks.calls[f"m{number}"] = Call(
+            name,
+            self.now_s(),
+            **shared,
+            work_s=choice((0, 0, 0, 0, 0.1, 0.1, 1, 1, 4, 35)),
+            failures_count=choice((0, 0, 0, 1, 1, 2)),
+            is_poison=number == self.poison_number,
+            is_invalid=self.chance.random() < 0.08,
+        )
+        return f"m{number}"
+
+    async def enqueue(self, bus, ids):
+        """After an error, repeat the call if the messages are kept for long enough."""
+        calls = [self.checks.calls[each] for each in ids]
+        topic = f"t.{calls[0].node}"
+        options = {"keep_s": calls[0].keep_s, "delay_s": calls[0].delay_s}
         errors = []
-        while not call.is_confirmed and len(errors) < (3 if call.keep_s == LONG_KEEP_S else 1):
-            timeout_s = self.chance.choice((self.store.latency_s, 1, 5, 5))
+        is_confirmed = False
+        while not is_confirmed and len(errors) < (3 if calls[0].keep_s == LONG_KEEP_S else 1):
+            options["timeout_s"] = self.chance.choice((self.store.latency_s, 1, 5, 5))
             try:
-                await bus.enqueue(f"t.{call.node}", message_id, id=message_id, keep_s=call.keep_s, timeout_s=timeout_s)
-                call.is_confirmed = True
+                if len(ids) == 1:
+                    await bus.enqueue(topic, ids[0], id=ids[0], **options)
+                else:
+                    await bus.enqueue_many(topic, ids, ids=ids, **options)
+                is_confirmed = True
             except zc.EnqueueError as error:
                 errors.append(error)
-        call.may_be_stored = call.is_confirmed or any(each.may_be_stored for each in errors)
-        call.ended_s = self.now_s()
+        for call in calls:
+            call.is_confirmed = is_confirmed
+            call.may_be_stored = is_confirmed or any(each.may_be_stored for each in errors)
+            call.ended_s = self.now_s()
+
+    async def keep_operating(self, queue):
+        weights = {self.cancel: 3, self.race_a_fetch: 3, self.retry: 4, self.purge: 1}
+        with suppress(zc.UsageError):  # its node stops
+            while self.has_load:
+                await asyncio.sleep(self.chance.choice((1, 5, 20)))
+                [operation] = self.chance.choices(list(weights), list(weights.values()))
+                with suppress(zc.NoConnectionError):
+                    await operation(queue)
+
+    def any_unfinished_id(self):
+        return self.chance.choice([each.id for each in self.checks.tasks if each.queue == WORKERS] or ["unknown"])
+
+    async def cancel(self, queue, message_id=None):
+        removal = Removal(message_id or self.any_unfinished_id())
+        await self.checks.watch(removal, queue.cancel(removal.id))
+
+    async def race_a_fetch(self, queue):
+        """Cancel a message at about the moment at which it is due, and the idle consumers fetch it."""
+        pending = [each for each in self.checks.tasks if each.queue == WORKERS and each.due_ms > self.now_s() * 1000]
+        if pending:
+            task = self.chance.choice(pending)
+            await asyncio.sleep(task.due_ms / 1000 - self.now_s() - self.chance.uniform(0, 8) * self.store.latency_s)
+            await self.cancel(queue, task.id)
+
+    async def purge(self, queue):
+        await self.checks.watch(Removal(None), queue.purge())
+
+    async def retry(self, queue):
+        call = self.checks.calls.get(message_id := self.any_unfinished_id())
+        if call is not None and not call.is_poison:
+            call.may_be_retried = True
+            if await queue.retry(message_id):
+                call.is_retried = True
 
     # --- the faults
 
@@ -133,10 +186,12 @@ class QueueCampaign:
         self.store.loss_share = self.chance.choice((0.03, 0.15))
 
     def stop_store(self, _):
+        began_s = self.now_s()
         self.store.away.update(NODES)
         self.pass_s(self.chance.choice((2, 35)))
         for name in self.chance.sample(NODES, len(NODES)):
             self.store.away.remove(name)
+            self.checks.outages[name].append((began_s, self.now_s()))
             self.pass_s(self.disturb(self.chance.choice((0, 5))))
 
     def cut_store(self, name):
@@ -213,7 +268,7 @@ class QueueCampaign:
         until_s = self.now_s() + DRAIN_S_MAX
         while any(each.state != "failed" for each in self.checks.tasks) and self.now_s() < until_s:
             self.pass_s(STEP_S)
-        self.pass_s(SHORT_KEEP_S)
+        self.pass_s(SHORT_KEEP_S + RECOVERY_S)
 
 
 def run_seed(seed, *, prints=False):

@@ -8,13 +8,14 @@ from zmqcluster.bus.stored_queues import enqueue, reclaiming
 from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
-from zmqcluster.stores.queues import exchange_sqlite, retention
+from zmqcluster.stores.queues import cancelling, exchange_sqlite, retention
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.testing.virtual_loop import CELL
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 ENDS_ANY_LEASE = exchange_sqlite.END_ATTEMPT.replace("AND holder = :holder AND token = :token", "")
+IGNORES_DUE_TIMES = exchange_sqlite.NEXT_TASKS.replace("due_ms <= ?", "? IS NOT NULL")
 DELETES_WITH_TASKS = "DELETE FROM zmqcluster_messages WHERE number IN (SELECT value FROM json_each(:numbers))"
 
 
@@ -41,18 +42,25 @@ class CountsOutages(LeaseWatch):
         return super().on_heartbeats(heartbeats, now_s)
 
 
+async def claims_every_cancel(*arguments, cancel=cancelling.cancel, **options):
+    """As if it had not noticed that a fetch has won the race."""
+    return max(1, await cancel(*arguments, **options))
+
+
 def denies_each_commit(message_id, _, cause):
     return EnqueueError(message_id, False, cause)
 
 
 BUGS = {
-    "skipped late commit": (MessageBatch, "run_on_sqlite", skips_a_late_commit, "^lost", 5),
-    "stale failure": (exchange_sqlite, "END_ATTEMPT", ENDS_ANY_LEASE, "lost its lease", 26),
+    "skipped late commit": (MessageBatch, "run_on_sqlite", skips_a_late_commit, "^lost", 38),
+    "stale failure": (exchange_sqlite, "END_ATTEMPT", ENDS_ANY_LEASE, "lost its lease", 28),
     "early deletion": (retention, "DELETE", DELETES_WITH_TASKS, "early", 1),
-    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 57),
+    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 72),
     "no wake-ups": (Wakeups, "wake", lambda *_: None, "waits beside a free member", 3),
     "no order": (exchange_sqlite, "BLOCKING_TASK", "SELECT ?, ? WHERE 0", "out of order", 1),
-    "false certainty": (enqueue, "EnqueueError", denies_each_commit, "stored after all", 1),
+    "early delivery": (exchange_sqlite, "NEXT_TASKS", IGNORES_DUE_TIMES, "^early", 1),
+    "false cancel": (cancelling, "cancel", claims_every_cancel, "^not removed", 1),
+    "false certainty": (enqueue, "EnqueueError", denies_each_commit, "stored after all", 2),
 }
 
 
