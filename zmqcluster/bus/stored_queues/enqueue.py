@@ -24,6 +24,7 @@ from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, TaskWaiter, ThreadWaiter, current_tracer
 from zmqcluster.errors import ConfigError, EnqueueError, FrameTooLarge, UsageError
+from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.queues.records import NewMessage
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.interrupts import run_to_end
@@ -93,8 +94,10 @@ class EnqueueOptions:
         # Only a message that is retained stops a retry from storing it again.
         self._keep_ms = storable_ms(max(checked_seconds(keep_s, "keep_s"), min(self.timeout_s, RETRIED_S_MAX)))
         delay_s = checked_seconds(delay_s, "delay_s")
+        if delay_s > DELAY_S_MAX:
+            raise ConfigError(f"delay_s is a number of seconds from now, at most 100 years, not {delay_s:g}")
         # The store's clock is rounded to milliseconds, which must not make a message early.
-        self._delay_ms = min(math.ceil(delay_s * 1000) + 1, STORED_MS_MAX) if delay_s else 0
+        self._delay_ms = math.ceil(delay_s * 1000) + 1 if delay_s else 0
         self._headers = checked_headers(headers)
         self._prefix = encode_headers(self._headers, None) or b""  # of each copy
 
