@@ -30,7 +30,6 @@ def lay_pages(folder: Path) -> None:
     pages = collect_pages(ROOT)
     tables = read_tables(pages["docs/index.md"])
     [api_pages] = read_tables(pages[f"{API}.md"]).values()
-    api_rows = [(f"reference/{name}", text) for name, text in api_pages]
     navigation = {"Overview": ["docs/index", API, "examples/README"]}
     navigation |= {head.capitalize(): [f"docs/{name}" for name, _ in rows] for head, rows in tables.items()}
     navigation["Reference"].remove(API)
@@ -41,7 +40,8 @@ def lay_pages(folder: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
     shutil.copytree(ROOT / "docs" / "images", folder / "docs" / "images")
-    folder.with_name("llms.txt").write_text(list_for_models(tables | {"classes and functions": api_rows}), encoding="utf-8")
+    tables["classes and functions"] = [(f"reference/{name}", text) for name, text in api_pages]
+    folder.with_name("llms.txt").write_text(list_for_models(tables), encoding="utf-8")
 
 
 def list_for_models(tables: dict[str, list[tuple[str, str]]]) -> str:
