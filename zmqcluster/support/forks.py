@@ -175,18 +175,26 @@ def _leave_guards() -> None:
 
 
 def _after_fork_in_child() -> None:
-    global _known_depth, _forked_by, _inherited_files
+    global _known_depth, _forked_by
     _known_depth = fork_depth()
     caller = sys._getframe().f_back
     _forked_by = "" if caller is None else caller.f_code.co_qualname
-    _inherited_files = open_files() if "_sqlite3" in sys.modules else {}
+    after_resets(_note_inherited_files)  # the resets close the store's own descriptors
     _call_all([_leave_guards, _entered.clear, _forget_parent])
+
+
+def _note_inherited_files() -> None:
+    global _inherited_files
+    _inherited_files = open_files() if "_sqlite3" in sys.modules else {}
 
 
 def _forget_parent() -> None:
     steps = [_close_holders, *_callbacks.values(), *_resets]  # holders first: a callback lowers the descriptor limit
     _callbacks.clear()
-    _call_all(steps)
+    _call_all([*steps, _run_postponed])
+
+
+def _run_postponed() -> None:
     while _postponed:
         _postponed.pop(0)()
 

@@ -4,9 +4,10 @@ import http.client
 import os
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 import pytest
 
@@ -201,3 +202,32 @@ for store in ("new.db", "shop.db"):
     ran = subprocess.run([sys.executable, "-c", source], cwd=tmp_path, env=variables, capture_output=True, text=True)
     assert outcome in ran.stdout.removeprefix("new.db stored") + ran.stderr
     assert ran.stdout.startswith("new.db stored")
+
+
+@needs_proc
+def test_connections_of_other_threads_do_not_look_inherited(tmp_path):
+    """As in a threaded worker of gunicorn, where Django connects to the store's file for each request."""
+    source = """
+import os, pathlib, sqlite3
+if os.fork():
+    os._exit(os.wait()[1] != 0)
+from zmqcluster.stores.sqlite import inherited
+own = sqlite3.connect("shop.db")
+own.executescript("PRAGMA journal_mode=WAL; CREATE TABLE customers (name); SELECT * FROM customers")
+may_be_mapped = inherited.may_be_mapped
+inherited.may_be_mapped = lambda path: (may_be_mapped(path), own.close())[0]  # the request ends during the check
+inherited.check_not_inherited(pathlib.Path("shop.db"))
+"""
+    subprocess.run([sys.executable, "-c", source], cwd=tmp_path, check=True)
+
+
+def test_descriptor_that_the_store_kept_open_does_not_look_inherited_without_proc(start, tmp_path):
+    in_parent = """own.close(); bus = zc.Bus("f", store="shop.db"); bus.enqueue("orders", 0)
+    from zmqcluster.stores.sqlite import inherited
+    inherited.may_be_mapped, inherited.has_posix_lock = lambda _: True, lambda _: False"""
+    in_child = "new = [connect() for _ in range(50)]"  # these reuse the numbers of all closed descriptors
+    source = OWN_CONNECTION.format(folder=tmp_path, in_parent=in_parent, in_child=in_child)
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as other:  # this keeps the write-ahead log in existence
+        other.executescript("PRAGMA journal_mode=WAL; CREATE TABLE customers (name); SELECT * FROM customers")
+        printed, logged = start(source).communicate()
+    assert printed == "stored\n", logged

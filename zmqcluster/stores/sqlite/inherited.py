@@ -12,7 +12,7 @@ import os
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.pin import FileId, beside, file_id, is_kept_open
+from zmqcluster.stores.sqlite.pin import FileId, beside, file_id
 from zmqcluster.support.forks import inherited_files
 from zmqcluster.support.system.descriptors import open_files
 from zmqcluster.support.system.files import has_posix_lock, may_be_mapped
@@ -24,6 +24,7 @@ INHERITED = (
     "file here could corrupt it. Close that connection before the fork (in Django: connections.close_all()), start "
     "the child with the method 'spawn' or with uWSGI's --lazy-apps, or give the store a file of its own"
 )
+LOOKS_COUNT = 20  # a connection that another thread closes during one look seems to be inherited
 
 _checked: set[tuple[int, FileId]] = set()  # by process. Later descriptors of these files may be the store's own
 
@@ -33,9 +34,13 @@ def check_not_inherited(path: Path) -> None:
     wanted = file_id(path)
     if wanted is None or (os.getpid(), wanted) in _checked:
         return
-    if inherited := {fd for fd, found in inherited_files().items() if found == wanted and not is_kept_open(fd)}:
-        current = {fd for fd, found in open_files().items() if found == wanted}  # the child may have closed it
-        # A connection that uses the log has mapped its index. Unless it is inherited, it also has a lock on the file.
-        if inherited & current and may_be_mapped(beside(path, "-shm")) and not any(map(has_posix_lock, current)):
-            raise ConfigError(INHERITED.format(str(path)))
+    inherited = {fd for fd, found in inherited_files().items() if found == wanted}
+    if inherited and all(_seems_inherited(path, wanted, inherited) for _ in range(LOOKS_COUNT)):
+        raise ConfigError(INHERITED.format(str(path)))
     _checked.add((os.getpid(), wanted))
+
+
+def _seems_inherited(path: Path, wanted: FileId, inherited: set[int]) -> bool:
+    """A connection that uses the log has mapped its index. Unless it is inherited, it also has a lock on the file."""
+    current = {fd for fd, found in open_files().items() if found == wanted}  # the child may have closed it
+    return bool(inherited & current) and may_be_mapped(beside(path, "-shm")) and not any(map(has_posix_lock, current))

@@ -23,7 +23,7 @@ from zmqcluster.stores.sqlite.lock import wait_for_lock
 from zmqcluster.support.forks import fork_lock, reset_in_child
 from zmqcluster.support.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
 
-__all__ = ["FileId", "LogIndex", "Pin", "beside", "file_id", "is_kept_open", "read_index"]
+__all__ = ["FileId", "LogIndex", "Pin", "beside", "file_id", "read_index"]
 
 # Start and length of the locked bytes. Source: https://sqlite.org/walformat.html#locking_matrix, and os_unix.c
 DATABASE_BYTES, INDEX_BYTES = (0x4000_0002, 510), (128, 1)
@@ -101,11 +101,6 @@ def file_id(path: Path) -> FileId | None:
     except FileNotFoundError:
         return None
     return found.st_dev, found.st_ino
-
-
-def is_kept_open(descriptor: int) -> bool:
-    """Return whether an earlier pin has left this descriptor open."""
-    return descriptor in _unused
 
 
 def read_index(path: Path) -> LogIndex:
