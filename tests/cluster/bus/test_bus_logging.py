@@ -296,3 +296,22 @@ def test_only_handlers_that_may_wait_for_the_node_cost_a_thread(start, tmp_path)
                 logging.root.removeHandler(handler)
     """
     assert start(source).communicate()[0].split() == ["zmqcluster", *["zmqcluster-log"] * 3]
+
+
+def test_records_that_still_wait_for_a_handler_at_the_exit_go_to_stderr(start):
+    source = """
+        import logging
+        from zmqcluster.program.host.log_relay import LogRelay
+        LogRelay.flush.__defaults__ = (0.1,)
+        class Stuck(logging.Handler):
+            def handle(self, record):
+                threading.Event().wait()
+        logging.basicConfig(handlers=[Stuck()])
+        async def work():
+            for number in range(3):
+                logging.getLogger("zmqcluster.bus").warning("record %d", number)
+        bus = zc.Bus("f")
+        bus.serve("work", work)
+        bus.request("work", timeout_s=30)
+    """
+    assert "record 1\nrecord 2\n" in start(source).communicate()[1]

@@ -66,6 +66,13 @@ class LogRelay:
         if thread is not None and thread is not threading.current_thread():
             thread.join(limit_s)
 
+    def give_up(self) -> None:
+        """At the program's exit, which ends the relay thread: write the records that are still queued to stderr."""
+        with self._lock:
+            records, self._records = self._records, deque()
+        for record, _ in records:
+            _write_to_stderr(record)
+
     def _filter(self, record: logging.LogRecord) -> bool:
         """Return whether the calling thread is to handle the record itself."""
         if threading.get_ident() not in self._sources:

@@ -244,6 +244,7 @@ class NodeHost:
             self.stop(*self._leases)
             self.has_exited = True
             self.stop()  # a service may have used a client meanwhile
+            LOG_RELAY.give_up()
 
     def end_daemon_thread(self) -> None:
         """At the program's exit, end a daemon thread whose Bus was closed, without a traceback or another node."""
