@@ -60,6 +60,10 @@ class Methods:
         return 2 * payment.cents
 
     @zc.call
+    def describe(self, cents: int):
+        return repr(cents)
+
+    @zc.call
     def time_left(self):
         return zc.time_left_s()
 

@@ -159,7 +159,10 @@ class ServerMethod:
 
     def lend_annotations(self, function: Any) -> None:
         """Let a service decode the arguments of ``function`` as those of the method."""
-        function.__signature__ = self.signature()
+        lent = self.signature()
+        if self.is_worker and self.kind == "call":  # 0.7 passed these arguments on unchecked, as a direct call does
+            lent = lent.replace(parameters=[each.replace(annotation=each.empty) for each in lent.parameters.values()])
+        function.__signature__ = lent
         function.__wrapped__ = self._function
 
     def is_running_process(self) -> bool:

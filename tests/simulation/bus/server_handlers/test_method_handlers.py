@@ -46,11 +46,13 @@ def test_requests_streams_and_programs_reach_the_method(world, form):
 
     world.register(form, register)
     lives_count = len(world.servers)
-    assert world.request({"cents": 4}) == 8
+    checks_types = not form.endswith("worker")
+    assert world.request({"cents": 4} if checks_types else Payment(4)) == 8
     assert world.run("a", read) == [0, 1, 2]
     assert sorted(world.seen) == [("a", True), ("b", True), ("c", True)]
-    with pytest.raises(zc.RemoteError, match=r"argument 1 \(payment\)"):
-        world.request("four")
+    if checks_types:
+        with pytest.raises(zc.RemoteError, match=r"argument 1 \(payment\)"):
+            world.request("four")
     with pytest.raises(zc.RemoteError, match="TypeError"):
         world.request()
     assert len(world.servers) == lives_count
@@ -259,3 +261,8 @@ def test_declared_exception_of_a_stream_reaches_its_reader_and_not_the_log(world
         world.run("a", read)
     world.pass_s(1)
     assert caplog.text == ""
+
+
+def test_served_method_of_a_worker_gets_its_arguments_unchecked_as_in_0_7(world):
+    world.register("worker", lambda till, bus: bus.serve("s", till.describe))
+    assert [world.request(each) for each in (2.5, "3", None)] == ["2.5", "'3'", "None"]
