@@ -100,6 +100,16 @@ def enqueue(bus):
     bus.enqueue("documents", 1)
 
 
+def enqueue_many(bus):
+    bus.enqueue_many("documents", iter([1, 2]), ids=iter("ab"))
+
+
+def control_queue(bus):
+    readers = bus.stored_queue("readers")
+    readers.purge()
+    readers.join()
+
+
 def consume(bus):
     handles["consume"] = bus.consume("documents", lambda document: None, queue="readers")
     handles["consume"].stop()
@@ -200,7 +210,8 @@ def check_stored_queues(first, step, store):
         consume(bus)
         read_state()
         clean = read_state()
-        print(*(check_moments(partial(use, bus), read_state, clean, first, step) for use in (enqueue, consume)))
+        uses = (enqueue, enqueue_many, consume, control_queue)
+        print(*(check_moments(partial(use, bus), read_state, clean, first, step) for use in uses))
 
 
 def check_start_and_stop(first, step):
