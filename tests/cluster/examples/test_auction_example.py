@@ -56,18 +56,20 @@ def node_pids(script):
 @pytest.mark.timeout(300)
 def test_each_sale_is_settled_once_through_kills_and_a_deploy(tmp_path) -> None:
     folder = copy_example(tmp_path)
-    with auction_house(folder, 0.2) as (script, address):
-        with httpx.Client(base_url=address, trust_env=False, timeout=WITHIN_S) as client:
-            with bidding(client) as bidders:
-                for number in (signal.SIGKILL, signal.SIGTERM):
-                    pids = node_pids(script)
-                    assert len(pids) == 3
-                    for pid in pids:
-                        bidders.wait_for_sales()
-                        script.skip_output()
-                        os.kill(pid, number)
-                        script.expect("(?s)listens at.* is up")
-            bidders.check_ledger(str(folder / "auction.db"))
+    with (
+        auction_house(folder, 0.2) as (script, address),
+        httpx.Client(base_url=address, trust_env=False, timeout=WITHIN_S) as client,
+    ):
+        with bidding(client) as bidders:
+            for number in (signal.SIGKILL, signal.SIGTERM):
+                pids = node_pids(script)
+                assert len(pids) == 3
+                for pid in pids:
+                    bidders.wait_for_sales()
+                    script.skip_output()
+                    os.kill(pid, number)
+                    script.expect("(?s)listens at.* is up")
+        bidders.check_ledger(str(folder / "auction.db"))
 
 
 def test_browser_sees_a_bid_its_sale_and_the_settlement(tmp_path) -> None:

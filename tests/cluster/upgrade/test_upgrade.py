@@ -233,12 +233,12 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
         async with zc.running(Tree, store=tmp_path / "state.db"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.6\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.7\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.6\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.7\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
