@@ -45,7 +45,8 @@ class StoredQueueHandle:
     def _is_own_handler(self, attachment: BusAttachment) -> bool:
         handlers = attachment.endpoint.handlers
         calling = [] if handlers is None else handlers.calling()
-        return any(each.definition.name == self.name for each in calling if hasattr(each, "definition"))
+        definitions = [getattr(each, "definition", None) for each in calling]  # only consumers have one
+        return any(each is not None and each.name == self.name for each in definitions)
 
 
 class StoredQueue(StoredQueueHandle):

@@ -16,7 +16,7 @@ from zmqcluster.stores.queues.summary import WITH_ID, QueuedTask
 __all__ = ["MessageStatus", "QueueCounts", "exact_counts", "final_counts", "status_of"]
 
 MessageStatus = Literal["delayed", "waiting", "running", "failed", "done"]
-LEAST_FINISHED_FIRST = ("delayed", "waiting", "running", "failed")
+LEAST_FINISHED_FIRST: tuple[MessageStatus, ...] = ("delayed", "waiting", "running", "failed")
 
 OF_QUEUE = "FROM zmqcluster_tasks WHERE queue = :queue"
 COUNTS = Sql(
@@ -78,7 +78,7 @@ async def status_of(database: QueueDatabase, queue: QueueDefinition, message_id:
     retained, tasks = await database.read((IS_RETAINED, values), (WITH_ID, values))
     if not tasks:
         return "done" if retained else None
-    return min((_status(QueuedTask(*row)) for row in tasks), key=LEAST_FINISHED_FIRST.index)
+    return LEAST_FINISHED_FIRST[min(LEAST_FINISHED_FIRST.index(_status(QueuedTask(*row))) for row in tasks)]
 
 
 def _status(task: QueuedTask) -> MessageStatus:
