@@ -11,6 +11,9 @@ import zmqcluster as zc
 from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
+from zmqcluster.bus.stored_queues import planner
+from zmqcluster.bus.stored_queues.group_commit import GroupCommit
+from zmqcluster.stores.sqlite.lock import LockFile, LockIsHeld
 
 TASKS = """
 SELECT id, CASE due_ms WHEN 0 THEN 'now' WHEN time_ms THEN 'delayed' END, expires_ms - time_ms
@@ -100,3 +103,35 @@ def test_enqueue_commits_while_the_loop_of_the_node_is_blocked(bus):
     finally:
         may_continue.set()
     assert bus.stored_queue("q").counts().waiting == 2
+
+
+@pytest.mark.parametrize("store", ["sqlite"], indirect=True)
+def test_consumer_that_is_woken_before_the_commit_gets_the_message(bus, monkeypatch):
+    monkeypatch.setattr(planner, "HEARTBEAT_S", 3600)  # so only a wake-up leads to a fetch
+    values = queue.SimpleQueue()
+    bus.consume("t", lambda message: values.put(message.value), queue="q")
+    bus.enqueue("t", 1)
+    assert values.get(timeout=WITHIN_S) == 1
+    while bus.stored_queue("q").counts().running:
+        time.sleep(0.01)
+    has_met_lock = threading.Event()
+    take, write = LockFile.take, GroupCommit.run_on_sqlite
+
+    def watched_take(lock):
+        try:
+            take(lock)
+        except LockIsHeld:
+            if threading.current_thread().name.startswith("zmqcluster-handler"):
+                has_met_lock.set()
+            raise
+
+    def write_and_wait(commit, *arguments):
+        has_met_lock.clear()
+        appended = write(commit, *arguments)
+        assert has_met_lock.wait(WITHIN_S)
+        return appended
+
+    monkeypatch.setattr(LockFile, "take", watched_take)
+    monkeypatch.setattr(GroupCommit, "run_on_sqlite", write_and_wait)
+    bus.enqueue("t", 2)
+    assert values.get(timeout=WITHIN_S) == 2

@@ -2,6 +2,9 @@
 
     caller ──> queue ──> the appender's thread commits ──> the node's loop wakes consumers, and publishes the copies
 
+On SQLite the wake-up starts before the commit, so that it travels while the disk syncs. It cannot arrive too early,
+because a consumer fetches only with the lock that the commit still holds.
+
 It finds the queues of each topic in a copy of the scope's definitions. The store refuses a commit if that is stale.
 A commit is retried until its callers give up. The ids keep a retry from storing a message twice.
 
@@ -153,9 +156,10 @@ class Appender:
     ) -> None:
         self._is_announcing = False
         try:
-            self._queues.wakeups.wake(
-                {queue for matching in commit.queues.values() for queue in matching}, first_number
-            )
+            if commit.has_woken:
+                self._queues.wakeups.wake_older_peers(commit.matched_queues)
+            else:
+                self._queues.wakeups.wake(commit.matched_queues, first_number)
             self._queues.note_enqueued(self._scope, commit.queues)
             for copy in copies:
                 self._topics.publish_best_effort(copy)
@@ -179,6 +183,9 @@ class Appender:
         else:
             self._on_answer(commit, appended)
 
+    def _wake_early(self, queues: set[int], first_number: int) -> None:
+        self._portal.call_soon(self._queues.wakeups.start_searches, queues, first_number)
+
     # --- in the thread or on the loop, whichever has the work. To drop the matcher hands it over, so that comes last.
 
     def _next_commit(self, matcher: QueueMatcher) -> GroupCommit:
@@ -188,7 +195,7 @@ class Appender:
             calls.append(pending := self._waiting.popleft())
             count += len(pending.messages)
             size_bytes += pending.size_bytes
-        return GroupCommit(self._scope, self._publisher, matcher, calls)
+        return GroupCommit(self._scope, self._publisher, matcher, calls, self._wake_early if self.has_thread else None)
 
     def _take_all(self) -> list[PendingMessages]:
         return [self._waiting.popleft() for _ in range(len(self._waiting))]

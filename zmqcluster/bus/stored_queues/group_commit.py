@@ -59,24 +59,47 @@ class GroupCommit:
     It counts as open only once it has the connection and SQLite's lock. So a caller that gives up during the wait for
     those learns that its messages were not stored.
 
+    Args:
+        wake_early: on SQLite, it is called just before the commit, with the queues and the first new message number.
+
     Attributes:
         sent: the calls that had not been withdrawn by then.
         queues: the ids of the queues that match each of their topics.
+        has_woken: whether it has called ``wake_early``.
     """
 
-    def __init__(self, scope: str, publisher: str, matcher: QueueMatcher, calls: list[PendingMessages]) -> None:
+    def __init__(
+        self,
+        scope: str,
+        publisher: str,
+        matcher: QueueMatcher,
+        calls: list[PendingMessages],
+        wake_early: Callable[[set[int], int], None] | None = None,
+    ) -> None:
         self.calls = calls
         self.sent: list[PendingMessages] = []
         self.queues = {topic: matcher.matching(topic) for topic in dict.fromkeys(each.topic for each in calls)}
         self._batch = MessageBatch(scope, publisher, matcher.version, [], self.queues)
+        self.has_woken = False
+        self._wake_early = wake_early
         self._has_begun = False
+
+    @property
+    def matched_queues(self) -> set[int]:
+        return {queue for matching in self.queues.values() for queue in matching}
 
     @property
     def has_async_caller(self) -> bool:
         return any(each.is_async for each in self.sent)
 
     def run_on_sqlite(self, connection: SqliteConnection, now_ms: int) -> Appended | None:
-        return self._batch.run_on_sqlite(connection, now_ms) if self._begin() else NOTHING_APPENDED
+        if not self._begin():
+            return NOTHING_APPENDED
+        appended = self._batch.run_on_sqlite(connection, now_ms)
+        if appended is not None and self._wake_early is not None and (queues := self.matched_queues):
+            self._wake_early(queues, appended.first_number)
+            self.has_woken = True
+        return appended
 
     def run_on_postgres(self, transact: Transact) -> Appended | None:
         return self._batch.run_on_postgres(transact) if self._begin() else NOTHING_APPENDED

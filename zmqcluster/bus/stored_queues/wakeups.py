@@ -123,10 +123,19 @@ class Wakeups:
 
     def wake(self, queues: Collection[int], first_number: int = 0) -> None:
         """Wake a consumer of each queue. Messages from ``first_number`` on are new. 0 means any change."""
+        self.wake_older_peers(queues)
+        self.start_searches(queues, first_number)
+
+    def wake_older_peers(self, queues: Collection[int]) -> None:
+        """The half of ``wake`` for the nodes of release 0.7."""
         self._woken.update(queues)
         for peer, wanted in list(self._peers.items()):
             if peer not in self._answering_peers:
                 self._wake_all_of_peer(peer, wanted.intersection(queues))
+
+    def start_searches(self, queues: Collection[int], first_number: int) -> None:
+        """The half of ``wake`` for this node, and for the peers that answer."""
+        self._woken.update(queues)
         for queue in queues:
             if (search := self._searches.get(queue)) is None:
                 self._search(queue, first_number)
