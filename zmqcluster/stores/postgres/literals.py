@@ -1,12 +1,13 @@
 """Values in the text format of PostgreSQL, for its simple query protocol: see queue_connection.py.
 
-Every literal has its type, and means the same whatever the server's settings are. The client's encoding is UTF-8.
+A literal means the same whatever the server's settings are. The client's encoding is UTF-8.
 """
 
 from __future__ import annotations
 
 from binascii import b2a_base64, unhexlify
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from psycopg.pq.abc import PGresult
@@ -15,7 +16,7 @@ from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import BIGINT, BOOLEAN, BYTEA, INTEGER, SMALLINT, Row
 from zmqcluster.stores.queues.database import TextList
 
-__all__ = ["literal", "text_rows", "type_name"]
+__all__ = ["literal", "text_rows", "type_name", "typed_literal"]
 
 TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", bytes: b"bytea"}
 DECODERS: dict[int, Callable[[bytes], Any]] = {
@@ -29,18 +30,23 @@ def type_name(value: object) -> bytes:
     return b"bigint" if isinstance(value, int) else b"text" if isinstance(value, str) else TYPE_NAMES[type(value)]
 
 
+def typed_literal(value: object) -> bytes:
+    """``literal`` for a statement that is not prepared, so the server does not know the types of its parameters."""
+    return b"%b::%b" % (literal(value), type_name(value))
+
+
 def literal(value: Any) -> bytes:
-    """Return a parameter as SQL. Raises Rejected for a text that PostgreSQL cannot store."""
+    """Return an argument of EXECUTE. Raises Rejected for a text that PostgreSQL cannot store."""
     if isinstance(value, int):
-        return b"'%d'::bigint" % value
+        return b"'%d'" % value
     if isinstance(value, str):
-        return _quoted(value) + b"::text"
+        return _quoted(value)
     if isinstance(value, bytes):
         return b"decode('%b','base64')" % b2a_base64(value, newline=False)
     if isinstance(value, TextList):
         items = ['"' + each.replace("\\", "\\\\").replace('"', '\\"') + '"' for each in value]
-        return _quoted("{" + ",".join(items) + "}") + b"::text[]"
-    return b"'{%b}'::bigint[]" % b",".join([b"%d" % each for each in value])
+        return _quoted("{" + ",".join(items) + "}")
+    return b"'{%b}'" % b",".join([b"%d" % each for each in value])
 
 
 def _quoted(text: str) -> bytes:
@@ -53,9 +59,15 @@ def text_rows(result: PGresult) -> list[Row]:
     """Return the rows of a result. A value that is no integer, boolean or binary value stays text."""
     if not result.ntuples:
         return []
-    columns = [(column, DECODERS.get(result.ftype(column), bytes.decode)) for column in range(result.nfields)]
+    columns = _columns_of(tuple(map(result.ftype, range(result.nfields))))
     value_at = result.get_value
     return [
         tuple([None if (field := value_at(row, column)) is None else decode(field) for column, decode in columns])
         for row in range(result.ntuples)
     ]
+
+
+@cache
+def _columns_of(types: tuple[int, ...]) -> list[tuple[int, Callable[[bytes], Any]]]:
+    """Return the position and the decoder of each column."""
+    return [(column, DECODERS.get(type_id, bytes.decode)) for column, type_id in enumerate(types)]

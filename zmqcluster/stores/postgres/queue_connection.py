@@ -32,7 +32,7 @@ from zmqcluster.stores.postgres.client import (
 )
 from zmqcluster.stores.postgres.connection import DRAIN_S, Connection, error_of, is_about_policies, transfer_s
 from zmqcluster.stores.postgres.failures import Rejected, RolledBack, Unfinished
-from zmqcluster.stores.postgres.literals import literal, text_rows, type_name
+from zmqcluster.stores.postgres.literals import literal, text_rows, type_name, typed_literal
 from zmqcluster.stores.postgres.row_security import ALLOW_OPEN_POLICIES
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.queues.database import Query, Rows, Sql
@@ -58,7 +58,8 @@ SELECT timestamptz_send(pg_postmaster_start_time()), pg_is_in_recovery(), num_nu
 )"""
 OF_SESSION = SETTINGS.format("false").encode()
 OF_TRANSACTION = (b"SET TRANSACTION ISOLATION LEVEL READ COMMITTED", SETTINGS.format("true").encode())
-UNSYNCED = b"SET LOCAL synchronous_commit = off"
+UNSYNCED_SESSION = b"SET synchronous_commit = off"
+UNSYNCED_TRANSACTION = b"SET LOCAL synchronous_commit = off"
 OPEN_POLICIES = ALLOW_OPEN_POLICIES.encode()
 FATAL_ERROR = pq.ExecStatus.FATAL_ERROR
 
@@ -77,13 +78,13 @@ class QueueConnection:
         self._pq = self._connection.pq
         self._is_direct = self._connection.is_direct
         self._preamble: list[bytes] = [] if self._is_direct else [*OF_TRANSACTION]
-        if not is_synced:
-            self._preamble.append(UNSYNCED)
+        if not (is_synced or self._is_direct):
+            self._preamble.append(UNSYNCED_TRANSACTION)
         self._prepared: dict[str, bytes] = {}  # by their text: templates of EXECUTE
         try:
             self._pq.exit_pipeline_mode()
             if self._is_direct:
-                self._request([OF_SESSION])
+                self._request([OF_SESSION] if is_synced else [OF_SESSION, UNSYNCED_SESSION])
         except BaseException:
             self.close()
             raise
@@ -108,8 +109,9 @@ class QueueConnection:
         text = sql if isinstance(sql, str) else sql.postgres
         template, names = _template_of(text)
         if self._is_direct and names:
-            template = self._prepared.get(text) or self._prepare(text, values)
-        return template % {name.encode(): literal(values[name]) for name in names}
+            execute = self._prepared.get(text) or self._prepare(text, values)
+            return execute % b",".join([literal(values[name]) for name in names])
+        return template % {name.encode(): typed_literal(values[name]) for name in names}
 
     def _prepare(self, text: str, values: dict[str, Any]) -> bytes:
         template, names = _template_of(text)
@@ -121,8 +123,7 @@ class QueueConnection:
         except (OSError, Rejected) as error:
             self.is_reusable = False  # the name may be in use
             raise (RolledBack(error) if isinstance(error, OSError) else error) from None
-        arguments = b", ".join(b"%%(%b)b" % name.encode() for name in names)
-        self._prepared[text] = b"EXECUTE %b(%b)" % (statement_name, arguments)
+        self._prepared[text] = b"EXECUTE %b(%%b)" % statement_name
         return self._prepared[text]
 
     def _request(self, statements: list[bytes], *, has_preamble: bool = False) -> list[PGresult]:

@@ -114,6 +114,8 @@ class SqliteFile:
         self._busy_s = LOCK_S_MAX if waits else 0.0
         self._path = path
         self._log_path = beside(path, "-wal")
+        self._name = os.fsencode(path)  # for the checks before each request: a Path is converted at each use
+        self._log_name = os.fsencode(self._log_path)
         self._only_reads = only_reads
         lock_path = path.with_name(path.name + "-lock")
         check_place(path, lock_path)
@@ -230,7 +232,7 @@ class SqliteFile:
         """Whether the files are those that are open. Without the lock, a checkpoint may make this false."""
         if not self._is_open or not self._has_log():
             return False
-        status = _status(self._path)
+        status = _status(self._name)
         if status != self._status:
             if status[:2] != self._file_id or _is_overwritten(self._path, self._lock, self._pin.index()):
                 return False
@@ -241,7 +243,7 @@ class SqliteFile:
         """Whether the log that is open is still beside the file. From now on no other connection deletes it."""
         if not self._pin.is_lasting:
             self._pin.take()
-        return file_id(self._log_path) == self._log_id
+        return file_id(self._log_name) == self._log_id
 
     # --- with the lock
 
@@ -348,9 +350,9 @@ def _is_overwritten(path: Path, lock: LockFile, index: LogIndex) -> bool:
     return _status(path)[2:] != (base.modified_ns, base.size_bytes)
 
 
-def _status(path: Path) -> tuple[int, ...]:
+def _status(path: Path | bytes) -> tuple[int, ...]:
     try:
-        found = path.stat()
+        found = os.stat(path)
     except FileNotFoundError:
         return ()
     return found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size

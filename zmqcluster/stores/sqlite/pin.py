@@ -94,7 +94,7 @@ def beside(path: Path, suffix: str) -> Path:
     return Path(os.path.realpath(path) + suffix)
 
 
-def file_id(path: Path) -> FileId | None:
+def file_id(path: Path | bytes) -> FileId | None:
     """Return the device and inode, which distinguish a file from one that replaces it."""
     try:
         found = os.stat(path)
