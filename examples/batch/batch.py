@@ -31,8 +31,13 @@ def convert(source: Path, target: Path) -> None:
 def start_child() -> None:
     """On Ctrl-C, a child finishes its file. If the script is killed, the child exits too."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    parent = multiprocessing.parent_process()
-    threading.Thread(target=lambda: (parent.join(), os._exit(1)), daemon=True).start()
+    threading.Thread(target=exit_with_parent, daemon=True).start()
+
+
+def exit_with_parent() -> None:
+    if parent := multiprocessing.parent_process():
+        parent.join()
+        os._exit(1)
 
 
 def convert_in_child(source: Path, target: Path) -> None:
