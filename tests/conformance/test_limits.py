@@ -47,7 +47,9 @@ def figures() -> dict[str, list[float]]:
         ],
         "time for a stopping": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "the value of an enqueued": [of("support.constants.MESSAGE_BYTES_MAX") / MIB],
-        "waiting and failed messages": [],
+        "the id of a message": [of("bus.checks.TOPIC_LENGTH_MAX")],
+        "`delay_s` of a message": [of("runtime.wall_clock.DELAY_S_MAX") / (365 * 86_400)],
+        "waiting, delayed and failed messages": [],
         "the stored error of an": [of("bus.stored_queues.retries.ERROR_LENGTH_MAX")],
         "unread items of a": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),

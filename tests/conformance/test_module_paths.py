@@ -75,6 +75,7 @@ ERRORS = {
     "zmqcluster.etcd.transactions:EtcdUnanswered",
     "zmqcluster.etcd.transactions:WatchEnded",
     "zmqcluster.native.error_copies:RefusedCopy",
+    "zmqcluster.program.lifespan:NoLifespan",
     "zmqcluster.stores.sql_store:MayNotMigrate",
     "zmqcluster.stores.sql_store:NotMigrated",
 }

@@ -33,7 +33,7 @@ def retains_without_headers(bus, topic, value, *, retain, headers, publish=zc.As
     return publish(bus, topic, value, retain=retain, headers=None if retain else headers)
 
 
-async def calls_at_once(callback, reader, function, _):
+async def calls_at_once(callback, reader, function, *_):
     async for message in reader:
         await asyncio.wait([asyncio.create_task(callback.await_call(function, message))], timeout=1)
     return False

@@ -7,7 +7,7 @@ from zmqcluster.core import current_scheduler
 
 def open_things(bus):
     """Call it on the node's loop."""
-    attachment = bus._lifetime.current
+    attachment = bus._lifetime.running()
     endpoint = attachment.endpoint
     addressing = endpoint.topics.addressing
     servers = endpoint.start_services().servers()

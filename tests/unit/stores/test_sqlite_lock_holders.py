@@ -12,7 +12,8 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.__main__ import main as command
 from zmqcluster.stores.queues.database import NotCommitted
-from zmqcluster.stores.sqlite import SqliteStore, lock, lock_holders
+from zmqcluster.stores.sqlite import SqliteStore, lock
+from zmqcluster.support.system import files
 
 CHANGE = ("UPDATE zmqcluster_store SET id = id", {})
 WRITER = """
@@ -26,7 +27,7 @@ else:
 print(flush=True)
 sys.stdin.read()
 """
-on_linux = pytest.mark.skipif(not lock_holders.LOCKS.exists(), reason="only Linux tells who holds a lock")
+on_linux = pytest.mark.skipif(not files.LOCKS.exists(), reason="only Linux tells who holds a lock")
 
 
 @pytest.fixture
@@ -68,7 +69,7 @@ def test_error_names_the_process_that_is_writing(path, writer):
 
 
 def test_error_gives_a_hint_where_the_process_is_unknown(path, writer, monkeypatch):
-    monkeypatch.setattr(lock_holders, "LOCKS", path.with_name("missing"))
+    monkeypatch.setattr(files, "LOCKS", path.with_name("missing"))
     assert f"`lsof {path}-lock`" in error_of_a_write(path)
 
 

@@ -13,6 +13,7 @@ __all__ = [
     "HAS_LASTING_LOCKS",
     "LOGIN_DIRECTORY",
     "SHARED_MEMORY",
+    "exclusive_lock_holder",
     "file_system",
     "flush_to_disk",
     "has_posix_lock",
@@ -23,6 +24,7 @@ __all__ = [
 LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
 SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and so has a read-only container
 
+LOCKS = Path("/proc/locks")
 HAS_LASTING_LOCKS = sys.platform == "linux"
 F_OFD_SETLK = 37  # a Python that was built with old headers lacks the name
 LINUX_LOCK = struct.Struct("hhqqi4x")  # struct flock
@@ -34,6 +36,18 @@ def has_posix_lock(fd: int) -> bool:
         return b" POSIX " in Path(f"/proc/self/fdinfo/{fd}").read_bytes()
     except OSError:
         return False
+
+
+def exclusive_lock_holder(path: Path) -> int | None:
+    """Return the process with an exclusive lock on that file; None if it is unknown, as in another container."""
+    with contextlib.suppress(OSError):
+        found = path.stat()
+        wanted = f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
+        for line in LOCKS.read_text().splitlines():
+            match line.split():  # the line of a process that waits has one more word
+                case [_, _, _, "WRITE", pid, file, _, _] if file == wanted and int(pid) > 0:
+                    return int(pid)
+    return None
 
 
 def may_be_mapped(path: Path) -> bool:

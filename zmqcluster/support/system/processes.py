@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zmqcluster.support.system.clocks import lease_clock_ms
 
-__all__ = ["BOOT_ID", "PID_NAMESPACE", "ProcessStatus", "process_status", "usable_cores_count"]
+__all__ = ["BOOT_ID", "PID_NAMESPACE", "ProcessStatus", "process_status", "program_name", "usable_cores_count"]
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # its text differs between hosts
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # its inode differs between containers
@@ -23,6 +23,14 @@ class ProcessStatus:
         self.is_stopped = fields[0] in (b"T", b"t")  # by a signal, or by a debugger
         self.is_forked = bool(int(fields[6]) & FORKED_WITHOUT_EXEC)
         self.age_s = lease_clock_ms() / 1000 - int(fields[19]) / os.sysconf("SC_CLK_TCK")  # both count from the boot
+
+
+def program_name(pid: int) -> str | None:
+    """Return the name of the program that a process runs; None if it has ended, or the system does not tell."""
+    try:
+        return Path(f"/proc/{pid}/comm").read_text(errors="replace").strip()
+    except OSError:
+        return None
 
 
 def process_status(pid: int | None = None) -> ProcessStatus | None:
