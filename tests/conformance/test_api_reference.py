@@ -86,7 +86,9 @@ async def run_examples(entry: Entry, names: dict[str, Any]) -> None:
         await running
 
 
-def test_examples_of_servers_run(entries: dict[str, Entry], tmp_path: Path) -> None:
+def test_examples_of_servers_run(entries: dict[str, Entry], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zmqcluster.durable.state.fields._classes", {})  # other tests use the same names in the store
+
     async def main() -> None:
         names: dict[str, Any] = {"zc": zc, "__name__": __name__}
         for name in EXAMPLES_ON_A_NODE:

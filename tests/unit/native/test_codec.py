@@ -202,8 +202,8 @@ def test_decode_of_a_malformed_message_raises(
 
 def test_decode_of_an_unknown_tag_says_what_to_do(codec: Any) -> None:
     """Such as the tag of a class that two programs define in their main modules."""
-    other = codec.encode(Deposit("a")).replace(b"test.Deposit", b"main:Deposit")
-    with pytest.raises(DecodeError, match=r"unknown tag 'main:Deposit'\. Both programs must import its class"):
+    other = codec.encode(Deposit("a")).replace(b"test.Deposit", b"main:Unknown")
+    with pytest.raises(DecodeError, match=r"unknown tag 'main:Unknown'\. Both programs must import its class"):
         codec.decode(other)
 
 

@@ -11,7 +11,6 @@ the peers whose greetings have named the client, and which send ``ClientEnded`` 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple
 
@@ -26,6 +25,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import ClientEnded
 from zmqcluster.runtime.broadcasts.protocol.verdicts import CloseFacts
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.support.frozen import mutable
 
 __all__ = ["KnownPeer", "KnownPeers", "LostSession"]
 
@@ -41,7 +41,7 @@ class LostSession(NamedTuple):
     subscribed: PeerTopics
 
 
-@dataclass(slots=True)
+@mutable
 class KnownPeer:
     is_of_this_host: bool = False  # it has held its lock, so that lock tells whether it is running
     lost: LostSession | None = None

@@ -19,11 +19,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal
 
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.ids import Pid
+from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["PROCESSES", "Phase", "ShutdownPlan", "is_ending_processes", "phase_of", "set_phase", "shutdown_plan"]
@@ -31,7 +32,7 @@ __all__ = ["PROCESSES", "Phase", "ShutdownPlan", "is_ending_processes", "phase_o
 Phase = Literal["starting", "running", "stopping"]
 
 
-@dataclass(slots=True)
+@mutable
 class ShutdownPlan:
     """What the features of one node have registered for its shutdown, in the order of the steps.
 

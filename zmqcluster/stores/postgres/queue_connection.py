@@ -94,6 +94,8 @@ class QueueConnection:
 
     def transact(self, queries: Sequence[Query]) -> list[Rows]:
         """Commit the statements together, and return the rows of each. Raises RolledBack if that is certain."""
+        if not queries:  # the server would answer an empty request with one result
+            return []
         statements = [self._bound(text, values) for text, values in queries]
         results = self._request(statements, has_preamble=True)
         self.is_reusable = False
