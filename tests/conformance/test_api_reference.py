@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import json
 import re
 from collections import Counter
 from pathlib import Path
@@ -15,6 +16,7 @@ import zmqcluster as zc
 from docs.site.public_api import Entry, entries_of, split_sections
 from docs.site.reference import FOLDER, current_pages, examples_in
 from docs.site.topics import TOPICS
+from tests.support.readme import run_python
 
 pytestmark = pytest.mark.always
 
@@ -23,6 +25,19 @@ EXAMPLES_ON_A_NODE = (
     *("GenServer", "call", "Agent", "spawn", "Workers", "states", "Log", "Table", "DynamicSupervisor", "ChildSpec"),
     *("PartitionSupervisor", "ClusterRegistry", "Groups", "PubSub", "ClusterSupervisor", "Singleton"),
 )
+RUN_EXAMPLES = """
+import ast, json, sys
+import zmqcluster as zc
+
+async def main():
+    names = {"zc": zc, "__name__": __name__}
+    for name, example in json.loads(sys.argv[1]):
+        running = eval(compile(example, name, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
+        if running is not None:
+            await running
+
+zc.run(main, store=sys.argv[2])
+"""
 
 
 @pytest.fixture(scope="module")
@@ -86,15 +101,11 @@ async def run_examples(entry: Entry, names: dict[str, Any]) -> None:
         await running
 
 
-def test_examples_of_servers_run(entries: dict[str, Entry], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("zmqcluster.durable.state.fields._classes", {})  # other tests use the same names in the store
-
-    async def main() -> None:
-        names: dict[str, Any] = {"zc": zc, "__name__": __name__}
-        for name in EXAMPLES_ON_A_NODE:
-            await run_examples(entries[name], names)
-
-    zc.run(main, store=tmp_path / "examples.db", freeze=False)
+def test_examples_of_servers_run(entries: dict[str, Entry], tmp_path: Path) -> None:
+    """They run in a process of their own, because the names of their classes would clash with those of other tests."""
+    examples = [(name, *examples_in(entries[name].text)) for name in EXAMPLES_ON_A_NODE]
+    ran = run_python("-c", RUN_EXAMPLES, json.dumps(examples), str(tmp_path / "examples.db"))
+    assert ran.returncode == 0, ran.stderr
 
 
 def test_examples_of_the_async_bus_run(entries: dict[str, Entry], tmp_path: Path) -> None:
