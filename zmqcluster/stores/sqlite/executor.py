@@ -49,6 +49,7 @@ class SqliteExecutor:
         self._is_checkpoint_planned = False
         self._is_closing = False  # it accepts no further function
         self._is_closed = False  # the thread has run those that it had
+        self._reopens = False  # the nodes of a simulation share one store, which each of them closes when it stops
 
     def limit_lock_waits(self, lock_s: float) -> None:
         """Replace the default time for which a function waits for the lock of another connection."""
@@ -78,8 +79,9 @@ class SqliteExecutor:
 
     async def close(self, limit_s: float | None = None) -> None:
         """Close the file after the functions that have been started. Wait for that at most ``limit_s``."""
-        if self._is_closing:
+        if self._is_closing and not self._reopens:
             return
+        self._reopens = getattr(asyncio.get_running_loop(), "is_virtual", False)
         closing = self._start(self._thread, self._close)
         self._is_closing = True
         if self._idle_timer is not None:
@@ -99,7 +101,7 @@ class SqliteExecutor:
         return loop.run_in_executor(thread, function, *arguments)
 
     def _check_open(self) -> None:
-        if self._is_closing:
+        if self._is_closing and not self._reopens:
             raise OSError(f"{self._path} is closed")
 
     def _set_idle_timer(self) -> None:
@@ -144,7 +146,7 @@ class SqliteExecutor:
     def _attempt(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         self._locks.register()
         with self._locks.request:
-            if self._is_closed:
+            if self._is_closed and not self._reopens:
                 raise OSError(f"{self._path} is closed")
             if not self._is_checkpoint_planned:  # also for a query: the process that wrote last may have been killed
                 self._plan_checkpoint()
