@@ -25,8 +25,7 @@ def test_garbage_with_timers_then_they_leave_the_timer_wheel(network: SchedulerN
 
 @pytest.mark.filterwarnings("ignore:.* call .*was never awaited:RuntimeWarning")
 def test_scheduler_without_references_then_it_is_freed_with_its_processes() -> None:
-    gc.collect()
-    before = sum(issubclass(type(held), core.Scheduler) for held in gc.get_objects())
+    before = {held for held in gc.get_objects() if issubclass(type(held), core.Scheduler)}  # of other tests
 
     def forget() -> None:
         network = SchedulerNetwork("a", "b")
@@ -47,7 +46,7 @@ def test_scheduler_without_references_then_it_is_freed_with_its_processes() -> N
 
     forget()
     gc.collect()
-    assert sum(issubclass(type(held), core.Scheduler) for held in gc.get_objects()) == before
+    assert {held for held in gc.get_objects() if issubclass(type(held), core.Scheduler)} == before
 
 
 def test_collector_tracks_only_signals_whose_reason_has_references(network: SchedulerNetwork) -> None:
