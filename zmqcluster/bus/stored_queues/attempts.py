@@ -152,5 +152,5 @@ class HandlerAttempt:
 
 def _error_of_result(result: object) -> TypeError | None:
     if result is not None and (inspect.isgenerator(result) or inspect.isasyncgen(result)):
-        return TypeError("the handler has returned a generator, whose body has not run: remove its `yield`")
+        return TypeError("the function has returned a generator, whose body has not run: remove its `yield`")
     return None

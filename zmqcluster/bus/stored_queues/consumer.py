@@ -54,7 +54,7 @@ NOT_STARTED_QUIET_COUNT = 5  # so many backoffs, about 0.6 s, are usual while a 
 
 OUTAGE = "%s cannot use its store, and keeps trying. No message is lost: %s"
 RECOVERED = "%s can use its store again"
-NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. A consumer that starts creates it again"
+NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. A member that starts creates it again"
 STUCK = "%s takes no messages, because all its threads have outlasted timeout_s. If they hang, restart this program"
 FAILING = (
     f"%s has failed {FAILURES_MIN} different messages in a row. Until one succeeds, it takes at most one retry a "
@@ -95,7 +95,7 @@ class StoredQueueConsumer(BackgroundCalls):
         loop: asyncio.AbstractEventLoop | None,
     ) -> None:
         self.definition = definition = options.definition
-        name = f"the consumer of the queue {definition.name!r}"
+        name = f"the member of the queue {definition.name!r}"
         super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
         self._attachment = attachment
         self._portal = attachment.portal
@@ -394,7 +394,7 @@ class StoredQueueConsumer(BackgroundCalls):
         if not attempt.is_cancelled:
             return self._retries.after_error(lease, error)
         if isinstance(error, asyncio.CancelledError):
-            text = f"the handler has not returned within {self._options.timeout_s:g} s, and was cancelled"
+            text = f"the function has not returned within {self._options.timeout_s:g} s, and was cancelled"
             error = TimeoutError(text).with_traceback(error.__traceback__)
         return self._retries.after_timeout(lease, error, still_runs=False)
 
@@ -417,7 +417,7 @@ class StoredQueueConsumer(BackgroundCalls):
             attempt.cancel()
             if attempt.is_in_thread:
                 self._note_failure(attempt, 0.0)
-                error = TimeoutError(f"the handler has not returned within {timeout_s:g} s, and its thread still runs")
+                error = TimeoutError(f"the function has not returned within {timeout_s:g} s, and its thread still runs")
                 outcome = self._retries.after_timeout(attempt.lease, error, still_runs=True)
                 self._planner.on_outcome(outcome, now_s, still_runs=True)
         if self._planner.is_stuck:

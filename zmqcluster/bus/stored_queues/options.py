@@ -116,7 +116,7 @@ async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
                 failed_count += 1
                 await asyncio.sleep(retry_pause_s(failed_count))
     except TimeoutError:
-        raise NoConnectionError(repr(queues.store), f"{cause}. No consumer was started") from None
+        raise NoConnectionError(repr(queues.store), f"{cause}. No member was started") from None
 
 
 def _difference(stored: QueueDefinition, wanted: QueueDefinition, store: QueueStore) -> str:

@@ -46,8 +46,9 @@ UNREACHED = (
 )
 ALWAYS_RETRIED = (DecodeError, BrokenExecutor, *UNREACHED)
 
-RETRIED = "%s: attempt %d of the message %r has failed, and the next begins in %g s"
-DEAD_LETTER = "%s: attempt %d of the message %r has failed, and was its last. `%s` shows it, and can retry it"
+# Users' alerts match the log texts of stored queues, so those keep the released words "try" and "member".
+RETRIED = "%s: try %d of the message %r has failed, and the next begins in %g s"
+DEAD_LETTER = "%s: try %d of the message %r has failed, and was its last. `%s` shows it, and can retry it"
 BAD_RETRY_ON = "%s: its retry_on function has raised an exception, so the message is retried\n%s"
 
 
@@ -94,7 +95,7 @@ class RetryPolicy:
         try:
             trace = "".join(traceback.format_exception(error)).rstrip()
         except Exception:  # its ``__getattr__`` raises something other than AttributeError
-            plain = RuntimeError(f"the handler has raised {type(error).__qualname__}, which cannot be shown")
+            plain = RuntimeError(f"the function has raised {type(error).__qualname__}, which cannot be shown")
             return self._outcome(lease, plain.with_traceback(error.__traceback__), is_retried)
         masked = masked_text(trace)
         outcome = TaskOutcome(lease, FAILED, 0, _storable(masked))

@@ -34,7 +34,7 @@ def test_queues_of_one_name_in_two_scopes_are_separate(world):
 def test_consume_waits_30_s_for_the_store(world):
     world.store.away.add("b")
     began_s = world.now_s()
-    with pytest.raises(zc.NoConnectionError, match=r"cannot be reached\. No consumer was started"):
+    with pytest.raises(zc.NoConnectionError, match=r"cannot be reached\. No member was started"):
         world.consume("b")
     assert world.now_s() - began_s == pytest.approx(30, abs=0.1)
     world.cluster.loop.call_later(25, world.store.away.clear)

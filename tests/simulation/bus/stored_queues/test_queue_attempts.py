@@ -20,7 +20,9 @@ def test_pauses_double_and_the_failed_message_keeps_its_last_error(world, caplog
     assert pauses_s == pytest.approx([0, 2, 4, 8], abs=0.1)
     assert world.store.tasks() == {"bad": "failed"}
     assert world.store.tasks("error")["bad"].endswith("ValueError: no luck in try 5")
-    assert "attempt 5 of the message 'bad' has failed, and was its last" in caplog.text
+    # Alerts that were written for 0.7 match these texts.
+    assert "the member of the queue 'q': try 1 of the message 'bad' has failed, and the next begins" in caplog.text
+    assert "the member of the queue 'q': try 5 of the message 'bad' has failed, and was its last" in caplog.text
 
 
 def test_others_pass_a_pause_and_each_queue_counts_its_own_tries(world):
