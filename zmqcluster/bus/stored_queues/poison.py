@@ -7,6 +7,8 @@ When a consumer dies, all its messages lose their leases, and at most one of the
     lease lost by a suspect      only this can make the message a dead letter
 
 Each lost lease counts as a failed attempt. An attempt that ends with an exception clears the suspicion.
+
+A consumer's only message becomes a suspect at once if its next attempt is its last, so that it gets no extra attempt.
 """
 
 from __future__ import annotations
@@ -40,7 +42,8 @@ def outcomes_of_lost_leases(
         has_run_alone = lease.is_suspect and len(leases) == 1
         state = FAILED if has_run_alone and lease.failed_count >= retries else PAUSED
         pause_ms = backoff_ms(lease.failed_count + 1) if lease.is_suspect else 0
-        is_suspect = bool(lease.is_suspect or LOST_LEASE.match(earlier_error))
+        needs_verdict = len(leases) == 1 and lease.failed_count + 1 >= retries
+        is_suspect = bool(lease.is_suspect or needs_verdict or LOST_LEASE.match(earlier_error))
         outcomes.append(TaskOutcome(lease, state, pause_ms, error, is_suspect, last_heartbeat))
     return outcomes
 
