@@ -1,8 +1,10 @@
 """Ends a server's registrations when that server exits. A *registration* is a running handler, service or consumer.
 
 a decorated method of ``self``               ends at every exit, and keeps a durable worker awake
-an undecorated method, registered in init    ends at a crash or a move, or when the next instance registers it
+an undecorated method, registered in init    ends at a move, or when the next instance registers it
 anything else that was registered in init    keeps running, with a warning after a crash or a move
+
+A crash alone does not end an undecorated method: released programs may register it only in their first ``init``.
 """
 
 from __future__ import annotations
@@ -142,7 +144,7 @@ class InitRegistration:
         registration, portal = self._running
         reason = self._process.result()
         has_crashed_or_moved = not isinstance(reason, Normal | Shutdown) or reason in MOVES
-        if self._is_own_method and has_crashed_or_moved:
+        if self._is_own_method and reason in MOVES:
             _end(registration, portal)
         elif self._is_own_method:
             self._of_stopped.setdefault(self._identity, {})[registration] = portal

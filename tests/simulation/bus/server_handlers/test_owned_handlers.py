@@ -82,7 +82,7 @@ def test_only_an_undecorated_method_outlives_a_final_stop(world, method, reason)
     world.in_init = lambda till, bus: bus.serve("s", getattr(till, method))
     world.run("b", Till.start)
     exit_server(world, reason)
-    if (method, reason) == ("work", zc.Normal()):
+    if method == "work" and reason != zc.Shutdown("redistributed"):
         assert world.request("x") == 0
     else:
         with pytest.raises(zc.NoMember):
@@ -100,6 +100,19 @@ def test_singleton_that_has_moved_gets_no_requests(world, method):
     world.cluster.run_on("a", lambda: zc.exit(programs[first.node], zc.Shutdown("a deploy")))
     world.pass_s(20)
     assert [world.request(each) for each in range(6)] == [1] * 6
+
+
+def test_undecorated_method_that_only_the_first_init_registers_survives_a_crash(world):
+    """That is how a program for 0.7 avoids a second registration after a restart."""
+
+    async def register_once(till, bus):
+        if till.life == 0:
+            await bus.serve("s", till.work)
+
+    world.register("self", register_once)
+    exit_server(world, zc.Killed())
+    assert len(world.servers) == 2
+    assert world.request("x") == 0
 
 
 def test_undecorated_method_that_was_registered_after_init_survives_a_crash(world):
