@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence, Set
 from difflib import get_close_matches
 from random import Random
-from typing import Protocol, Self, TypedDict, Unpack
+from typing import Any, Protocol, Self, TypedDict, Unpack
 
 from zmqcluster import telemetry
 from zmqcluster.errors import ConfigError
@@ -74,6 +74,13 @@ class DiscoveryOptions(TypedDict, total=False):
     list_nodes: Callable[[], Iterable[str]] | None
 
 
+class ConstructorArguments(list[object]):
+    """A pickle or a deep copy of the topology leaves them out, because they may include a generator."""
+
+    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        return object, ()
+
+
 class Discovery(ABC):
     """The base class of topologies that poll for nodes, and keep this node connected to them.
 
@@ -108,7 +115,7 @@ class Discovery(ABC):
 
     def __new__(cls, *arguments: object, **options: object) -> Self:
         topology = super().__new__(cls)
-        topology._given = (arguments, options)
+        object.__setattr__(topology, "_given", ConstructorArguments([arguments, options]))  # a subclass may be frozen
         return topology
 
     def __init__(self, **options: Unpack[DiscoveryOptions]) -> None:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import re
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack
+from dataclasses import dataclass
 from itertools import pairwise
 from random import Random
 from typing import Any
@@ -316,3 +318,20 @@ def test_another_topology_finds_the_node_then_not_disconnected(run: Start) -> No
 def test_wrong_option_then_config_error_that_says_which_is_right(options: dict[str, Any], advice: str) -> None:
     with pytest.raises(ConfigError, match=re.escape(advice)):
         Answers([], **options)
+
+
+def test_topology_may_be_a_frozen_dataclass() -> None:
+    @dataclass(frozen=True)
+    class Fixed(Discovery):
+        names: tuple[str, ...]
+
+        async def find(self) -> Collection[str]:
+            return self.names
+
+    assert Fixed((A,)).names == (A,)
+
+
+def test_topology_that_was_given_a_generator_can_be_pickled() -> None:
+    """As when it is passed to a child process."""
+    topology = Static(f"shop@10.0.0.{number}" for number in (1, 2))
+    assert asyncio.run(pickle.loads(pickle.dumps(topology)).find()) == asyncio.run(topology.find())
