@@ -4,7 +4,7 @@
     shutdown:  the application's own shutdown ──> leave the block
 
 An application without a lifespan says so by raising an exception before it reads the startup event. A later exception
-fails the server's startup.
+fails the server's startup, unless the application has taken the event for a request.
 
 A client skips the application's own lifespan, as it has in each release, unless that is the lifespan of a Bus.
 """
@@ -28,12 +28,27 @@ AsgiApplication = Callable[[Any, Any, Any], Awaitable[None]]
 Block = Callable[[], AbstractAsyncContextManager[object]]
 
 STARTED = "lifespan.startup.complete"
+REQUEST_KEYS = ("body", "more_body")
 
 _wrapped_by_bus: WeakSet[AsgiApplication] = WeakSet()
 
 
 class NoLifespan(UsageError):
     """Raised into an application that treats the lifespan as if it were a request."""
+
+
+class StartupEvent(dict[str, Any]):
+    """Notices whether the application looks for the body of a request in it."""
+
+    is_taken_for_request = False
+
+    def __missing__(self, key: str) -> Any:
+        self.is_taken_for_request |= key in REQUEST_KEYS
+        raise KeyError(key)
+
+    def get(self, key: str, default: Any = None, /) -> Any:
+        self.is_taken_for_request |= key in REQUEST_KEYS
+        return super().get(key, default)
 
 
 def with_lifespan(application: AsgiApplication, block: Block, *, is_of_bus: bool = True) -> AsgiApplication:
@@ -60,7 +75,8 @@ class Lifespan:
     """Passes events between server and application, but holds back the last reply, at which the server may exit."""
 
     def __init__(self, startup: Any, receive: Any, send: Any) -> None:
-        self._event = startup  # the latest of the server
+        self._startup = StartupEvent(startup)
+        self._event: Any = self._startup  # the latest of the server
         self._receive_from_server = receive
         self._send_to_server = send
         self._has_read_startup = False
@@ -84,8 +100,8 @@ class Lifespan:
         try:
             await application(scope, self._receive, self._send)
         except Exception as error:
-            has_begun_startup = self._has_read_startup and not isinstance(error, NoLifespan)
-            if self._has_replied or has_begun_startup:
+            expects_request = isinstance(error, NoLifespan) or self._startup.is_taken_for_request
+            if self._has_replied or (self._has_read_startup and not expects_request):
                 raise
             log.info("the wrapped application has no lifespan: %r", error)  # ASGI has it say so by an exception
 

@@ -37,7 +37,15 @@ async def takes_it_for_http(scope, receive, send):
     await send({"type": "http.response.start", "status": 200})
 
 
-@pytest.mark.parametrize("application", [raises, returns, takes_it_for_http])
+async def reads_a_body(scope, receive, send):
+    (await receive())["body"].decode()
+
+
+async def parses_a_body(scope, receive, send):
+    int((await receive()).get("body", b""))
+
+
+@pytest.mark.parametrize("application", [raises, returns, takes_it_for_http, reads_a_body, parses_a_body])
 async def test_wrapped_buses_are_closed_before_the_server_may_exit(node, application) -> None:
     blocking, asynchronous, observer = zc.Bus("f"), zc.AsyncBus("f"), zc.AsyncBus("f")
     counts = {}
