@@ -136,6 +136,24 @@ def test_ctrl_c_during_the_close_cuts_a_hung_handler_off(start, queue):
     assert program.wait() != -signal.SIGALRM
 
 
+def test_end_of_the_loop_waits_for_an_event_that_a_thread_sets(start):
+    source = """
+        from zmqcluster.bus.handlers import message_handler
+        message_handler.STRANDED_S = 0.05
+        bus = zc.AsyncBus("f")
+        async def handle(message):
+            done = asyncio.Event()
+            threading.Timer(0.5, asyncio.get_running_loop().call_soon_threadsafe, [done.set]).start()
+            await done.wait()
+            print(message.value)
+        async def main():
+            await bus.on("t", handle)
+            await bus.publish("t", "handled")
+        asyncio.run(main())
+    """
+    assert start(source).communicate()[0] == "handled\n"
+
+
 def test_end_of_the_loop_gives_up_only_on_a_handler_that_waits_for_a_cancelled_task(start):
     source = """
         from zmqcluster.bus.handlers import message_handler

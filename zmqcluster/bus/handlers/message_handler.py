@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import sys
+import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
@@ -27,9 +29,10 @@ from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionP
 from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
-from zmqcluster.runtime.introspection import wait_for_other_task
+from zmqcluster.runtime.introspection import is_idle_pool_thread, wait_for_other_task
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
+from zmqcluster.support.system.threads import Thread
 
 __all__ = ["prepare_handler"]
 
@@ -70,9 +73,20 @@ async def _wait_unless_stranded(task: asyncio.Task[bool]) -> bool:
     while not task.done():
         wait = wait_for_other_task(task)
         await asyncio.wait([task], timeout=STRANDED_S)
-        if wait is not None and wait is wait_for_other_task(task):
+        if wait is not None and wait is wait_for_other_task(task) and not _has_busy_user_thread():
             return False
     return True
+
+
+def _has_busy_user_thread() -> bool:
+    """``asyncio.run`` cancels no threads, so such a thread may still set an event or fill a queue."""
+    frames = sys._current_frames()
+    for thread in threading.enumerate():
+        if isinstance(thread, Thread) or thread in (threading.current_thread(), threading.main_thread()):
+            continue
+        if (frame := frames.get(thread.ident or 0)) is not None and not is_idle_pool_thread(frame):
+            return True
+    return False
 
 
 class MessageHandler(BackgroundCalls):
