@@ -37,6 +37,7 @@ TIMING = replace(
     Timing.of(200, beats_lost=3, delay_ms=50), tick_ms=100, suspect_ms=450, round_trip_ms=500, hung_ms=NEVER_MS
 )
 QUIET_S = 1.0  # without a change, after which nothing is on its way any more
+UNCONSUMED_S = 30.0  # without progress, after which a due message of a stored queue evidently has no consumer
 ROUNDS_MAX = 10  # of waiting for all that is pending, because an alarm may always set the next one
 UNAVAILABLE = (  # what a correct program may get from a fault
     *(errors.CallTimeout, errors.NoConnectionError, errors.NoMember, errors.NoQuorum, errors.NoProcessError),
@@ -85,6 +86,7 @@ class FaultRun(ScenarioRun):
         self.interruption: BaseException | None = None
         self.culprit = "the run"
         self.commits_count = 0  # before the invariant
+        self._queues_busy_s = 0.0
         self.scenario_s = 0.0  # the virtual time that the scenario has taken
         self.awaited_alarms: list[str] = []
         self._test = test
@@ -141,7 +143,7 @@ class FaultRun(ScenarioRun):
         queue_commits_count = self.faults.queue_commits_count
         self.faults.run_s(STEP_S)
         if self.faults.active or self.faults.queue_commits_count != queue_commits_count:
-            self._busy_s = self._loop.time()
+            self._busy_s = self._queues_busy_s = self._loop.time()
 
     def _settle(self) -> None:
         """Wait for the end of the faults and of the work. Faults still begin at the commits of that work."""
@@ -172,7 +174,8 @@ class FaultRun(ScenarioRun):
         ignored = self._test.ignore_alarms
         pending = self._unfinished_jobs(ignored) | self._work.letters() | self._work.alarms(ignored)
         for each in self.store._unfinished_messages():
-            pending[each.queue, each.id] = f"a message in the stored queue {each.queue!r}"
+            if each.is_running or self._loop.time() < max(each.due_ms / 1000, self._queues_busy_s) + UNCONSUMED_S:
+                pending[each.queue, each.id] = f"a message in the stored queue {each.queue!r}"
         for name in self.simulation.responsive:
             if any(self.simulation.at(name, current_send_queue).casts_counts.values()):
                 pending[name] = f"a cast from {name}"

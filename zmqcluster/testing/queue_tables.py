@@ -1,4 +1,4 @@
-"""What a simulation reads from the tables of stored queues, which are a SQLite database in memory."""
+"""A simulation's queries of the tables of stored queues, which are a SQLite database in memory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ UNION ALL SELECT NULL, NULL, NULL, max(number), NULL FROM zmqcluster_messages
 """
 # A dead letter is finished, and so is an ordered queue that a dead letter has stopped.
 UNFINISHED = """
-SELECT q.name, m.id, CASE t.state WHEN 'running' THEN 0 ELSE t.due_ms END
+SELECT q.name, m.id, CASE t.state WHEN 'running' THEN 0 ELSE t.due_ms END, t.state = 'running'
 FROM zmqcluster_tasks t JOIN zmqcluster_messages m USING (number) JOIN zmqcluster_queues q ON q.id = t.queue
 WHERE t.state <> 'failed'
     AND NOT (q.is_ordered AND EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE queue = q.id AND state = 'failed'))
@@ -26,6 +26,7 @@ class UnfinishedMessage(NamedTuple):
     queue: str
     id: str
     due_ms: int  # in virtual time
+    is_running: bool
 
 
 def progress_of(database: Connection) -> object:

@@ -308,6 +308,14 @@ def test_check_faults_waits_for_stored_queues_without_workers():
     check_faults(order, bus, Packer, invariant=lambda: set(heard) == {"vase"}, seeds=2, nodes=2)
 
 
+def test_check_faults_does_not_wait_for_a_queue_without_a_consumer():
+    async def order_after_closing_time():
+        await (await bus.consume("orders", heard.append, queue="packers")).stop()
+        await order()
+
+    check_faults(order_after_closing_time, bus, invariant=lambda: heard == [], seeds=1, nodes=2, kill_at_commits=False)
+
+
 def test_check_faults_kills_a_consumer_before_its_acknowledgement():
     with pytest.raises(AssertionError, match="killed before its commit of a stored queue"):
         check_faults(order, bus, Packer, invariant=lambda: heard == ["vase"], seeds=1, nodes=2)
