@@ -104,13 +104,14 @@ def test_message_that_kills_its_program_makes_no_other_fail(world, retries):
 @pytest.mark.parametrize(
     ("retries", "ends"),
     [
-        (0, "kills kills kills"),
+        (0, "kills kills"),
+        (1, "kills kills"),
         (3, "kills kills kills kills"),
         (0, "kills raises"),
-        (2, "kills raises kills kills kills"),
+        (2, "kills raises kills kills"),
     ],
 )
-def test_message_that_kills_its_program_gets_at_most_two_extra_attempts(world, retries, ends):
+def test_message_that_kills_its_program_gets_at_most_one_extra_attempt(world, retries, ends):
     async def work(message):
         if ends.split()[message.tries - 1] == "raises":
             raise ValueError("which ends the suspicion")

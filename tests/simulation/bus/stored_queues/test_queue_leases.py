@@ -2,7 +2,6 @@
 
 import pytest
 
-import zmqcluster as zc
 from tests.support.bus.queue_world import fails, takes
 
 
@@ -82,21 +81,6 @@ def test_lost_answer_and_a_cut_do_not_fail_a_message_that_never_ran(world):
     world.pass_s(26)
     assert world.begun() == [("c", "m", 2)]
     assert world.store.tasks() == {}
-
-
-@pytest.mark.parametrize(("retries", "attempts_count"), [(0, 2), (1, 2), (2, 3)])
-def test_lone_poison_message_gets_no_more_attempts_than_in_0_7(world, retries, attempts_count):
-    world.enqueue("bad")
-    for name in "bca"[:attempts_count]:
-        world.consume(name, takes(1_000), retries=retries)
-        world.pass_s(30)
-        world.cluster.crash(name)
-    world.cluster.restart("b")
-    world.buses["b"] = zc.AsyncBus(world.buses["b"].scope)
-    world.consume("b", retries=retries)
-    world.pass_s(30)
-    assert [tries for _, _, tries in world.begun()] == list(range(1, attempts_count + 1))
-    assert world.store.tasks() == {"bad": "failed"}
 
 
 def test_holder_whose_token_is_still_stored_finishes_however_late(world):
