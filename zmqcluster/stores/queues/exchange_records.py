@@ -1,4 +1,4 @@
-"""What a consumer asks of its store in one exchange, and the answer. See exchange.py."""
+"""The records of an exchange: a consumer's request to its store, and the answer. See exchange.py."""
 
 from __future__ import annotations
 
