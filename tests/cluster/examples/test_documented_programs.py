@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.bus.queue_scripts import await_value
 from tests.support.node_process import free_port
 from tests.support.platforms import needs_loopback_network
 from tests.support.readme import ROOT, blocks, shown_output
@@ -59,7 +60,7 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed(tmp_path: Path) -> None
 
 
 def test_orders_of_the_readme_are_settled_after_a_kill(tmp_path: Path) -> None:
-    _, _, program, _ = blocks("python")
+    _, _, _, program = blocks("python")
     settle = tmp_path / "settle.py"
     settle.write_text(program, encoding="utf-8")
     with terminal(settle, "gold", "silver", "tin") as killed:
@@ -72,25 +73,29 @@ def test_orders_of_the_readme_are_settled_after_a_kill(tmp_path: Path) -> None:
 
 
 def test_pricer_of_the_readme_survives_the_kill_of_its_node(tmp_path: Path) -> None:
-    _, _, _, program = blocks("python")
-    pricer = tmp_path / "pricer.py"
-    pricer.write_text(program, encoding="utf-8")
-    with terminal(pricer, "a") as a, terminal(pricer, "b") as b:
-        host = next_quoted_node(a)
-        assert next_quoted_node(b) == host
-        terminals = {"a": a, "b": b}
-        terminals.pop(host).kill()
-        ((name, survivor),) = terminals.items()
-        while next_quoted_node(survivor) == host:  # what it printed before the kill
-            pass
-        assert next_quoted_node(survivor) == name
+    feed, pricer = tmp_path / "feed.py", tmp_path / "pricer.py"
+    publisher, _, server, _ = blocks("python")
+    feed.write_text(publisher, encoding="utf-8")
+    pricer.write_text(server, encoding="utf-8")
+    (session,) = blocks("text")
+    command, answer_of_a, _, _, answer_of_b = session.splitlines()
+    with terminal(feed), terminal(pricer, "a") as a:
+        await_answer(tmp_path, command, answer_of_a)
+        with terminal(pricer, "b"):
+            a.kill()
+            await_answer(tmp_path, command, answer_of_b)
 
 
-def next_quoted_node(pricer: subprocess.Popen[str]) -> str:
-    """Return the short name of the node in the next quote that the README's pricer prints."""
-    assert pricer.stdout is not None
-    quote = next(line for line in pricer.stdout if not line.startswith("no quote:"))
-    return quote.removeprefix("2650, says ").partition("@")[0]
+def await_answer(folder: Path, command: str, answer: str) -> None:
+    """Repeat a command of the README until it prints ``answer``: a new pricer has no price before its first tick."""
+    script = folder / "command.py"
+    script.write_text("from zmqcluster.__main__ import main\nmain()\n", encoding="utf-8")
+
+    def ask() -> str:
+        with terminal(script, *command.removeprefix("$ python -m zmqcluster ").split()) as asked:
+            return asked.communicate()[0].strip()
+
+    await_value(ask, answer)
 
 
 def test_picture_of_the_readme_can_be_taken_again(tmp_path: Path) -> None:
