@@ -47,11 +47,8 @@ def run(job: str, path: str, queue: str) -> None:
         roles.wait_for_the_start()
         worker.start()
         signal.pause()
-    elif job == "enqueue_100":
-        roles.enqueue_from_threads(enqueue)
     elif job != "declare":
-        for payload in roles.payloads(job):
-            enqueue(payload)
+        roles.enqueue_blocking(job, enqueue)
 
 
 if __name__ == "__main__":

@@ -30,11 +30,8 @@ def run(job: str, path: str, queue: str) -> None:
     if job == "consume":
         roles.wait_for_the_start()
         huey.create_consumer(periodic=False, initial_delay=POLL_S, max_delay=POLL_S).run()
-    elif job == "enqueue_100":
-        roles.enqueue_from_threads(enqueue)
     elif job != "declare":
-        for payload in roles.payloads(job):
-            enqueue(payload)
+        roles.enqueue_blocking(job, enqueue)
 
 
 if __name__ == "__main__":

@@ -93,9 +93,16 @@ async def enqueue_in_shared_batches(enqueue_batch: Callable[[list[bytes]], Await
         sending.cancel()
 
 
-def enqueue_from_threads(enqueue: Callable[[bytes], object]) -> None:
-    """Run ``enqueue_100`` for a peer whose client blocks."""
+def enqueue_blocking(job: str, enqueue: Callable[[bytes], object]) -> None:
+    """Run ``enqueue``, ``trickle`` or ``enqueue_100`` for a peer whose client blocks."""
+    if job == "enqueue_100":
+        _enqueue_from_threads(enqueue)
+    else:
+        for payload in payloads(job):
+            enqueue(payload)
 
+
+def _enqueue_from_threads(enqueue: Callable[[bytes], object]) -> None:
     def produce(count: int) -> None:
         for payload in new_payloads(count):
             enqueue(payload)
