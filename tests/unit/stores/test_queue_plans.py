@@ -154,6 +154,7 @@ def test_plans_of_postgres():
 
 def test_plans_of_sqlite():
     def reads_of(text):
+        text = text.replace("IN ({rows})", "IN ({})".format(", ".join("?" * 128)))
         values = [0] * text.count("?") or defaultdict(int)
         for *_, step in connection.execute(f"EXPLAIN QUERY PLAN {text}", values):
             if re.fullmatch("SCAN (TABLE )?zmqcluster_messages", step) and "number DESC LIMIT 1" in text:

@@ -1,6 +1,7 @@
 """A consumer's exchange on SQLite: see exchange.py. The caller has begun a transaction, and is the only writer.
 
-The statements that run for every message have positional parameters, which are faster.
+The statements that run for every message have positional parameters, which are faster. Each of them handles a whole
+batch, whose message numbers replace ``{rows}``, because all other consumers wait for the lock meanwhile.
 """
 
 from __future__ import annotations
@@ -21,18 +22,19 @@ from zmqcluster.stores.queues.exchange_records import (
 )
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, FetchedMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import HAS_DUE
+from zmqcluster.stores.sqlite.statements import filled_up, prepared
 
 __all__ = ["exchange_on_sqlite"]
 
 # --- outcomes
 
-ACKNOWLEDGE = "DELETE FROM zmqcluster_tasks WHERE number = ? AND queue = ? AND holder = ? AND token = ?"
+ACKNOWLEDGE = "DELETE FROM zmqcluster_tasks WHERE +queue = ? AND holder = ? AND token = ? AND number IN ({rows})"
 ACKNOWLEDGE_LATE = """
 DELETE FROM zmqcluster_tasks WHERE number = :number AND queue = :queue
     AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE id = :queue AND NOT is_ordered)
     AND (SELECT id, topic, time_ms FROM zmqcluster_messages WHERE number = :number) = (:id, :topic, :time_ms)
 """
-EXAMINE_AGAIN = "UPDATE zmqcluster_messages SET status = 'matched' WHERE number = ? AND status = 'expired'"
+EXAMINE_AGAIN = "UPDATE zmqcluster_messages SET status = 'matched' WHERE +status = 'expired' AND number IN ({rows})"
 END_ATTEMPT = """
 UPDATE zmqcluster_tasks
 SET state = :state, due_ms = CASE WHEN :state = 'paused' THEN :now_ms + :backoff_ms ELSE 0 END,
@@ -80,7 +82,7 @@ ORDER BY due_ms, t.number LIMIT ?
 """
 LEASE = """
 UPDATE zmqcluster_tasks SET state = 'running', holder = ?, token = ?, beat = ?, due_ms = ?
-WHERE number = ? AND queue = ?
+WHERE +queue = ? AND number IN ({rows})
 """
 LOOKAHEAD = """
 SELECT :now_ms,
@@ -100,8 +102,7 @@ FROM (SELECT 1) LEFT JOIN (
 
 
 def exchange_on_sqlite(exchange: Exchange, connection: Connection, now_ms: int) -> ExchangeResult:
-    for outcome in exchange.outcomes:
-        _save(exchange, outcome, connection, now_ms)
+    _save(exchange, connection, now_ms)
     heartbeat = None
     if exchange.heartbeat is not None:
         heartbeat = _renew(exchange, exchange.heartbeat, connection, now_ms)
@@ -114,14 +115,25 @@ def exchange_on_sqlite(exchange: Exchange, connection: Connection, now_ms: int) 
     return ExchangeResult(fetched, is_full, (), outlook, heartbeat)
 
 
-def _save(exchange: Exchange, outcome: TaskOutcome, connection: Connection, now_ms: int) -> None:
-    if outcome.state != ACKNOWLEDGED:
-        connection.execute(END_ATTEMPT, outcome_values(exchange, outcome) | {"now_ms": now_ms})
-        return
-    lease = outcome.lease
-    if not connection.execute(ACKNOWLEDGE, (lease.number, exchange.queue, lease.holder, lease.token)).rowcount:
-        connection.execute(ACKNOWLEDGE_LATE, outcome_values(exchange, outcome))
-    connection.execute(EXAMINE_AGAIN, (lease.number,))  # see retention.py
+def _execute_for(numbers: list[int], connection: Connection, statement: str, *values: object) -> int:
+    """Return the number of changed rows. Repeats fill up the list, so that few sizes have to stay prepared."""
+    count = filled_up(len(numbers))
+    padding = numbers[: count - len(numbers)]
+    return connection.execute(prepared(statement, "?", count), (*values, *numbers, *padding)).rowcount
+
+
+def _save(exchange: Exchange, connection: Connection, now_ms: int) -> None:
+    acknowledged: dict[tuple[str, int], list[TaskOutcome]] = {}  # by the fetch that has leased them
+    for outcome in exchange.outcomes:
+        if outcome.state == ACKNOWLEDGED:
+            acknowledged.setdefault((outcome.lease.holder, outcome.lease.token), []).append(outcome)
+        else:
+            connection.execute(END_ATTEMPT, outcome_values(exchange, outcome) | {"now_ms": now_ms})
+    for (holder, token), outcomes in acknowledged.items():
+        numbers = [outcome.lease.number for outcome in outcomes]
+        if _execute_for(numbers, connection, ACKNOWLEDGE, exchange.queue, holder, token) < len(numbers):
+            connection.executemany(ACKNOWLEDGE_LATE, [outcome_values(exchange, outcome) for outcome in outcomes])
+        _execute_for(numbers, connection, EXAMINE_AGAIN)  # see retention.py
 
 
 def _renew(exchange: Exchange, heartbeat: Heartbeat, connection: Connection, now_ms: int) -> HeartbeatResult:
@@ -153,6 +165,6 @@ def _fetch(exchange: Exchange, fetch: Fetch, connection: Connection, now_ms: int
         if size_bytes >= FETCH_BYTES_MAX:
             rows.close()
             break
-    for message in fetched:
-        connection.execute(LEASE, (holder, token, token, token, message.lease.number, queue))
+    if fetched:
+        _execute_for([each.lease.number for each in fetched], connection, LEASE, holder, token, token, token, queue)
     return fetched, len(fetched) == fetch.count_max or size_bytes >= FETCH_BYTES_MAX
