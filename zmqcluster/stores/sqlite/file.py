@@ -24,8 +24,9 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.inherited import check_not_inherited
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
-from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, file_id, read_index
+from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, read_index
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
+from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import file_system
 
 __all__ = ["IDLE_S", "SqliteFile", "check_log", "disconnect_all", "explain_error", "explained_errors", "is_busy"]

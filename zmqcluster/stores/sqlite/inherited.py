@@ -12,9 +12,10 @@ import os
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.pin import FileId, beside, file_id
+from zmqcluster.stores.sqlite.pin import FileId, beside
 from zmqcluster.support.forks import inherited_files
 from zmqcluster.support.system.descriptors import open_files
+from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import has_posix_lock, may_be_mapped
 
 __all__ = ["check_not_inherited"]

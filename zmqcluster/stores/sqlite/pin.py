@@ -21,9 +21,10 @@ from typing import NamedTuple
 
 from zmqcluster.stores.sqlite.lock import wait_for_lock
 from zmqcluster.support.forks import fork_lock, reset_in_child
+from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
 
-__all__ = ["FileId", "LogIndex", "Pin", "beside", "file_id", "read_index"]
+__all__ = ["FileId", "LogIndex", "Pin", "beside", "read_index"]
 
 # Start and length of the locked bytes. Source: https://sqlite.org/walformat.html#locking_matrix, and os_unix.c
 DATABASE_BYTES, INDEX_BYTES = (0x4000_0002, 510), (128, 1)
@@ -92,15 +93,6 @@ class Pin:
 def beside(path: Path, suffix: str) -> Path:
     """Return the file that SQLite keeps beside a database. It follows symbolic links."""
     return Path(os.path.realpath(path) + suffix)
-
-
-def file_id(path: Path | bytes) -> FileId | None:
-    """Return the device and inode, which distinguish a file from one that replaces it."""
-    try:
-        found = os.stat(path)
-    except FileNotFoundError:
-        return None
-    return found.st_dev, found.st_ino
 
 
 def read_index(path: Path) -> LogIndex:

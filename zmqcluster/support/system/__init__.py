@@ -19,6 +19,8 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
     sockets.py      Linux's options of TCP; without them retransmissions back off, handshakes are not limited, and
                     the key of an open port cannot change
     threads.py      the default size of a thread's stack; where it is unknown, our threads ask for their own
+    file_identity.pyx
+                    ``statx``; without it ``stat``
     fork_count.pyx  ``pthread_atfork``, which a port needs
     c_library.pxd   the same for compiled code. Its clocks must be those of clocks.py
 

@@ -1,0 +1,3 @@
+from pathlib import Path
+
+def file_id(path: Path | bytes) -> tuple[int, int] | None: ...
