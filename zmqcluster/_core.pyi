@@ -1232,6 +1232,7 @@ class BaseOutbox:
     is_empty: bool
     turns: Turns
     has_published: bool
+    before_flush: Callable[[], object] | None
     opened_s: float
     def __init__(self, count_max: int, bytes_max: int, reserve_count_max: int, reserve_bytes_max: int) -> None: ...
     def open(self, routes: Routes, has_own_thread: bool) -> None: ...

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 
 from zmqcluster.core import BaseOutbox, Scheduler
@@ -24,11 +25,15 @@ Unsent = dict[str | None, int]  # numbers of messages, by topic. None stands for
 
 
 class Outbox(BaseOutbox):
-    """The core calls these methods."""
-
     def __init__(self) -> None:
         super().__init__(OUTBOX_MAX, OUTBOX_BYTES_MAX, RESERVE_MAX, RESERVE_BYTES_MAX)
         self._failures = RateLimit()
+
+    def call_before_flush(self, function: Callable[[], None] | None) -> None:
+        """On the loop: let ``function`` finish what callers had done before they added their items. None ends that."""
+        self.before_flush = function
+
+    # --- for the core
 
     def new_future(self) -> Future[None]:
         return SharedFuture()

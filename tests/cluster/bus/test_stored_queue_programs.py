@@ -162,6 +162,25 @@ def test_queue_is_forwarded_to_another_store_without_duplicates(queues):
     assert sorted(queues.ids()) == ["copied", "late"]
 
 
+@pytest.mark.parametrize("database", ["sqlite"])
+def test_exit_publishes_the_copies_whose_announcement_was_deferred(queues):
+    subscriber = queues.start("""
+        with zc.Bus("f") as bus, bus.subscribe("work") as messages:
+            print("ready")
+            print([messages.get().value for _ in range(5)])
+    """)
+    producer = """
+        from zmqcluster.bus.stored_queues import announcer, appender
+        announcer.INTERVAL_S = appender.PAUSE_S_MIN = 3600
+        bus = zc.Bus("f")
+        bus.subscribers("work", min_count=1, timeout_s=60)
+        for number in range(5):
+            bus.enqueue("work", number)
+    """
+    output(queues.start(producer))
+    assert output(subscriber) == "[0, 1, 2, 3, 4]"
+
+
 @needs_release
 def test_bus_of_the_last_release_gets_the_copy_and_logs_nothing(queues, start):
     source = """

@@ -1,5 +1,6 @@
-"""A consumer on PostgreSQL keeps working when the database rejects a transaction, or another client holds a lock."""
+"""Stored queues on PostgreSQL keep working when the database rejects a transaction, or another client holds a lock."""
 
+import asyncio
 import queue
 import threading
 
@@ -24,6 +25,12 @@ CREATE TRIGGER fetches AFTER UPDATE ON zmqcluster_tasks REFERENCING OLD TABLE AS
 FOR EACH STATEMENT EXECUTE FUNCTION refuse_batches();
 CREATE TRIGGER acknowledgements AFTER DELETE ON zmqcluster_tasks REFERENCING OLD TABLE AS changed
 FOR EACH STATEMENT EXECUTE FUNCTION refuse_batches()
+"""
+CANCEL_ONE = """
+CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    RAISE EXCEPTION 'too slow' USING ERRCODE = '57014';
+END $$;
+CREATE TRIGGER cancel BEFORE INSERT ON zmqcluster_messages FOR EACH ROW WHEN (NEW.id = 'slow') EXECUTE FUNCTION cancel()
 """
 
 
@@ -67,6 +74,23 @@ def test_batch_that_the_database_refuses_is_split(sqlstate):
         bus.consume("t", handle, queue="q", concurrency=30)
         await_value(lambda: sql(url, TASKS), [])
     assert sorted(handled) == [(number, 1) for number in range(30)]
+
+
+def test_message_that_always_times_out_does_not_hold_up_other_callers():
+    url = new_database()
+
+    async def main():
+        async with zc.AsyncBus("slow", store=url) as bus:
+            await bus.enqueue("t", 0)
+            sql(url, CANCEL_ONE)
+            slow = asyncio.create_task(bus.enqueue("t", 0, id="slow", timeout_s=None))
+            others = [bus.enqueue("t", 0, id=name, timeout_s=WITHIN_S) for name in "abc"]
+            assert await asyncio.gather(*others) == ["a", "b", "c"]
+            assert not slow.done()
+            sql(url, "DROP TRIGGER cancel ON zmqcluster_messages")
+            assert await slow == "slow"
+
+    asyncio.run(main())
 
 
 def test_locked_task_delays_only_its_own_acknowledgement():

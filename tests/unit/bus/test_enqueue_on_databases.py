@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
-from zmqcluster.bus.stored_queues import planner
+from zmqcluster.bus.stored_queues import announcer, planner
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit
 from zmqcluster.stores.sqlite.lock import LockFile, LockIsHeld
 
@@ -108,6 +108,7 @@ def test_enqueue_commits_while_the_loop_of_the_node_is_blocked(bus):
 @pytest.mark.parametrize("store", ["sqlite"], indirect=True)
 def test_consumer_that_is_woken_before_the_commit_gets_the_message(bus, monkeypatch):
     monkeypatch.setattr(planner, "HEARTBEAT_S", 3600)  # so only a wake-up leads to a fetch
+    monkeypatch.setattr(announcer, "INTERVAL_S", 0)
     values = queue.SimpleQueue()
     bus.consume("t", lambda message: values.put(message.value), queue="q")
     bus.enqueue("t", 1)

@@ -9,6 +9,7 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     enqueue_many.py the caller of ``enqueue_many``, which commits in chunks
     appender.py     commits the messages of concurrent callers together
     group_commit.py one attempt at such a commit
+    announcer.py    wakes consumers after a commit, and publishes the copies for subscribers
     options.py      checks the arguments of ``consume``, and creates its queue
     consumer.py     runs one consumer's transactions and attempts, and stops it
     attempts.py     calls a consumer's handler

@@ -1,9 +1,6 @@
 """``Appender``: group commit for the messages that one Bus enqueues. Those that arrive during a commit share the next.
 
-    caller ──> queue ──> the appender's thread commits ──> the node's loop wakes consumers, and publishes the copies
-
-On SQLite the wake-up starts before the commit, so that it travels while the disk syncs. It cannot arrive too early,
-because a consumer fetches only with the lock that the commit still holds.
+    caller ──> queue ──> the appender's thread commits ──> the node's loop announces the commit: see announcer.py
 
 It finds the queues of each topic in a copy of the scope's definitions. The store refuses a commit if that is stale.
 A commit is retried until its callers give up. The ids keep a retry from storing a message twice.
@@ -15,21 +12,23 @@ opens the store, and reads the definitions. With the test kit's store there is n
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.stored_queues.announcer import Announcer
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit, PendingMessages, QueueMatcher
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
-from zmqcluster.core import Delivery
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.backoff import retry_pause_s
-from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.appending import Appended
-from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted
+from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted, StatementTimeout
 from zmqcluster.stores.queues.definitions import read_scope
-from zmqcluster.support.daemon_threads import is_late_thread, new_queue
+from zmqcluster.support.daemon_threads import is_late_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.system.threads import Thread
 
@@ -37,6 +36,7 @@ __all__ = ["Appender"]
 
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 2**20
+PAUSE_S_MIN = 0.0005  # after a commit. A producer that has not sent its next message by then has paused
 
 
 class Appender:
@@ -54,40 +54,47 @@ class Appender:
         self._database = queues.store.synced
         self._portal = attachment.portal
         self._scope = attachment.scope
-        self._topics = attachment.endpoint.topics
+        self._announcer = Announcer(attachment, queues)
         self._publisher = self._queues.node.scheduler.node
         self._calls: set[PendingMessages] = set()  # whose callers wait
         self._waiting: deque[PendingMessages] = deque()  # for a commit
-        self._signals = new_queue()  # for the thread: True if there may be work, False to end
+        # A release wakes the thread. Before Python 3.13, a SimpleQueue may wait forever in spite of a short timeout.
+        self._signal = threading.Lock()
+        self._signal.acquire()
+        self._must_thread_end = False
         self._matcher: QueueMatcher | None = None
         self._count_max = BATCH_MAX
         self._failed_count = 0
         self._pause_s = 0.0  # before the next attempt
-        self._is_announcing = False
+        self._is_signal_planned = False
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         attachment.portal.call_at_end(self._end_thread)  # even if the loop has gone
 
-    # --- for callers. Ctrl-C may interrupt them anywhere, so these methods take no lock.
+    # --- for callers. Ctrl-C may interrupt them anywhere, so these methods wait for no lock.
 
     def add(self, pending: PendingMessages) -> None:
         """On the node's loop, unless it ``has_thread``."""
         self._calls.add(pending)
         self._waiting.append(pending)
-        if self.has_thread:
-            self._signal_thread()
-        else:
+        if not self.has_thread:
             self._start_task()
+        elif not (pending.is_async and self._portal.is_on_loop()):
+            self._signal_thread()
+        elif not self._is_signal_planned:  # the other tasks of this turn of the loop should share the commit
+            self._portal.call_soon(self._signal_after_turn)
+            self._is_signal_planned = True
 
     def discard(self, pending: PendingMessages) -> None:
         self._calls.discard(pending)
 
     def _signal_thread(self) -> None:
-        if self._signals.empty():
-            self._signals.put(True)
+        with suppress(RuntimeError):  # it has been signalled already
+            self._signal.release()
 
     def _end_thread(self) -> None:
-        self._signals.put(False)
+        self._must_thread_end = True
+        self._signal_thread()
 
     # --- on the node's loop
 
@@ -99,6 +106,11 @@ class Appender:
         self._end_thread()
         if self._task is not None:
             self._task.cancel()
+        self._announcer.stop()
+
+    def _signal_after_turn(self) -> None:
+        self._is_signal_planned = False
+        self._signal_thread()
 
     def _start_task(self) -> None:
         if not self._is_stopped and (self._task is None or self._task.done()):
@@ -151,29 +163,22 @@ class Appender:
                     self._refuse(self._take_all(), error)
         return self.has_thread
 
-    def _announce(
-        self, commit: GroupCommit, first_number: int, copies: list[Delivery], to_wake: list[PendingMessages]
-    ) -> None:
-        self._is_announcing = False
-        try:
-            if commit.has_woken:
-                self._queues.wakeups.wake_older_peers(commit.matched_queues)
-            else:
-                self._queues.wakeups.wake(commit.matched_queues, first_number)
-            self._queues.note_enqueued(self._scope, commit.queues)
-            for copy in copies:
-                self._topics.publish_best_effort(copy)
-        finally:
-            self._wake(to_wake)
-
     # --- in the thread
 
     def _work_in_thread(self) -> None:
-        while self._signals.get():
+        while not self._must_thread_end:
+            self._wait_for_signal()
             while self._waiting and (matcher := self._matcher) is not None:
                 self._commit_in_thread(self._next_commit(matcher))
             if self._waiting and self._matcher is None:
                 self._portal.call_soon(self._start_task)
+
+    def _wait_for_signal(self) -> None:
+        if self._announcer.needs_wake_up:
+            if self._signal.acquire(timeout=PAUSE_S_MIN):
+                return
+            self._announcer.wake_loop()
+        self._signal.acquire()
 
     def _commit_in_thread(self, commit: GroupCommit) -> None:
         try:
@@ -182,9 +187,6 @@ class Appender:
             self._on_failed(commit, error)
         else:
             self._on_answer(commit, appended)
-
-    def _wake_early(self, queues: set[int], first_number: int) -> None:
-        self._portal.call_soon(self._queues.wakeups.start_searches, queues, first_number)
 
     # --- in the thread or on the loop, whichever has the work. To drop the matcher hands it over, so that comes last.
 
@@ -195,7 +197,8 @@ class Appender:
             calls.append(pending := self._waiting.popleft())
             count += len(pending.messages)
             size_bytes += pending.size_bytes
-        return GroupCommit(self._scope, self._publisher, matcher, calls, self._wake_early if self.has_thread else None)
+        wake_early = self._announcer.wake_early if self.has_thread else None
+        return GroupCommit(self._scope, self._publisher, matcher, calls, wake_early)
 
     def _take_all(self) -> list[PendingMessages]:
         return [self._waiting.popleft() for _ in range(len(self._waiting))]
@@ -212,16 +215,14 @@ class Appender:
         self.problem = None
         self._failed_count = 0
         self._count_max = min(2 * self._count_max, BATCH_MAX)
-        copies = commit.on_committed(appended)
+        announcement = commit.on_committed(appended)
         if not self.has_thread:
-            self._announce(commit, appended.first_number, copies, commit.sent)
-            return
-        # A caller need not wait for the loop, unless that lags behind, or the caller could see that its copy is late.
-        must_wait = self._is_announcing or self._topics.has_local_subscribers or commit.has_async_caller
-        self._is_announcing = True
-        self._portal.call_soon(self._announce, commit, appended.first_number, copies, commit.sent if must_wait else [])
-        if not must_wait:
+            self._announcer.announce(announcement, partial(self._wake, commit.sent))
+        elif not commit.has_async_caller and self._announcer.can_defer(announcement):
+            self._announcer.defer(announcement)
             self._wake(commit.sent)
+        else:
+            self._portal.call_soon(self._announcer.announce, announcement, partial(self._wake, commit.sent))
 
     def _on_failed(self, commit: GroupCommit, error: Exception) -> None:
         if isinstance(error, NotCommitted | ConfigError):
@@ -231,7 +232,10 @@ class Appender:
             return
         # One message may be at fault, or the commit may be too large for the server's statement_timeout.
         self._count_max = max(len(commit.calls) // 2, 1)
-        self._put_back(commit.calls)
+        if isinstance(error, StatementTimeout) and len(commit.calls) == 1:
+            self._waiting.extend(commit.calls)  # it may never succeed, so the other callers go first
+        else:
+            self._put_back(commit.calls)
         if isinstance(error, OSError):
             self._on_outage(error)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from zmqcluster.bus.stored_queues.announcer import Announcement
 from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.stores.queues.appending import Appended, MessageBatch
@@ -13,6 +14,7 @@ from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
 
 __all__ = ["GroupCommit", "PendingMessages", "QueueMatcher"]
 
+RECENT_TOPICS_MAX = 256
 NOTHING_APPENDED = Appended([], 0, [])
 
 
@@ -42,6 +44,7 @@ class QueueMatcher:
 
     def __init__(self, queues: Iterable[QueueDefinition], version: int = 0) -> None:
         self.version = version
+        self._recent: dict[str, list[int]] = {}  # results of ``matching``
         self._patterns = PatternIndex()
         self._queues: dict[str, list[int]] = {}  # by topic or pattern
         for queue in queues:
@@ -50,7 +53,12 @@ class QueueMatcher:
                 self._queues.setdefault(pattern, []).append(queue.id)
 
     def matching(self, topic: str) -> list[int]:
-        return sorted({queue for pattern in self._patterns.matching(topic) for queue in self._queues[pattern]})
+        if (found := self._recent.get(topic)) is None:
+            if len(self._recent) >= RECENT_TOPICS_MAX:
+                self._recent.clear()
+            found = sorted({queue for pattern in self._patterns.matching(topic) for queue in self._queues[pattern]})
+            self._recent[topic] = found
+        return found
 
 
 class GroupCommit:
@@ -61,11 +69,10 @@ class GroupCommit:
 
     Args:
         wake_early: on SQLite, it is called just before the commit, with the queues and the first new message number.
+            It returns whether it has woken their consumers.
 
     Attributes:
         sent: the calls that had not been withdrawn by then.
-        queues: the ids of the queues that match each of their topics.
-        has_woken: whether it has called ``wake_early``.
     """
 
     def __init__(
@@ -74,19 +81,16 @@ class GroupCommit:
         publisher: str,
         matcher: QueueMatcher,
         calls: list[PendingMessages],
-        wake_early: Callable[[set[int], int], None] | None = None,
+        wake_early: Callable[[set[int], int], bool] | None = None,
     ) -> None:
         self.calls = calls
         self.sent: list[PendingMessages] = []
-        self.queues = {topic: matcher.matching(topic) for topic in dict.fromkeys(each.topic for each in calls)}
-        self._batch = MessageBatch(scope, publisher, matcher.version, [], self.queues)
-        self.has_woken = False
+        by_topic = {topic: matcher.matching(topic) for topic in dict.fromkeys(each.topic for each in calls)}
+        self._batch = MessageBatch(scope, publisher, matcher.version, [], by_topic)
+        self._queues: set[int] = set().union(*by_topic.values())
+        self._has_woken = False
         self._wake_early = wake_early
         self._has_begun = False
-
-    @property
-    def matched_queues(self) -> set[int]:
-        return {queue for matching in self.queues.values() for queue in matching}
 
     @property
     def has_async_caller(self) -> bool:
@@ -96,9 +100,8 @@ class GroupCommit:
         if not self._begin():
             return NOTHING_APPENDED
         appended = self._batch.run_on_sqlite(connection, now_ms)
-        if appended is not None and self._wake_early is not None and (queues := self.matched_queues):
-            self._wake_early(queues, appended.first_number)
-            self.has_woken = True
+        if appended is not None and self._wake_early is not None and self._queues:
+            self._has_woken = self._wake_early(self._queues, appended.first_number)
         return appended
 
     def run_on_postgres(self, transact: Transact) -> Appended | None:
@@ -121,13 +124,15 @@ class GroupCommit:
         for pending in self.sent:
             pending.open_commits_count -= 1
 
-    def on_committed(self, appended: Appended) -> list[Delivery]:
-        """Return the copies to publish: those of the new messages."""
+    def on_committed(self, appended: Appended) -> Announcement:
+        """Only the new messages have copies in the announcement."""
         is_all_new = len(appended.new) == len(self._batch.messages)
         new = set(() if is_all_new else appended.new)
         cancelled = set(appended.cancelled)
         copies: list[Delivery] = []
+        size_bytes = 0
         for pending in self.sent:
+            size_bytes += pending.size_bytes
             has_lost_answer = pending.open_commits_count > 1  # so an earlier attempt may have stored them
             if is_all_new:
                 copies += pending.copies
@@ -140,4 +145,5 @@ class GroupCommit:
                         new.discard(key)
                         copies.append(copy)
             pending.is_stored = True
-        return copies
+        topics = self._batch.queues
+        return Announcement(topics, self._queues, appended.first_number, copies, size_bytes, self._has_woken)

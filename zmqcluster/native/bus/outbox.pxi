@@ -63,6 +63,7 @@ cdef class BaseOutbox:
     cdef bint is_retired
     cdef unsigned int forks_count       # of the process that made it
     cdef readonly bint has_published    # it was given a message
+    cdef public object before_flush     # None, or a function that finishes what callers did before they added items
 
     cdef bint is_open                   # the fields below are set by ``open``
     cdef readonly double opened_s
@@ -194,8 +195,14 @@ cdef class BaseOutbox:
         """
         cdef double now_s = -1
         cdef int64_t version = 0
+        cdef uint32_t count = self.items.used
         cdef uint32_t _
-        for _ in range(self.items.used):
+        if self.before_flush is not None:
+            try:
+                self.before_flush()
+            except Exception as error:
+                self.on_failure(error)
+        for _ in range(count):
             item = first_item(self)
             if item is None:
                 break

@@ -9,9 +9,10 @@ A node tells the two causes of ``Unfinished`` apart with a probe, see durable/co
 
 from __future__ import annotations
 
-__all__ = ["LOCK_TIMEOUT", "Rejected", "RolledBack", "Unfinished", "error_for"]
+__all__ = ["LOCK_TIMEOUT", "QUERY_CANCELED", "Rejected", "RolledBack", "Unfinished", "error_for"]
 
 LOCK_TIMEOUT, READ_ONLY = "55P03", "25006"
+QUERY_CANCELED = "57014"  # as by statement_timeout
 # SQLSTATEs and their classes: logins, a full disk, too many connections, I/O, the configuration, a dropped table.
 OUTAGES = ("28", "53100", "53300", "58", "F0", "42P01")
 # Connections, the timeouts of a transaction, deadlocks, memory, a lock, statement_timeout and operators.
@@ -28,6 +29,10 @@ class Rejected(Exception):
 
 class RolledBack(OSError):
     """An outage in which the server has refused a statement, so the transaction was not committed."""
+
+    def __init__(self, message: object, sqlstate: str = "") -> None:
+        super().__init__(message)
+        self.sqlstate = sqlstate
 
 
 class Unfinished(TimeoutError):

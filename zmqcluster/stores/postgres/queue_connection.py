@@ -140,7 +140,7 @@ class QueueConnection:
         error = error_of(failed)
         has_survived = failed.error_field(pq.DiagnosticField.SEVERITY_NONLOCALIZED) == b"ERROR"
         if isinstance(error, Unfinished) and has_survived and self._connection.is_idle:
-            raise RolledBack(f"{error}{self._table_lock()}")
+            raise RolledBack(f"{error}{self._table_lock()}", error.sqlstate)
         self.is_reusable = isinstance(error, Rejected) and self._connection.is_idle  # the primary may have changed
         raise error
 

@@ -12,10 +12,10 @@ from typing import TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.client import ANSWER_S_MAX
-from zmqcluster.stores.postgres.failures import Rejected, RolledBack
+from zmqcluster.stores.postgres.failures import QUERY_CANCELED, Rejected, RolledBack
 from zmqcluster.stores.postgres.queue_connection import QueueConnection
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows, Transact
+from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows, StatementTimeout, Transact
 from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["PostgresQueueDatabase"]
@@ -91,8 +91,11 @@ class PostgresQueueDatabase:
             return connection.transact(queries)
         except Rejected as error:
             raise ConfigError(f"{self._url}: {error}") from None
+        except RolledBack as error:
+            error_type = StatementTimeout if error.sqlstate == QUERY_CANCELED else NotCommitted
+            raise error_type(f"{self._url}: {error}") from None
         except OSError as error:
-            raise (NotCommitted if isinstance(error, RolledBack) else OSError)(f"{self._url}: {error}") from None
+            raise OSError(f"{self._url}: {error}") from None
         finally:
             if not connection.is_reusable:
                 self._disconnect()

@@ -33,6 +33,7 @@ __all__ = [
     "Rows",
     "Sql",
     "SqliteConnection",
+    "StatementTimeout",
     "TextList",
     "Transact",
     "scope_lock_key",
@@ -87,6 +88,10 @@ def within_step(rows: Rows) -> Rows:
 
 class NotCommitted(OSError):
     """A transaction has certainly had no effect, and a retry may succeed."""
+
+
+class StatementTimeout(NotCommitted):
+    """The server has cancelled it. The cause may be an outage, or the size of this transaction."""
 
 
 class Transact(Protocol):

@@ -1,0 +1,134 @@
+"""Commits in quick succession share a wake-up of the node's loop, and a program cannot tell."""
+
+import asyncio
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.queue_scripts import await_value
+from tests.support.stores.either_store import execute
+from zmqcluster.bus.stored_queues import announcer, appender, planner
+from zmqcluster.bus.stored_queues.group_commit import GroupCommit
+
+WITHIN_S = 60
+NEVER_S = 3600
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
+    monkeypatch.setattr(announcer, "INTERVAL_S", NEVER_S)
+    return str(tmp_path / "docs.db")
+
+
+@pytest.fixture
+def bus(store):
+    """It has announced the value 0, so it defers all further commits."""
+    with zc.Bus("docs", store=store) as bus:
+        bus.enqueue("t", 0)
+        yield bus
+
+
+@pytest.fixture
+def never_pauses(monkeypatch):
+    monkeypatch.setattr(appender, "PAUSE_S_MIN", NEVER_S)
+
+
+@contextmanager
+def blocked_loop(bus):
+    is_blocked, may_continue = threading.Event(), threading.Event()
+    bus._lifetime.attachment().portal.call_soon(lambda: (is_blocked.set(), may_continue.wait(WITHIN_S)))
+    is_blocked.wait()
+    try:
+        yield
+    finally:
+        may_continue.set()
+
+
+def history(bus, count):
+    with bus.subscribe("t", past_s=NEVER_S) as messages:
+        return [messages.get(WITHIN_S).value for _ in range(count)]
+
+
+def await_stored(store, count):
+    await_value(lambda: execute(store, "SELECT count(*) FROM zmqcluster_messages"), [(count,)])
+
+
+def test_later_publication_does_not_overtake_a_copy(never_pauses, bus):
+    bus.enqueue("t", 1)
+    bus.publish("t", 2)
+    bus.enqueue("t", 3)
+    bus.enqueue("t", 4)
+    assert history(bus, 5) == [0, 1, 2, 3, 4]
+
+
+def test_copy_does_not_overtake_an_earlier_publication(never_pauses, bus, store):
+    def publish_and_enqueue():
+        bus.enqueue("t", 1)
+        bus.publish("t", 2)
+        bus.enqueue("t", 3)
+        bus.publish("t", 4)
+
+    with ThreadPoolExecutor(1) as thread:
+        with blocked_loop(bus):
+            done = thread.submit(publish_and_enqueue)
+            await_stored(store, 3)
+        done.result()
+    assert history(bus, 5) == [0, 1, 2, 3, 4]
+
+
+def test_later_subscription_gets_no_earlier_copy(never_pauses, bus):
+    bus.enqueue("t", 1)
+    with bus.subscribe("t") as messages:
+        bus.enqueue("t", 2)
+        assert messages.get(0).value == 2
+
+
+def test_consumer_is_woken_when_the_producer_pauses(bus, monkeypatch):
+    monkeypatch.setattr(planner, "HEARTBEAT_S", NEVER_S)  # so only a wake-up leads to a fetch
+    values = queue.SimpleQueue()
+    bus.consume("t", lambda message: values.put(message.value), queue="q")
+    assert values.get(timeout=WITHIN_S) == 0
+    for number in range(1, 20):
+        bus.enqueue("t", number)
+        assert values.get(timeout=WITHIN_S) == number
+
+
+@pytest.mark.parametrize(("size_bytes", "count_max"), [(1, 3), (announcer.DEFERRED_BYTES_MAX, 1)])
+def test_producer_waits_for_a_loop_that_lags_behind(bus, store, monkeypatch, size_bytes, count_max):
+    monkeypatch.setattr(announcer, "DEFERRED_MAX", 3)
+    returned = []
+
+    def produce():
+        for _ in range(10):
+            returned.append(bus.enqueue("t", bytes(size_bytes), timeout_s=None))
+
+    with ThreadPoolExecutor(1) as thread:
+        with blocked_loop(bus):
+            done = thread.submit(produce)
+            await_stored(store, 1 + count_max + 1)
+            assert len(returned) == count_max
+        done.result()
+    assert history(bus, 11)[1:] == [bytes(size_bytes)] * 10
+
+
+def test_tasks_of_one_turn_share_a_commit(store, monkeypatch):
+    counts = []
+    on_committed = GroupCommit.on_committed
+
+    def count(commit, appended):
+        counts.append(len(commit.sent))
+        return on_committed(commit, appended)
+
+    async def main():
+        async with zc.AsyncBus("docs", store=store) as bus:
+            await bus.enqueue("t", 0)
+            monkeypatch.setattr(GroupCommit, "on_committed", count)
+            await asyncio.gather(*(bus.enqueue("t", number) for number in range(100)))
+
+    asyncio.run(main())
+    assert counts == [100]

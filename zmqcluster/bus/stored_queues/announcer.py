@@ -1,0 +1,120 @@
+"""``Announcer``: follows up each commit of the appender. It wakes consumers, and publishes the copies for subscribers.
+
+That is work for the node's loop, and waking the loop costs a producer about as much CPU time as the commit. So the loop
+is woken at most once in ``INTERVAL_S``. A commit within that interval is *deferred*: it is announced together with the
+next commit, or as soon as the producer pauses. Source: the interrupt coalescing of network cards.
+
+Invariant: a copy keeps its place among the other calls of its thread. The caller waits for the announcement if the
+outbox still holds earlier calls, and the outbox announces the deferred commits before it runs later calls.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection
+from math import inf
+from typing import NamedTuple
+
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.stored_queues.node_queues import NodeQueues
+from zmqcluster.core import Delivery
+from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
+from zmqcluster.support.system.clocks import real_monotonic_s
+
+__all__ = ["Announcement", "Announcer"]
+
+INTERVAL_S = 0.002
+DEFERRED_MAX = 64  # commits
+DEFERRED_BYTES_MAX = 64 * 1024  # of each. A larger commit is deferred only if no other is
+
+
+class Announcement(NamedTuple):
+    """The result of one commit.
+
+    Attributes:
+        first_number: the lowest number of a new message; 0 if there is none.
+        has_woken: whether ``wake_early`` has already woken the consumers.
+    """
+
+    topics: Collection[str]
+    queues: set[int]
+    first_number: int
+    copies: list[Delivery]
+    size_bytes: int
+    has_woken: bool
+
+
+class Announcer:
+    """Create it on the node's loop.
+
+    Attributes:
+        needs_wake_up: whether the loop has not been told of a deferred commit. Then ``wake_loop`` must follow.
+    """
+
+    def __init__(self, attachment: BusAttachment, queues: NodeQueues) -> None:
+        self.needs_wake_up = False
+        self._queues = queues
+        self._portal = attachment.portal
+        self._outbox = attachment.outbox
+        self._scope = attachment.scope
+        self._topics = attachment.endpoint.topics
+        self._deferred: deque[Announcement] = deque()
+        self._quiet_until_s = -inf
+        self._outbox.call_before_flush(self._announce_deferred)
+
+    # --- in the appender's thread
+
+    def wake_early(self, queues: set[int], first_number: int) -> bool:
+        """Wake consumers while SQLite's commit syncs, unless the loop was just woken. Return whether it does.
+
+        That cannot be too early, because a consumer fetches only with the lock that the commit still holds.
+        """
+        if self.needs_wake_up or real_monotonic_s() < self._quiet_until_s:
+            return False
+        self._portal.call_soon(self._queues.wakeups.start_searches, queues, first_number)
+        return True
+
+    def can_defer(self, announcement: Announcement) -> bool:
+        """Return whether callers may return before it is announced: they cannot tell, and the loop keeps up."""
+        if self._topics.has_local_subscribers or not self._outbox.is_empty:
+            return False
+        return len(self._deferred) < (DEFERRED_MAX if announcement.size_bytes <= DEFERRED_BYTES_MAX else 1)
+
+    def defer(self, announcement: Announcement) -> None:
+        self._deferred.append(announcement)
+        self.needs_wake_up = True
+        if real_monotonic_s() >= self._quiet_until_s:
+            self.wake_loop()
+
+    def wake_loop(self) -> None:
+        self.needs_wake_up = False
+        self._quiet_until_s = real_monotonic_s() + INTERVAL_S
+        self._portal.call_soon(self._announce_deferred)
+
+    # --- on the node's loop
+
+    def announce(self, announcement: Announcement, on_done: Callable[[], None]) -> None:
+        try:
+            self._announce_deferred()
+            self._announce([announcement])
+        finally:
+            on_done()
+
+    def stop(self) -> None:
+        self._outbox.call_before_flush(None)
+        self._announce_deferred()
+
+    def _announce_deferred(self) -> None:
+        if self._deferred:
+            self._announce([self._deferred.popleft() for _ in range(len(self._deferred))])
+
+    def _announce(self, announcements: list[Announcement]) -> None:
+        wakeups = self._queues.wakeups
+        wakeups.wake_older_peers({queue for each in announcements for queue in each.queues})
+        if unwoken := [each for each in announcements if not each.has_woken]:
+            queues = {queue for each in unwoken for queue in each.queues}
+            wakeups.start_searches(queues, min(each.first_number for each in unwoken))
+        self._queues.note_enqueued(self._scope, [topic for each in announcements for topic in each.topics])
+        for each in announcements:
+            for copy in each.copies:
+                self._topics.publish_best_effort(copy)
