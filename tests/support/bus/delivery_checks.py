@@ -342,7 +342,10 @@ class Flow:
         """Return whether the subscription must know by now if the last messages are lost."""
         if self.publisher.ended_s == inf or self.pair.has_goodbye or not self.pair.breaks:
             return True
-        reported_s = self.pair.breaks[-1].from_s + max(RETURN_S, self.subscription.replay_s)
+        lost_s = self.pair.breaks[-1].from_s
+        if lost_s == -inf and self.pair.seen:  # paused in the handshake, it saw the session only after the publisher
+            lost_s = self.pair.seen[-1].up_s
+        reported_s = lost_s + max(RETURN_S, self.subscription.replay_s)
         return max(reported_s, self.publisher.ended_s + RETURN_S) + 2 * self.pair.calm_s < self.checks.end_s
 
     @cached_property
