@@ -181,6 +181,43 @@ def test_script_names_a_program_that_a_peer_names_and_that_stays_busy(world, nam
     assert world.close() == [name]
 
 
+def job_in_handshake_with(world, name):
+    """The session is up for the job, but the greeting of the subscriber has not arrived."""
+    world.start("c")
+    reader = world.start_reader(name)
+    world.start_job()
+    links = world.scheduler.node_local[BROADCAST_DRIVER].publishing.links
+    world.cluster.eventually(lambda: world.name_of(name) in links, 2_000, step_ms=0.05)
+    assert not links[world.name_of(name)].account.has_greeted
+    return reader
+
+
+@pytest.mark.parametrize("name", ["b", "web"])
+def test_close_waits_for_a_subscriber_that_is_cut_off_during_its_handshake(world, name):
+    reader = job_in_handshake_with(world, name)
+    end_fault = world.begin_fault("cut", name)
+    world.send(1)
+    assert world.close(end_fault, after_s=4) == []
+    assert world.outcome(reader) == [1]
+
+
+@pytest.mark.parametrize(("name", "fault"), [("b", "stall"), ("b", "cut"), ("web", "cut")])
+def test_close_names_a_subscriber_that_stays_away_from_its_handshake_on(world, name, fault):
+    job_in_handshake_with(world, name)
+    world.begin_fault(fault, name)
+    world.send(1)
+    assert world.close() == [name]
+
+
+@pytest.mark.parametrize("world", ["job"], indirect=True)
+def test_close_does_not_wait_for_a_program_that_stops_during_its_handshake(world):
+    job_in_handshake_with(world, "b")
+    world.cluster.stop("b", wait=False)
+    world.send(1)
+    assert world.close() == []
+    assert world.took_s < 0.05
+
+
 def script_that_web_cannot_dial(world):
     """The hub c has named the client web, which has never published."""
     world.start_reader("web")

@@ -128,8 +128,7 @@ class BusClose:
 
     def _of_lost(self, node: str, lost: LostSession, *, is_named: bool) -> PeerFacts:
         account = lost.account
-        # A script that ends during its handshake leaves behind a session without a greeting.
-        seems_ended = account.has_died or not account.has_greeted
+        seems_ended = account.has_died or lost.was_abandoned
         has_died_here = self._peers.has_died_here(node)
         if self._peers.record(node).is_of_this_host:
             may_return = not has_died_here

@@ -224,7 +224,8 @@ class BroadcastDriver:
         return Greeting(uptime_ms, scopes, tuple(clients[:GREETED_CLIENTS_MAX]), self._wants_broadcasts)
 
     def on_down(self, node: str, reason: str) -> None:
-        self.stopping.on_down(self._links[node], reason)
+        is_abandoned = self._is_abandoned(self._links[node])
+        self.stopping.on_down(self._links[node], reason, is_abandoned=is_abandoned)
         link = self.publishing.remove_link(node)
         self.base64_senders.on_down(node)
         self.addressing.on_down(node, reason, is_leaving=self._connections.is_leaving)
@@ -241,8 +242,16 @@ class BroadcastDriver:
         self.interest.on_down(link, has_left=has_left)
         if self.addressing.inquiries is not None:
             self.addressing.inquiries.on_down(link)
-        if has_left or not link.account.has_greeted:  # a script that ends during its handshake says no goodbye
+        if has_left or is_abandoned:
             self._peers.on_ended(node)
+
+    def _is_abandoned(self, link: Link) -> bool:
+        """Return whether a session that ends now is that of a script which has stopped during its handshake.
+
+        Such a script sends neither a greeting nor a goodbye, and its session ends at once. A program that is paused or
+        cut off during its handshake sends no greeting either, but its session lasts until the silence is noticed.
+        """
+        return not link.account.has_greeted and self.now_s() - link.up_s < self._timing.suspect_ms / 1000
 
     def on_died(self, node: str, *, was_connected: bool) -> None:
         """A lost node is known to have died. Unless it ``was_connected``, its session had been lost before."""

@@ -38,6 +38,7 @@ class LostSession(NamedTuple):
     was_receiver: bool  # the peer ran one of this node's scopes
     was_unconfirmed: bool  # it had not acknowledged every broadcast
     was_lacking: bool  # the close of a Bus would have waited for it
+    was_abandoned: bool  # the peer seems to have stopped during its handshake
     subscribed: PeerTopics
 
 

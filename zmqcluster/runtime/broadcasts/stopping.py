@@ -94,7 +94,7 @@ class Stopping:
             for each in neighbours:
                 self._peers.on_named(each.name, each.endpoints)
 
-    def on_down(self, link: Link, reason: str) -> None:
+    def on_down(self, link: Link, reason: str, *, is_abandoned: bool) -> None:
         """Call this while the link still has its replays and its members of queue groups."""
         is_receiver = not self._is_bystander(link)
         self._has_met_receiver = self._has_met_receiver or is_receiver
@@ -105,7 +105,9 @@ class Stopping:
             is_marked = any(link in close.marked for close in self._publishing.closes)
             is_pending = is_marked or link.may_lack_promised or self._publishing.replays[link.node].is_pending
             is_lacking = self.is_of_bus and is_pending and self._peers.wants(link, self._owed(self._ledger.latest_s))
-            lost = LostSession(link.account, link.is_client, is_receiver, link.is_unconfirmed, is_lacking, subscribed)
+            lost = LostSession(
+                link.account, link.is_client, is_receiver, link.is_unconfirmed, is_lacking, is_abandoned, subscribed
+            )
         self._peers.on_down(link, lost, is_bus=self.is_of_bus)
 
     def _is_bystander(self, link: Link) -> bool:
