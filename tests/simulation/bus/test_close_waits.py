@@ -301,6 +301,30 @@ def test_long_close_does_not_begin_to_wait_for_a_late_subscription(world, is_new
     assert [each.read() for each in readers] == [[1], [1]]
 
 
+@pytest.mark.parametrize(("busy_s", "unreached"), [(1, []), (12, ["b"])])
+def test_close_waits_for_a_replay_that_is_asked_for_just_before_the_goodbye(world, monkeypatch, busy_s, unreached):
+    """The node stops its other parts between the end of the wait and the goodbye."""
+    running_job(world, topic="other")
+    world.send(1)
+    replays = world.scheduler.node_local[BROADCAST_DRIVER].publishing.replays[world.name_of("b")]
+    leave = world.stopping.leave
+
+    async def leave_when_asked():
+        await wait_until(lambda: replays.is_pending, None)
+        await leave()
+
+    def subscribe_while_busy():
+        subscription = world.buses["b"].subscribe("t", past_s=60)
+        world.cluster.run_on("b", lambda: zc.spawn(subscription.__aenter__))
+        world.cluster.eventually(lambda: replays.is_pending, 2_000, step_ms=0.1)
+        world.cluster.block("b")
+        world.meet(busy_s)
+        world.cluster.resume("b")
+
+    monkeypatch.setattr(world.stopping, "leave", leave_when_asked)
+    assert world.close(subscribe_while_busy, after_s=0.1) == unreached
+
+
 def test_hub_gets_its_goodbye_at_the_deadline_although_a_relayed_program_is_busy(world):
     reader = world.start_reader()
     world.start("web")

@@ -42,6 +42,7 @@ class BusClose:
     ) -> None:
         self.admits_peers = True
         self.has_given_up = False
+        self._is_settled = False  # the last review found nobody to wait for
         self.marked: set[Link] = set()  # these have yet to answer a mark
         self.began_s = self._reviewed_s = peers.publishing.now_s()
         self._peers = peers
@@ -69,12 +70,19 @@ class BusClose:
         self._waited_s += step_s
         self._reviewed_s = now_s
         self._acked_bytes = acked_bytes
+        self._is_settled = not waiting
         self._admitted = {*waiting, *self._admitted.difference(links)}
         patience_s = max(PATIENCE_S, self._timing.setup_ms / 1000)
         if self.admits_peers and self._waited_s >= patience_s:  # a new hub gets as long to name the other peers
             self.admits_peers = any(link.up_s > now_s - patience_s for link in self._peers.hubs())
         self.has_given_up = self._stalled_s >= (STALL_S if self._is_interrupted() else patience_s)
         return [] if self.has_given_up else sorted(waiting)
+
+    async def resume(self, time_left_s: Callable[[], float]) -> None:
+        """Wait for the peers that have begun to lack a message since the wait ended, as with a new subscription."""
+        if self._is_settled:
+            addressing = self._peers.addressing
+            await wait_until(lambda: time_left_s() <= 0 or not (self.review() or addressing.has_unassigned), None)
 
     async def conclude(self) -> list[PeerFacts]:
         """Return the final facts. Even after the deadline, the connected peers get one round trip."""

@@ -231,6 +231,8 @@ class Stopping:
             await self._connections.leave()
             return
         self.begin()
+        if self._bus is not None and self._last_close is not None:
+            await self._last_close.resume(self._bus.time_left_s)  # the node's other parts have stopped meanwhile
         self._publishing.stop_reviews()
         for link in list(self._links.values()):
             link.close_gaps(at_once=True)  # the goodbye must not pass the report
