@@ -30,7 +30,7 @@ from weakref import ref
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
-from zmqcluster.support.system.descriptors import open_files, replace_by_null
+from zmqcluster.support.system.descriptors import replace_by_null
 from zmqcluster.support.system.fork_count import fork_depth
 from zmqcluster.support.system.processes import process_status
 
@@ -42,7 +42,7 @@ __all__ = [
     "fork_lock",
     "forked_by",
     "guard_forks",
-    "inherited_files",
+    "is_forked",
     "notice_bypass",
     "on_fork",
     "precede_other_hooks",
@@ -83,7 +83,6 @@ _resets: list[Callable[[], object]] = []
 _postponed: list[Callable[[], object]] = []
 _known_depth = fork_depth()
 _forked_by = ""
-_inherited_files: dict[int, tuple[int, int]] | None = None
 _is_unusable = False
 
 
@@ -126,16 +125,17 @@ def forked_by() -> str:
     return _forked_by
 
 
-def inherited_files() -> dict[int, tuple[int, int]]:
-    """Return the device and inode of each file, by descriptor, to which a SQLite connection may have been inherited.
+def is_forked() -> bool:
+    """Return whether this process is a forked child.
 
-    After a fork that the hooks have not seen, these are all open files if the system reports that fork.
+    A child may import zmqcluster after the fork. Then only Linux, or multiprocessing, knows that it is one.
     """
-    notice_bypass()
-    if _inherited_files is not None:
-        return _inherited_files
-    status = process_status()
-    return open_files() if status is not None and status.is_forked else {}
+    if fork_depth():
+        return True
+    if status := process_status():
+        return status.is_forked
+    module = sys.modules.get("multiprocessing.process")
+    return module is not None and module.parent_process() is not None
 
 
 def check_fork() -> None:
@@ -147,11 +147,10 @@ def check_fork() -> None:
 
 def notice_bypass() -> None:
     """After such a fork, forget the parent's nodes, so that nothing waits for them. No node can start any more."""
-    global _known_depth, _is_unusable, _inherited_files
+    global _known_depth, _is_unusable
     if _known_depth != fork_depth() and threading.get_ident() not in _entered:
         _is_unusable = _is_unusable or bool(_callbacks)
         _known_depth = fork_depth()
-        _inherited_files = None
         if _is_unusable:
             _forget_parent()
 
@@ -179,13 +178,7 @@ def _after_fork_in_child() -> None:
     _known_depth = fork_depth()
     caller = sys._getframe().f_back
     _forked_by = "" if caller is None else caller.f_code.co_qualname
-    after_resets(_note_inherited_files)  # the resets close the store's own descriptors
     _call_all([_leave_guards, _entered.clear, _forget_parent])
-
-
-def _note_inherited_files() -> None:
-    global _inherited_files
-    _inherited_files = open_files() if "_sqlite3" in sys.modules else {}
 
 
 def _forget_parent() -> None:

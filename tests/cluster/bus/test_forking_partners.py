@@ -24,6 +24,7 @@ time.sleep(0.5)  # uWSGI's fork hangs if the node's thread has the GIL, which it
 
 USES = {{"/publish": lambda: bus.publish("orders", 1), "/run": lambda: client.run(int)}}
 USES["/request"] = lambda: bus.request("nobody", timeout_s=30)
+USES["/enqueue"] = lambda: bus.enqueue("orders", 1)
 
 def application(environ, start_response):
     start_response("200 OK", [])
@@ -139,95 +140,94 @@ def on_ready(**_):
 
 
 OWN_CONNECTION = """
-    import multiprocessing, sqlite3
-    os.chdir("{folder}")
-    def connect():
-        connection = sqlite3.connect("shop.db")
-        connection.execute("PRAGMA journal_mode=WAL")
-        connection.execute("CREATE TABLE IF NOT EXISTS customers (name)")
-        return connection
-    def enqueue():
-        {in_child}
-        try:
-            with zc.Bus("f", store="shop.db") as bus:
-                print(bus.enqueue("orders", 1, id="stored"))
-        except zc.ConfigError as error:
-            print(error)
-    own = connect()
-    {in_parent}
-    child = multiprocessing.get_context("fork").Process(target=enqueue)
-    child.start()
-    child.join()
+import os, sqlite3, subprocess, sys
+
+def connect():
+    connection = sqlite3.connect("shop.db")
+    connection.executescript("PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS customers (name)")
+    connection.execute("SELECT * FROM customers").fetchall()
+    return connection
+
+def enqueue(name):
+    import zmqcluster as zc
+    try:
+        with zc.Bus("f", store="shop.db") as bus:
+            print(bus.enqueue("orders", 1, id=name), flush=True)
+    except zc.ConfigError as error:
+        print("refused" if "Close that connection before the fork" in str(error) else error, flush=True)
+
+def close_in_parent():
+    os.write(to_parent, b".")
+    os.read(from_parent, 1)
+
+def open_in_other_program():
+    code = "import os, sqlite3; c = sqlite3.connect('shop.db'); c.execute('CREATE TABLE other (x)'); os._exit(0)"
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+(from_child, to_parent), (from_parent, to_child) = os.pipe(), os.pipe()
+own = connect()
+{in_parent}
+if os.fork():
+    os.close(to_parent)
+    os.read(from_child, 1)
+    own.close()
+    os.write(to_child, b".")
+    sys.exit(os.wait()[1] != 0)
+{in_child}
+os._exit(0)
 """
-
-
-@pytest.mark.parametrize("in_parent", ["pass", "zc.Bus('f', store='shop.db').enqueue('orders', 0)"])
-def test_child_that_inherits_the_programs_connection_to_the_store_is_refused(start, tmp_path, in_parent):
-    printed, _ = start(OWN_CONNECTION.format(folder=tmp_path, in_parent=in_parent, in_child="pass")).communicate()
-    assert "Close that connection before the fork" in printed
+IMPORTS = "import zmqcluster"
 
 
 @pytest.mark.parametrize(
-    ("in_parent", "in_child"),
+    ("in_parent", "in_child", "outcomes"),
     [
-        ("own.close()", "again = connect()"),
-        ("pass", "own.close()"),
-        pytest.param("pass", "own.close(); again = connect()", marks=needs_proc),
+        pytest.param("enqueue('a')", "enqueue('b')", "a b", id="parent stays connected"),
+        pytest.param(IMPORTS, "close_in_parent(); enqueue('a')", "refused", id="log deleted"),
+        pytest.param(IMPORTS, "close_in_parent(); open_in_other_program(); enqueue('a')", "refused", id="log replaced"),
+        pytest.param(
+            IMPORTS,
+            "enqueue('a'); close_in_parent(); open_in_other_program(); enqueue('b')",
+            "a refused",
+            id="log replaced between two uses",
+        ),
+        pytest.param(
+            "import zmqcluster as zc",
+            "bus = zc.Bus('f', store='shop.db'); bus.enqueue('orders', 0); close_in_parent(); enqueue('a')",
+            "a",
+            id="child keeps the log",
+        ),
+        pytest.param(IMPORTS, "close_in_parent(); own.close(); own = connect(); enqueue('a')", "a", id="reconnected"),
+        pytest.param(
+            "",
+            "close_in_parent(); open_in_other_program(); enqueue('a')",
+            "refused",
+            marks=needs_proc,
+            id="imported after the fork",
+        ),
     ],
 )
-def test_child_without_an_inherited_connection_uses_the_store(start, tmp_path, in_parent, in_child):
-    printed, logged = start(
-        OWN_CONNECTION.format(folder=tmp_path, in_parent=in_parent, in_child=in_child)
-    ).communicate()
-    assert printed == "stored\n", logged
-
-
-@pytest.mark.parametrize(("before_fork", "outcome"), [("own.close()", "stored"), ("pass", "Close that connection")])
-@needs_proc
-def test_child_that_imports_zmqcluster_after_the_fork(tmp_path, before_fork, outcome):
-    source = f"""
-import os, sqlite3
-own = sqlite3.connect("shop.db")
-own.executescript("PRAGMA journal_mode=WAL; CREATE TABLE customers (name)")
-{before_fork}
-if os.fork():
-    os._exit(os.wait()[1] != 0)
-unused = sqlite3.connect("shop.db")
-import zmqcluster as zc
-for store in ("new.db", "shop.db"):
-    with zc.Bus("f", store=store) as bus:
-        print(store, bus.enqueue("orders", 1, id="stored"), flush=True)
-"""
+def test_child_with_the_programs_connection_is_refused_only_if_the_log_is_gone(tmp_path, in_parent, in_child, outcomes):
+    source = OWN_CONNECTION.format(in_parent=in_parent, in_child=in_child)
     variables = os.environ | {"HOME": str(tmp_path), "ZMQCLUSTER_RUN_DIR": str(tmp_path / "run")}
     ran = subprocess.run([sys.executable, "-c", source], cwd=tmp_path, env=variables, capture_output=True, text=True)
-    assert outcome in ran.stdout.removeprefix("new.db stored") + ran.stderr
-    assert ran.stdout.startswith("new.db stored")
+    assert ran.stdout.split() == outcomes.split(), ran.stderr
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        for name in set(outcomes.split()) - {"refused"}:
+            assert database.execute("SELECT id FROM zmqcluster_messages WHERE id = ?", [name]).fetchall() == [(name,)]
 
 
-@needs_proc
-def test_connections_of_other_threads_do_not_look_inherited(tmp_path):
-    """As in a threaded worker of gunicorn, where Django connects to the store's file for each request."""
-    source = """
-import os, pathlib, sqlite3
-if os.fork():
-    os._exit(os.wait()[1] != 0)
-from zmqcluster.stores.sqlite import inherited
-own = sqlite3.connect("shop.db")
-own.executescript("PRAGMA journal_mode=WAL; CREATE TABLE customers (name); SELECT * FROM customers")
-may_be_mapped = inherited.may_be_mapped
-inherited.may_be_mapped = lambda path: (may_be_mapped(path), own.close())[0]  # the request ends during the check
-inherited.check_not_inherited(pathlib.Path("shop.db"))
+def test_preloaded_worker_of_gunicorn_uses_the_file_that_django_has_queried(tmp_path):
+    pytest.importorskip("gunicorn")
+    pytest.importorskip("django")
+    at_import = """
+import django.conf, django.db
+django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}})
+django.db.connection.cursor().execute("PRAGMA journal_mode=WAL").execute("CREATE TABLE customers (name)")
+bus = zc.Bus("f", store="shop.db")
 """
-    subprocess.run([sys.executable, "-c", source], cwd=tmp_path, check=True)
-
-
-def test_descriptor_that_the_store_kept_open_does_not_look_inherited_without_proc(start, tmp_path):
-    in_parent = """own.close(); bus = zc.Bus("f", store="shop.db"); bus.enqueue("orders", 0)
-    from zmqcluster.stores.sqlite import inherited
-    inherited.may_be_mapped, inherited.has_posix_lock = lambda _: True, lambda _: False"""
-    in_child = "new = [connect() for _ in range(50)]"  # these reuse the numbers of all closed descriptors
-    source = OWN_CONNECTION.format(folder=tmp_path, in_parent=in_parent, in_child=in_child)
-    with closing(sqlite3.connect(tmp_path / "shop.db")) as other:  # this keeps the write-ahead log in existence
-        other.executescript("PRAGMA journal_mode=WAL; CREATE TABLE customers (name); SELECT * FROM customers")
-        printed, logged = start(source).communicate()
-    assert printed == "stored\n", logged
+    with web_server(tmp_path, at_import, "-m", "gunicorn", "--preload", "--bind=fd://{fd}", "app") as get:
+        assert get("/enqueue") == "done"
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        assert database.execute("SELECT count(*) FROM zmqcluster_messages").fetchall() == [(1,)]

@@ -33,15 +33,13 @@ from functools import cache, partial
 from typing import Any, NoReturn
 
 from zmqcluster.integrations.django.private_names import is_live_server
-from zmqcluster.support.forks import reset_in_child
-from zmqcluster.support.system.processes import process_status
+from zmqcluster.support.forks import is_forked, reset_in_child
 from zmqcluster.support.system.threads import Thread
 
 __all__ = ["call_at_child_exit", "deferred_sigterm"]
 
 log = logging.getLogger("zmqcluster.node")
 
-IMPORTED_BY = os.getpid()
 WAKE_INTERVAL_S = 0.5
 WAKES_COUNT = 10  # each may be missed like the SIGTERM
 NO_HANDLER = (
@@ -57,7 +55,7 @@ _has_deferred_sigterm = False
 def call_at_child_exit(callback: Callable[[], None]) -> None:
     """If this process is a child, have it call ``callback`` before it ends. The callback must be idempotent."""
     is_daemonic = getattr(_process_object(), "daemon", False) or is_live_server()
-    if callback in _callbacks or not (is_daemonic or _is_forked()):
+    if callback in _callbacks or not (is_daemonic or is_forked()):
         return
     _callbacks.append(callback)
     if getattr(os._exit, "func", None) is not _exit:
@@ -121,16 +119,6 @@ def _process_object() -> Any:
     """Return this process as multiprocessing knows it; None if the program does not use that."""
     module = sys.modules.get("multiprocessing.process")
     return module and module.current_process()
-
-
-def _is_forked() -> bool:
-    """A child may import this module after the fork. Then only Linux, or multiprocessing, knows that it is one."""
-    if os.getpid() != IMPORTED_BY:
-        return True
-    if status := process_status():
-        return status.is_forked
-    module = sys.modules.get("multiprocessing.process")
-    return module is not None and module.parent_process() is not None
 
 
 def _is_main_thread() -> bool:

@@ -21,7 +21,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.inherited import check_not_inherited
+from zmqcluster.stores.sqlite.inherited import check_index
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, read_index
@@ -267,7 +267,6 @@ class SqliteFile:
 
     def _connect(self) -> None:
         create_privately(self._path, self._lock.mode())
-        check_not_inherited(self._path)
         database = sqlite3.connect(
             self._path,
             isolation_level=None,
@@ -283,6 +282,7 @@ class SqliteFile:
             database.execute("PRAGMA wal_autocheckpoint=0")
             database.execute(f"PRAGMA journal_size_limit={LOG_BYTES_MAX}")
             database.execute("SELECT count(*) FROM sqlite_master").fetchall()  # which opens the log
+            check_index(self._path, was_usable=self.was_usable)
             self._pin = Pin(self._path)
         except BaseException:
             database.close()
@@ -294,6 +294,7 @@ class SqliteFile:
         self._status = None
         try:
             self._pin.take()
+            check_index(self._path, was_usable=self.was_usable)  # until now, the index could still be deleted
         except BaseException:
             self._disconnect()
             raise

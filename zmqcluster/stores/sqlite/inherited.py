@@ -1,9 +1,13 @@
-"""Refuses a store to which a forked child has inherited one of the program's own SQLite connections.
+"""Refuses a store if a SQLite connection that a forked child has inherited would make the child corrupt the file.
 
-SQLite shares its locks and the index of the write-ahead log among all connections of a process. A child inherits that
-bookkeeping, but not the locks themselves. Even a new connection of the child would then corrupt the file or lose
-commits. A fork closes the store's connections first (see forks.py), but it cannot close those of the program.
+A fork closes the store's connections first (see forks.py), but it cannot close those of the program. All connections of
+a process to one file share the index of the write-ahead log (the file ``-shm``), and the locks that keep other
+processes from deleting that index. A child inherits the index but not the locks, and SQLite does not take them again.
 Source: https://sqlite.org/howtocorrupt.html#_carrying_an_open_database_connection_across_a_fork_
+
+While the store is connected, its pin replaces those locks (see pin.py). So the child is safe unless the index was
+deleted before it connects, which happens when all other processes have closed the file. The child would then write to
+the new log by the old index.
 """
 
 from __future__ import annotations
@@ -12,36 +16,32 @@ import os
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.pin import FileId, beside
-from zmqcluster.support.forks import inherited_files
-from zmqcluster.support.system.descriptors import open_files
-from zmqcluster.support.system.file_identity import file_id
-from zmqcluster.support.system.files import has_posix_lock, may_be_mapped
+from zmqcluster.stores.sqlite.pin import beside
+from zmqcluster.support.forks import is_forked
+from zmqcluster.support.system.descriptors import is_open_for_writing
 
-__all__ = ["check_not_inherited"]
+__all__ = ["check_index"]
 
 INHERITED = (
-    "store={!r}: this process was forked while the program had its own SQLite connection to that file, and using the "
-    "file here could corrupt it. Close that connection before the fork (in Django: connections.close_all()), start "
-    "the child with the method 'spawn' or with uWSGI's --lazy-apps, or give the store a file of its own"
+    "store={!r}: this process has a SQLite connection to that file whose log has since been deleted, so using the file "
+    "here could corrupt it. This happens if the program had its own connection when it forked. Close that connection "
+    "before the fork (in Django: connections.close_all()), start the child with the method 'spawn' or with uWSGI's "
+    "--lazy-apps, or give the store a file of its own"
 )
-LOOKS_COUNT = 20  # a connection that another thread closes during one look seems to be inherited
-
-_checked: set[tuple[int, FileId]] = set()  # by process. Later descriptors of these files may be the store's own
 
 
-def check_not_inherited(path: Path) -> None:
-    """Call this before each connection to ``path``, when that file exists. Raises ConfigError."""
-    wanted = file_id(path)
-    if wanted is None or (os.getpid(), wanted) in _checked:
-        return
-    inherited = {fd for fd, found in inherited_files().items() if found == wanted}
-    if inherited and all(_seems_inherited(path, wanted, inherited) for _ in range(LOOKS_COUNT)):
-        raise ConfigError(INHERITED.format(str(path)))
-    _checked.add((os.getpid(), wanted))
+def check_index(path: Path, *, was_usable: bool) -> None:
+    """Raise ConfigError if the new connection of a forked child does not use the index that is beside ``path``.
+
+    If the store ``was_usable``, raise OSError, because a retry succeeds once the outdated connection is closed.
+    """
+    if is_forked() and not _uses(beside(path, "-shm")):
+        raise (OSError if was_usable else ConfigError)(INHERITED.format(str(path)))
 
 
-def _seems_inherited(path: Path, wanted: FileId, inherited: set[int]) -> bool:
-    """A connection that uses the log has mapped its index. Unless it is inherited, it also has a lock on the file."""
-    current = {fd for fd, found in open_files().items() if found == wanted}  # the child may have closed it
-    return bool(inherited & current) and may_be_mapped(beside(path, "-shm")) and not any(map(has_posix_lock, current))
+def _uses(index: Path) -> bool:
+    """SQLite opens the index for writing if it may, and a pin never does."""
+    try:
+        return is_open_for_writing(index) or not os.access(index, os.W_OK)
+    except FileNotFoundError:
+        return False

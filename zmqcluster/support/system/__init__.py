@@ -12,8 +12,6 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
     descriptors.py  ``/dev/fd``; without it every descriptor is polled.
                     epoll, which only has to be emptied in a forked child where it exists
     files.py        locks of open file descriptions; without them SQLite's locks are taken again and again.
-                    ``/proc/self/fdinfo`` and ``maps``; without them a forked child is refused a SQLite store
-                    even if its inherited connection was unused, or has been reopened.
                     The table of mounts; without it a network file system is not refused.
                     ``/dev/shm`` and ``/run/user``; without them nodes meet in ``/tmp``
     sockets.py      Linux's options of TCP; without them retransmissions back off, handshakes are not limited, and

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import resource
 import select
@@ -9,14 +10,15 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from glob import glob
+from pathlib import Path
 
 __all__ = [
     "PEER_HAS_CLOSED",
     "empty_selectors",
     "highest_fd_limit",
     "inheritable_selectors",
+    "is_open_for_writing",
     "open_fds",
-    "open_files",
     "replace_by_null",
 ]
 
@@ -40,14 +42,14 @@ def open_fds() -> list[int]:
         return [fd for fd in range(soft) if fd not in closed]
 
 
-def open_files() -> dict[int, tuple[int, int]]:
-    """Return the device and inode of each open descriptor."""
-    found: dict[int, tuple[int, int]] = {}
-    for fd in open_fds():
+def is_open_for_writing(path: Path) -> bool:
+    """Return whether this process has a descriptor for reading and writing the file that is now at ``path``."""
+    wanted = path.stat()
+    for fd in reversed(open_fds()):  # the latest first
         with suppress(OSError):  # it was closed meanwhile
-            status = os.fstat(fd)
-            found[fd] = status.st_dev, status.st_ino
-    return found
+            if os.path.samestat(os.fstat(fd), wanted) and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_RDWR:
+                return True
+    return False
 
 
 def replace_by_null(fds: list[int]) -> None:

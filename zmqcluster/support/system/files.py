@@ -16,8 +16,6 @@ __all__ = [
     "exclusive_lock_holder",
     "file_system",
     "flush_to_disk",
-    "has_posix_lock",
-    "may_be_mapped",
     "set_lasting_lock",
 ]
 
@@ -30,14 +28,6 @@ F_OFD_SETLK = 37  # a Python that was built with old headers lacks the name
 LINUX_LOCK = struct.Struct("hhqqi4x")  # struct flock
 
 
-def has_posix_lock(fd: int) -> bool:
-    """Return whether this process is known to hold a POSIX lock through ``fd``. Only Linux tells."""
-    try:
-        return b" POSIX " in Path(f"/proc/self/fdinfo/{fd}").read_bytes()
-    except OSError:
-        return False
-
-
 def exclusive_lock_holder(path: Path) -> int | None:
     """Return the process with an exclusive lock on that file; None if it is unknown, as in another container."""
     with contextlib.suppress(OSError):
@@ -48,14 +38,6 @@ def exclusive_lock_holder(path: Path) -> int | None:
                 case [_, _, _, "WRITE", pid, file, _, _] if file == wanted and int(pid) > 0:
                     return int(pid)
     return None
-
-
-def may_be_mapped(path: Path) -> bool:
-    """Return False if this process is known not to map that file, or a deleted one of that name. Only Linux tells."""
-    try:
-        return os.fsencode(path) in Path("/proc/self/maps").read_bytes()
-    except OSError:
-        return True
 
 
 def set_lasting_lock(fd: int, kind: int, start: int, length: int) -> None:
