@@ -16,12 +16,12 @@ import sqlite3
 import stat
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakSet
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.inherited import check_index
+from zmqcluster.stores.sqlite.inherited import check_index, may_come_from_index
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, read_index
@@ -282,10 +282,11 @@ class SqliteFile:
             database.execute("PRAGMA wal_autocheckpoint=0")
             database.execute(f"PRAGMA journal_size_limit={LOG_BYTES_MAX}")
             database.execute("SELECT count(*) FROM sqlite_master").fetchall()  # which opens the log
-            check_index(self._path, was_usable=self.was_usable)
             self._pin = Pin(self._path)
-        except BaseException:
-            database.close()
+        except BaseException as error:
+            with closing(database):
+                if may_come_from_index(error):
+                    check_index(self._path, was_usable=self.was_usable)
             raise
         self._database, self._is_open = database, True
         self._is_suspended = False

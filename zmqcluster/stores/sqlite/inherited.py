@@ -8,11 +8,14 @@ Source: https://sqlite.org/howtocorrupt.html#_carrying_an_open_database_connecti
 While the store is connected, its pin replaces those locks (see pin.py). So the child is safe unless the index was
 deleted before it connects, which happens when all other processes have closed the file. The child would then write to
 the new log by the old index.
+
+Limit: a transaction that was open at the fork is not detected. docs/operation/nodes.md describes its effects.
 """
 
 from __future__ import annotations
 
 import os
+import sqlite3
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
@@ -20,7 +23,7 @@ from zmqcluster.stores.sqlite.pin import beside
 from zmqcluster.support.forks import is_forked
 from zmqcluster.support.system.descriptors import is_open_for_writing
 
-__all__ = ["check_index"]
+__all__ = ["check_index", "may_come_from_index"]
 
 INHERITED = (
     "store={!r}: this process has a SQLite connection to that file whose log has since been deleted, so using the file "
@@ -37,6 +40,11 @@ def check_index(path: Path, *, was_usable: bool) -> None:
     """
     if is_forked() and not _uses(beside(path, "-shm")):
         raise (OSError if was_usable else ConfigError)(INHERITED.format(str(path)))
+
+
+def may_come_from_index(error: BaseException) -> bool:
+    """Return whether a deleted index may have made a new connection fail. It can make a sound file look corrupted."""
+    return isinstance(error, FileNotFoundError) or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT
 
 
 def _uses(index: Path) -> bool:
