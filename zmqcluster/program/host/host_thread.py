@@ -124,7 +124,7 @@ def _warn_in_uwsgi_master() -> None:
     if uwsgi is None or not hasattr(uwsgi, "masterpid"):  # a module of the program may have that name
         return
     will_fork = uwsgi.worker_id() == 0 and (uwsgi.masterpid() or uwsgi.numproc > 1)
-    if will_fork and not any(option.endswith("fork-hooks") for option in uwsgi.opt):
+    if will_fork and not any(option.endswith(("fork-hooks", "osafterfork")) for option in uwsgi.opt):
         log.warning(UWSGI_MASTER)
 
 
