@@ -26,7 +26,6 @@ from math import inf
 from secrets import token_hex
 from time import monotonic, time
 from typing import Any, NoReturn, Unpack
-from weakref import WeakSet
 
 from channels.exceptions import ChannelFull, MessageTooLarge  # type: ignore[import-untyped]  # it ships no types
 from channels.layers import BaseChannelLayer  # type: ignore[import-untyped]
@@ -136,7 +135,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         self.bus = AsyncBus(scope, **settings)
         use_across_loops(self.bus)
         self._reset()
-        _layers.add(self)
+        reset_in_child(self._reset)
 
     def _reset(self) -> None:
         self._id = f"layer-{token_hex(8)}!"
@@ -545,12 +544,3 @@ def _encode(message: dict[str, Any]) -> bytes:
 
 def _refuse_value(value: object) -> NoReturn:
     raise TypeError(f"a channel layer cannot send this {type(value).__name__}: convert it, for example to a str")
-
-
-def _after_fork() -> None:
-    for layer in _layers:
-        layer._reset()
-
-
-_layers: WeakSet[ChannelLayer] = WeakSet()
-reset_in_child(_after_fork)

@@ -100,6 +100,7 @@ class Background:
         self._running_node = partial(running_with, self._given, tree, arguments, shutdown_s)
         self._shutdown_s = shutdown_s
         self._reset()
+        reset_in_child(self._reset)
         BACKGROUNDS.add(self)
         LAZY_NODES.append(self)
         HOST.expect_use(before_earlier_hooks=True)  # those may close what the tree uses
@@ -509,12 +510,3 @@ async def _called_on(loop: asyncio.AbstractEventLoop, function: Callable[[], Any
         return await asyncio.shield(task)  # any other caller is still cancelled then
     finally:
         task.cancel()
-
-
-def _after_fork() -> None:
-    for each in BACKGROUNDS:
-        if isinstance(each, Background):
-            each._reset()
-
-
-reset_in_child(_after_fork)

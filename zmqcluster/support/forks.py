@@ -7,11 +7,12 @@ through these steps:
 2. After the fork, both processes leave the guards in reverse order.
 3. The child closes the descriptors of ``close_on_fork``.
 4. The child calls the callbacks of ``on_fork``, which release what the parent's running nodes own.
-5. The child calls the functions of ``reset_in_child``, which make each module forget the parent's nodes.
+5. The child calls the functions of ``reset_in_child``, which make each module and object forget the parent's nodes.
 
 A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
 state without its threads, and would lose messages silently. ``check_fork`` raises an error there. It compares
 two counters, so it is cheap enough for every call; the compiled outbox of a Bus makes the same comparison.
+program/host/host_thread.py also warns in uWSGI's master, because such a child may hang before it can raise the error.
 
 Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
 """
@@ -25,8 +26,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
 from enum import IntEnum
 from functools import cache, partial
+from types import MethodType
 from typing import Protocol
-from weakref import ref
+from weakref import WeakMethod, ref
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
@@ -36,11 +38,10 @@ from zmqcluster.support.system.processes import process_status
 
 __all__ = [
     "ForkStage",
-    "after_resets",
+    "call_in_gunicorn_worker",
     "check_fork",
     "close_on_fork",
     "fork_lock",
-    "forked_by",
     "guard_forks",
     "is_forked",
     "notice_bypass",
@@ -79,10 +80,9 @@ _guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkSt
 _entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking
 _holders: set[ref[HasDescriptor]] = set()
 _callbacks: dict[object, Callable[[], object]] = {}
-_resets: list[Callable[[], object]] = []
-_postponed: list[Callable[[], object]] = []
+_resets: dict[object, Callable[[], Callable[[], object] | None]] = {}  # references to the functions
+_gunicorn_steps: list[Callable[[], object]] = []
 _known_depth = fork_depth()
-_forked_by = ""
 _is_unusable = False
 
 
@@ -111,18 +111,17 @@ def on_fork(callback: Callable[[], object]) -> Callable[[], object]:
 
 
 def reset_in_child(reset: Callable[[], object]) -> None:
-    """Call ``reset`` in every forked child, and in its children. That of the compiled core runs first."""
-    _resets.append(reset)
+    """Call ``reset`` in every forked child, and in its children. That of the compiled core runs first.
+
+    A method is called only while its object exists, so an object can register itself when it is created.
+    """
+    key = object()
+    _resets[key] = WeakMethod(reset, partial(_resets.pop, key)) if isinstance(reset, MethodType) else lambda: reset
 
 
-def after_resets(step: Callable[[], object]) -> None:
-    """In a reset: postpone a step that runs the program's code, such as logging, until all modules are reset."""
-    _postponed.append(step)
-
-
-def forked_by() -> str:
-    """Return the qualified name of the function that forked this process, or "" if that is unknown."""
-    return _forked_by
+def call_in_gunicorn_worker(step: Callable[[], object]) -> None:
+    """In a reset: if the child is a worker of gunicorn, call ``step`` after all resets. So ``step`` may log."""
+    _gunicorn_steps.append(step)
 
 
 def is_forked() -> bool:
@@ -174,22 +173,21 @@ def _leave_guards() -> None:
 
 
 def _after_fork_in_child() -> None:
-    global _known_depth, _forked_by
+    global _known_depth, _is_unusable
     _known_depth = fork_depth()
-    caller = sys._getframe().f_back
-    _forked_by = "" if caller is None else caller.f_code.co_qualname
+    _is_unusable = False  # even a worker of uWSGI can have a working child
     _call_all([_leave_guards, _entered.clear, _forget_parent])
+    caller = sys._getframe().f_back
+    if caller is not None and caller.f_code.co_qualname == "Arbiter.spawn_worker":
+        _call_all(_gunicorn_steps)
+    _gunicorn_steps.clear()
 
 
 def _forget_parent() -> None:
-    steps = [_close_holders, *_callbacks.values(), *_resets]  # holders first: a callback lowers the descriptor limit
+    resets = [reset for reference in _resets.copy().values() if (reset := reference())]
+    steps = [_close_holders, *_callbacks.values(), *resets]  # holders first: a callback lowers the descriptor limit
     _callbacks.clear()
-    _call_all([*steps, _run_postponed])
-
-
-def _run_postponed() -> None:
-    while _postponed:
-        _postponed.pop(0)()
+    _call_all(steps)
 
 
 def _close_holders() -> None:

@@ -16,7 +16,7 @@ from tests.support.platforms import needs_proc
 pytestmark = pytest.mark.cluster
 
 APP = """
-import os, time, zmqcluster as zc
+import multiprocessing, os, time, zmqcluster as zc
 bus = zc.Bus("f")
 client = zc.client()
 {at_import}
@@ -25,6 +25,14 @@ time.sleep(0.5)  # uWSGI's fork hangs if the node's thread has the GIL, which it
 USES = {{"/publish": lambda: bus.publish("orders", 1), "/run": lambda: client.run(int)}}
 USES["/request"] = lambda: bus.request("nobody", timeout_s=30)
 USES["/enqueue"] = lambda: bus.enqueue("orders", 1)
+
+def publish_in_child():
+    child = multiprocessing.get_context("fork").Process(target=USES["/publish"])
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+
+USES["/child"] = publish_in_child
 
 def application(environ, start_response):
     start_response("200 OK", [])
@@ -94,10 +102,11 @@ def test_preloaded_worker_of_uwsgi_refuses_each_use(tmp_path, first):
     [
         (PUBLISHES, ["--lazy-apps"]),
         (PUBLISHES, ["--py-call-uwsgi-fork-hooks"]),
+        (PUBLISHES, ["--py-call-osafterfork"]),
         ("", []),
         ("with zc.Bus('f') as other: other.publish('log', 1)", []),
     ],
-    ids=["lazy", "hooks", "unused", "closed"],
+    ids=["lazy", "hooks", "hooks in the child", "unused", "closed"],
 )
 def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import, options):
     reader = start(READER)
@@ -105,6 +114,14 @@ def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import,
         assert get("/publish") == "done"
         assert reader.stdout.readline() == "1\n"
     assert ("uWSGI's master" in (tmp_path / "log").read_text()) == at_import.startswith("with")
+
+
+def test_child_of_a_refused_worker_of_uwsgi_publishes(start, tmp_path):
+    reader = start(READER)
+    with uwsgi(tmp_path, PUBLISHES) as get:
+        assert get("/child") == "done"
+        assert reader.stdout.readline() == "1\n"
+        assert "--lazy-apps" in get("/publish")
 
 
 def test_preloaded_worker_of_gunicorn_publishes(start, tmp_path):
@@ -160,8 +177,8 @@ def close_in_parent():
     os.write(to_parent, b".")
     os.read(from_parent, 1)
 
-def open_in_other_program():
-    code = "import os, sqlite3; c = sqlite3.connect('shop.db'); c.execute('CREATE TABLE other (x)'); os._exit(0)"
+def open_in_other_program(then="os._exit(0)"):
+    code = "import os, sqlite3; c = sqlite3.connect('shop.db'); c.execute('CREATE TABLE other (x)'); " + then
     subprocess.run([sys.executable, "-c", code], check=True)
 
 (from_child, to_parent), (from_parent, to_child) = os.pipe(), os.pipe()
@@ -185,6 +202,12 @@ IMPORTS = "import zmqcluster"
         pytest.param("enqueue('a')", "enqueue('b')", "a b", id="parent stays connected"),
         pytest.param(IMPORTS, "close_in_parent(); enqueue('a')", "refused", id="log deleted"),
         pytest.param(IMPORTS, "close_in_parent(); open_in_other_program(); enqueue('a')", "refused", id="log replaced"),
+        pytest.param(
+            IMPORTS,
+            "close_in_parent(); open_in_other_program(then='c.close()'); enqueue('a')",
+            "refused",
+            id="file has grown, and looks corrupted",
+        ),
         pytest.param(
             IMPORTS,
             "enqueue('a'); close_in_parent(); open_in_other_program(); enqueue('b')",

@@ -24,11 +24,25 @@ def guard(stage):
 
 for stage in reversed(forks.ForkStage):
     forks.guard_forks(stage, partial(guard, stage))
-forks.reset_in_child(lambda: forks.after_resets(lambda: events.append("after")))
-forks.reset_in_child(lambda: events.append("reset"))
+
+class Arbiter:
+    def __init__(self, name):
+        self.name = name
+        forks.reset_in_child(self.reset)
+
+    def reset(self):
+        forks.call_in_gunicorn_worker(lambda: events.append("after"))
+        events.append(self.name)
+
+    def spawn_worker(self):
+        return os.fork()
+
+Arbiter("collected")
+arbiter = Arbiter("object")
+forks.reset_in_child(lambda: events.append("module"))
 forks.on_fork(lambda: events.append("node"))
 forks.precede_other_hooks()
-if os.fork():
+if arbiter.spawn_worker():
     os.wait()
 forks.check_fork()
 print(*events, flush=True)
@@ -38,7 +52,7 @@ print(*events, flush=True)
 def test_guards_run_once_in_the_written_order_even_if_one_fails():
     result = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     guards = "1 3 4 5 -5 -4 -3 -1"
-    assert result.stdout.splitlines() == [f"{guards} node reset after", guards]
+    assert result.stdout.splitlines() == [f"{guards} node object module after", guards]
     assert "planted" in result.stderr
 
 

@@ -21,7 +21,7 @@ from contextlib import asynccontextmanager
 from copy import copy
 from functools import partial
 from typing import NoReturn
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary
 
 from zmqcluster.bus.awaits import require_asyncio, shield_if_cancelled
 from zmqcluster.bus.checks import check_history_bytes, check_scope, checked_timeout
@@ -35,7 +35,7 @@ from zmqcluster.program.host.host_thread import check_not_finalizing
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.support.forks import after_resets, check_fork, forked_by, reset_in_child
+from zmqcluster.support.forks import call_in_gunicorn_worker, check_fork, reset_in_child
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Lifetime"]
@@ -138,7 +138,7 @@ class Lifetime(BusUsage):
         self._history_bytes = history_bytes
         self._is_tool = False
         self._lock = threading.RLock()
-        _lifetimes.add(self)
+        reset_in_child(self._forget_parent)
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """The program has dropped its Bus, and each subscription, request and stream of it."""
@@ -383,27 +383,13 @@ class Lifetime(BusUsage):
         if unreached and may_raise:
             raise NoConnectionError(", ".join(unreached), "the bus has ended before its messages were confirmed")
 
-    def after_fork(self) -> None:
+    def _forget_parent(self) -> None:
+        # Only a web worker is expected to take over from its parent. The children of a Pool, even a worker's, are not.
+        if self.current is not None and self.current.is_open and (names := self.current.endpoint.function_names()):
+            call_in_gunicorn_worker(partial(log.warning, PRELOADED, self.scope, ", ".join(names)))
         self._lock = threading.RLock()
         for attachment in self.attachments():
             attachment.disown()
         self.current = None
         self.node = None
         self._of_servers = None
-
-
-_lifetimes: WeakSet[Lifetime] = WeakSet()
-
-
-def _after_fork() -> None:
-    inherited = [each.current.endpoint for each in _lifetimes if each.current is not None and each.current.is_open]
-    for each in _lifetimes:
-        each.after_fork()
-    # Only a web worker is expected to take over from its parent. The children of a Pool, even a worker's, are not.
-    if forked_by() == "Arbiter.spawn_worker":
-        for endpoint in inherited:
-            if names := endpoint.function_names():
-                after_resets(partial(log.warning, PRELOADED, endpoint.scope, ", ".join(names)))
-
-
-reset_in_child(_after_fork)
