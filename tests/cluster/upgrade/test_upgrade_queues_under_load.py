@@ -75,7 +75,7 @@ with zc.Bus("bank", store=STORE) as bus:
     print("ready")
     while not stopping.is_set():
         note("enqueued", bus.enqueue("payments", 1))
-        time.sleep(0.02)
+        time.sleep(0.04)
 """
 CREATES_QUEUES = """
 with zc.Bus("bank", store=STORE) as bus:
