@@ -76,6 +76,11 @@ class Endpoint:
         self._are_stored_queues_closed = False
         shared.add(self)
 
+    @property
+    def shares_scope(self) -> bool:
+        """In any thread: whether another Bus of its scope is open on this node."""
+        return len(self._shared.endpoints) > 1
+
     def publish_retained(self, message: Delivery) -> None:
         """Raises as ``topics.publish``, or UsageError if too much is retained. Then nobody has got it."""
         self._shared.retainer.publish(message, self)

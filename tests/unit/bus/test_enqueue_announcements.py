@@ -81,6 +81,35 @@ def test_copy_does_not_overtake_an_earlier_publication(never_pauses, bus, store)
     assert history(bus, 5) == [0, 1, 2, 3, 4]
 
 
+def test_copy_does_not_overtake_a_publication_that_arrived_during_a_flush(bus, monkeypatch):
+    is_flushing, is_committed = threading.Event(), threading.Event()
+    announce_soon = announcer.Announcer.announce_soon
+    monkeypatch.setattr(announcer.Announcer, "announce_soon", lambda *each: (announce_soon(*each), is_committed.set()))
+    bus._lifetime.attachment().outbox.put(lambda: (is_flushing.set(), is_committed.wait(WITHIN_S)))
+    is_flushing.wait()
+    bus.publish("t", 1)
+    bus.enqueue("t", 2)
+    assert history(bus, 3) == [0, 1, 2]
+
+
+def test_copy_does_not_overtake_one_that_could_not_be_deferred(never_pauses, bus, store):
+    large = bytes(announcer.DEFERRED_BYTES_MAX)
+    with ThreadPoolExecutor(2) as threads, blocked_loop(bus):
+        bus.enqueue("t", 1)
+        for count, value in enumerate([large, 3], start=3):
+            threads.submit(bus.enqueue, "t", value)
+            await_stored(store, count)
+    assert history(bus, 4) == [0, 1, large, 3]
+
+
+def test_publication_of_another_bus_does_not_overtake_a_copy(never_pauses, bus, store):
+    with zc.Bus("docs", store=store) as other:
+        other.publish("t", 1, retain=True)  # which waits until it is routed
+        bus.enqueue("t", 2)
+        other.publish("t", 3)
+    assert history(bus, 4) == [0, 1, 2, 3]
+
+
 def test_later_subscription_gets_no_earlier_copy(never_pauses, bus):
     bus.enqueue("t", 1)
     with bus.subscribe("t") as messages:

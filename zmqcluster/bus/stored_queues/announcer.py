@@ -4,8 +4,10 @@ That is work for the node's loop, and waking the loop costs a producer about as 
 is woken at most once in ``INTERVAL_S``. A commit within that interval is *deferred*: it is announced together with the
 next commit, or as soon as the producer pauses. Source: the interrupt coalescing of network cards.
 
-Invariant: a copy keeps its place among the other calls of its thread. The caller waits for the announcement if the
-outbox still holds earlier calls, and the outbox announces the deferred commits before it runs later calls.
+Invariant: copies are published in the order of their commits, and each keeps its place among the other calls of its
+thread. The caller waits for the announcement if the outbox still holds earlier calls, and the outbox announces the
+deferred commits before it runs later calls. The exception is a busy link: a copy overtakes the calls that wait for it,
+because an ``enqueue`` must not wait for a slow subscriber.
 """
 
 from __future__ import annotations
@@ -57,8 +59,10 @@ class Announcer:
         self._portal = attachment.portal
         self._outbox = attachment.outbox
         self._scope = attachment.scope
+        self._endpoint = attachment.endpoint
         self._topics = attachment.endpoint.topics
         self._deferred: deque[Announcement] = deque()
+        self._awaited: deque[Announcement] = deque()  # by their callers. They are all later than the deferred ones
         self._quiet_until_s = -inf
         self._outbox.call_before_flush(self._announce_deferred)
 
@@ -76,7 +80,9 @@ class Announcer:
 
     def can_defer(self, announcement: Announcement) -> bool:
         """Return whether callers may return before it is announced: they cannot tell, and the loop keeps up."""
-        if self._topics.has_local_subscribers or not self._outbox.is_empty:
+        if self._awaited or not self._outbox.is_empty:  # it would overtake them
+            return False
+        if self._topics.has_local_subscribers or self._endpoint.shares_scope:  # they do not use this outbox
             return False
         return len(self._deferred) < (DEFERRED_MAX if announcement.size_bytes <= DEFERRED_BYTES_MAX else 1)
 
@@ -91,11 +97,15 @@ class Announcer:
         self._quiet_until_s = real_monotonic_s() + INTERVAL_S
         self._portal.call_soon(self._announce_deferred)
 
+    def announce_soon(self, announcement: Announcement, on_done: Callable[[], None]) -> None:
+        self._awaited.append(announcement)
+        self._portal.call_soon(self._announce_awaited, on_done)
+
     # --- on the node's loop
 
     def announce(self, announcement: Announcement, on_done: Callable[[], None]) -> None:
         try:
-            self._announce_deferred()
+            self._outbox.flush()  # the deferred commits, and the callers' earlier calls
             self._announce([announcement])
         finally:
             on_done()
@@ -103,6 +113,13 @@ class Announcer:
     def stop(self) -> None:
         self._outbox.call_before_flush(None)
         self._announce_deferred()
+
+    def _announce_awaited(self, on_done: Callable[[], None]) -> None:
+        def finish() -> None:
+            self._awaited.popleft()  # only now, or the flush could announce a later commit first
+            on_done()
+
+        self.announce(self._awaited[0], finish)
 
     def _announce_deferred(self) -> None:
         if self._deferred:

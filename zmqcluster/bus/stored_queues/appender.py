@@ -222,7 +222,7 @@ class Appender:
             self._announcer.defer(announcement)
             self._wake(commit.sent)
         else:
-            self._portal.call_soon(self._announcer.announce, announcement, partial(self._wake, commit.sent))
+            self._announcer.announce_soon(announcement, partial(self._wake, commit.sent))
 
     def _on_failed(self, commit: GroupCommit, error: Exception) -> None:
         if isinstance(error, NotCommitted | ConfigError):
