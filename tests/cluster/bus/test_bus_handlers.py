@@ -136,20 +136,33 @@ def test_ctrl_c_during_the_close_cuts_a_hung_handler_off(start, queue):
     assert program.wait() != -signal.SIGALRM
 
 
-def test_end_of_the_loop_waits_for_an_event_that_a_thread_sets(start):
-    source = """
+@pytest.mark.parametrize("functions", ["set_later, run_loop", "run_loop, set_later"])
+def test_end_of_the_loop_waits_for_an_event_that_a_thread_sets(start, functions):
+    source = f"""
+        import queue, time
         from zmqcluster.bus.handlers import message_handler
         message_handler.STRANDED_S = 0.05
         bus = zc.AsyncBus("f")
+        events = queue.SimpleQueue()
         async def handle(message):
             done = asyncio.Event()
-            threading.Timer(0.5, asyncio.get_running_loop().call_soon_threadsafe, [done.set]).start()
+            events.put((asyncio.get_running_loop(), done))
             await done.wait()
             print(message.value)
         async def main():
             await bus.on("t", handle)
             await bus.publish("t", "handled")
-        asyncio.run(main())
+        def run_loop():
+            asyncio.run(main())
+        def set_later():
+            loop, done = events.get()
+            time.sleep(0.5)
+            loop.call_soon_threadsafe(done.set)
+        in_thread, in_main_thread = {functions}
+        thread = threading.Thread(target=in_thread)
+        thread.start()
+        in_main_thread()
+        thread.join()
     """
     assert start(source).communicate()[0] == "handled\n"
 

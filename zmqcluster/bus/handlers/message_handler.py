@@ -82,7 +82,7 @@ def _has_busy_user_thread() -> bool:
     """``asyncio.run`` cancels no threads, so such a thread may still set an event or fill a queue."""
     frames = sys._current_frames()
     for thread in threading.enumerate():
-        if isinstance(thread, Thread) or thread in (threading.current_thread(), threading.main_thread()):
+        if isinstance(thread, Thread) or thread is threading.current_thread():
             continue
         if (frame := frames.get(thread.ident or 0)) is not None and not is_idle_pool_thread(frame):
             return True
