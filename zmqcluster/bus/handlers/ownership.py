@@ -36,6 +36,10 @@ LEFT_BEHIND = (
     "%s has crashed or moved, but the handler %s, which its init has registered, keeps running beside that of the next "
     "instance. Register a @zc.call method of self, which ends with its server"
 )
+OUTLIVES_CRASH = (
+    "%s has crashed, but its handler %s keeps running on the crashed instance, until the next instance on this node "
+    "registers that method. Add @zc.call to the method, so that it ends with its server"
+)
 
 
 class Registration(Protocol):
@@ -146,7 +150,8 @@ class InitRegistration:
         has_crashed_or_moved = not isinstance(reason, Normal | Shutdown) or reason in MOVES
         if self._is_own_method and reason in MOVES:
             _end(registration, portal)
-        elif self._is_own_method:
+            return
+        if self._is_own_method:
             self._of_stopped.setdefault(self._identity, {})[registration] = portal
-        elif has_crashed_or_moved and not is_stopping():
-            warn_once(LEFT_BEHIND, self._server_name, self._handler_name)
+        if has_crashed_or_moved and not is_stopping():
+            warn_once(OUTLIVES_CRASH if self._is_own_method else LEFT_BEHIND, self._server_name, self._handler_name)

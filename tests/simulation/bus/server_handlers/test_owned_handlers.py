@@ -102,7 +102,7 @@ def test_singleton_that_has_moved_gets_no_requests(world, method):
     assert [world.request(each) for each in range(6)] == [1] * 6
 
 
-def test_undecorated_method_that_only_the_first_init_registers_survives_a_crash(world):
+def test_undecorated_method_that_only_the_first_init_registers_survives_a_crash(world, caplog):
     """That is how a program for 0.7 avoids a second registration after a restart."""
 
     async def register_once(till, bus):
@@ -113,6 +113,7 @@ def test_undecorated_method_that_only_the_first_init_registers_survives_a_crash(
     exit_server(world, zc.Killed())
     assert len(world.servers) == 2
     assert world.request("x") == 0
+    assert caplog.text.count("work keeps running on the crashed instance") == 1
 
 
 def test_undecorated_method_that_was_registered_after_init_survives_a_crash(world):
