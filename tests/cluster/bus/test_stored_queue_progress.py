@@ -153,7 +153,9 @@ class ProgressCampaign:
 
     def check_works(self, name: str, messages_count: int = CONCURRENCY) -> None:
         goal = self.handled()[name] + messages_count
-        self.work_until(lambda: self.handled()[name] >= goal)
+        program = self.programs[name]
+        self.work_until(lambda: self.handled()[name] >= goal or program.poll() is not None)
+        assert program.returncode is None, f"{name} has ended with the status {program.returncode}"
 
     def check_throughput(self, windows_count: int) -> None:
         for _ in range(windows_count):
