@@ -52,14 +52,17 @@ def convert_in_child(source: Path, target: Path) -> None:
 
 
 def main(source: Path, target: Path) -> int:
-    def handle(message: zc.Message[str]) -> None:
-        convert_in_child(source / message.value, target / f"{message.value}.gz")
+    def handle(message: zc.Message[bytes]) -> None:
+        name = os.fsdecode(message.value)
+        convert_in_child(source / name, target / f"{name}.gz")
 
-    names = sorted(str(path.relative_to(source)) for path in source.rglob("*.json"))
+    paths = [path for path in source.rglob("*") if path.suffix.lower() == ".json" and not path.is_dir()]
+    names = sorted(bytes(path.relative_to(source)) for path in paths)  # a file's name need not be valid UTF-8
+    ids = [name.decode(errors="backslashreplace") for name in names]
     target.mkdir(parents=True, exist_ok=True)
     with zc.Bus("batch", store=str(target / "batch.db")) as bus, tqdm(total=len(names), unit="file") as bar:
         bus.consume("files", handle, queue="converters", concurrency=os.cpu_count() or 1, retries=2, retry_on=OSError)
-        bus.enqueue_many("files", names, ids=names, keep_s=MONTH_S)  # it skips the ids of earlier runs
+        bus.enqueue_many("files", names, ids=ids, keep_s=MONTH_S)  # it skips the ids of earlier runs
         queue = bus.stored_queue("converters")
         while True:
             try:

@@ -96,3 +96,13 @@ def test_batch_converts_each_file_through_all_interruptions(tmp_path: Path, file
     assert first_output.stat().st_mtime_ns == converted_ns
     log = (tmp_path / "log").read_text()
     assert "run the same command to continue" in log and "100%" in log
+
+
+def test_batch_finds_files_with_unusual_names_and_no_folders(tmp_path: Path) -> None:
+    names = ["REPORT.JSON", os.fsdecode(b"caf\xe9.json"), "export.json/part.json"]
+    (tmp_path / "source/export.json").mkdir(parents=True)
+    for name in names:
+        (tmp_path / "source" / name).write_text("1")
+    with running_batch(tmp_path) as script:
+        assert script.communicate(timeout=WITHIN_S)[0] == "3 files, 0 failed\n"
+    assert [gzip.decompress((tmp_path / "target" / f"{name}.gz").read_bytes()) for name in names] == [b"1"] * 3
