@@ -467,6 +467,21 @@ def test_changes_of_other_filters_cause_no_gap_while_a_link_is_behind(world, top
     assert world.got["b"] and not world.lagged("b")
 
 
+def test_broadcasts_that_were_skipped_behind_a_slow_link_are_lost_and_not_dropped(world):
+    """The topic is wanted again while its broadcasts for an earlier listener still wait."""
+    world.start("a", "b")
+    world.start_publishing()
+    world.listen("b")
+    world.links.bytes_per_s["b"] = 2e5
+    world.cluster.spawn("a", lambda: world.burst("t", 40))
+    world.cluster.at("b", lambda: zc.exit(world.listener, zc.Shutdown()))
+    world.cluster.run_ms(8_000)
+    world.publish()
+    world.listen("b")
+    world.cluster.run_ms(15_000)
+    assert [(each.count, each.cause) for each in world.lagged("b")] == [(0, "lost")]
+
+
 def test_bystander_that_is_blocked_before_the_first_broadcast_fails_no_publisher(world, caplog):
     world.start("a", "b")
     world.listen("b", "other")
