@@ -183,7 +183,8 @@ def test_a_restored_row_is_noticed_once_and_nothing_is_written_over_it(url: str,
     asyncio.run(main())
 
 
-def test_crash_loses_no_acknowledged_change_despite_asynchronous_commit() -> None:
+def test_crash_loses_no_acknowledged_change_despite_asynchronous_commit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zmqcluster.stores.postgres.connection.UNCHECKED_S", 0.0)  # however quick the restart is
     options = "-c synchronous_commit=off -c wal_writer_delay=10s -c fsync=off"  # the kernel does not crash
 
     async def main(server: Server) -> None:
@@ -192,8 +193,6 @@ def test_crash_loses_no_acknowledged_change_despite_asynchronous_commit() -> Non
             assert await store.save([Change(KEY, "a", 0, 1, b"%d" % number)]) == [True]
         server.crash()
         server.start(options)
-        with pytest.raises(OSError):
-            await store.load([KEY])
         assert (await store.load([KEY]))[0].state == b"19"
         await store.close()
 

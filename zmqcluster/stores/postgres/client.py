@@ -98,6 +98,8 @@ class PostgresClient:
             connection.close()
 
     async def _transact_in_turn(self, statements: Sequence[Statement], bytes_max: float = math.inf) -> list[list[Row]]:
+        if self._connection is not None and self._connection.was_dropped():
+            self.close()
         is_prepared = self._connection is not None
         connection = self._connection or await connect_to_primary(self._url, was_connected=self._was_connected)
         self._connection = connection

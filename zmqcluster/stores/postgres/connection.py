@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import select
+import time
 from collections.abc import Mapping, Sequence
 from itertools import count
 from typing import NamedTuple
@@ -68,6 +70,7 @@ BINARY, FATAL_ERROR, PIPELINE_SYNC = pq.Format.BINARY, pq.ExecStatus.FATAL_ERROR
 BUFFERED_BYTES_MAX, LINK_BYTES_PER_S_MIN = 4 * 1024 * 1024, 32 * 1024
 DROPPED = pq.ExecStatus.EMPTY_QUERY  # the status of a result that stands in for rows which were not kept
 ROWS_PER_TURN = 1_000  # after so many, the event loop has a turn before the rows of the next statement are decoded
+UNCHECKED_S = 1.0  # a connection that is used more often than this is spared the system call of ``was_dropped``
 DRAIN_S = 0.002  # see ``_receive``
 STANDBY = "the server is a standby, whose states may be stale; target_session_attrs=any in the URL allows reading them"
 UNREPLICATED = "a commit was cancelled while it waited for a synchronous standby, so a failover may undo it"
@@ -83,6 +86,7 @@ class Connection:
         self._settings = [SETTINGS]
         self._waiting: tuple[int, asyncio.Future[bool]] | None = None  # for this socket
         self._closed_because = ""
+        self._used_s = time.monotonic()
         self.is_direct = False  # a pooler announces a process id of its own
         self._prepared: dict[str, bytes] = {}  # names by SQL; planning takes longer than saving one state
         self._numbers = count()  # for these names
@@ -105,6 +109,21 @@ class Connection:
     def is_idle(self) -> bool:
         """Whether it is open, and outside a transaction."""
         return not self._closed_because and self.pq.transaction_status == pq.TransactionStatus.IDLE
+
+    def was_dropped(self) -> bool:
+        """Return whether the connection has ended while it was not in use. Call this before each transaction.
+
+        Otherwise a restart of the server would fail the next transaction, however much later that comes. The server
+        sends nothing between transactions, so any input is its last message, the end of the stream, or an error.
+        """
+        used_s, self._used_s = self._used_s, time.monotonic()
+        if self._used_s - used_s < UNCHECKED_S:
+            return False
+        if not self.is_idle:
+            return True
+        poller = select.poll()
+        poller.register(self.pq.socket, select.POLLIN)
+        return bool(poller.poll(0))
 
     async def open(self) -> None:
         """Connect and log in. Raises OSError."""

@@ -92,6 +92,10 @@ class QueueConnection:
     def close(self) -> None:
         self._connection.close()
 
+    def was_dropped(self) -> bool:
+        """See ``Connection.was_dropped``."""
+        return self._connection.was_dropped()
+
     def transact(self, queries: Sequence[Query]) -> list[Rows]:
         """Commit the statements together, and return the rows of each. Raises RolledBack if that is certain."""
         if not queries:  # the server would answer an empty request with one result

@@ -61,6 +61,8 @@ class PostgresQueueDatabase:
         if not self._in_use.acquire(timeout=ANSWER_S_MAX):
             raise NotCommitted(f"{self._url}: an earlier transaction has not ended within {ANSWER_S_MAX:g} s")
         try:
+            if self._connection is not None and self._connection.was_dropped():
+                self._disconnect()
             self._connected()  # before ``work`` decides what to send
             return work(self._transact)
         finally:
