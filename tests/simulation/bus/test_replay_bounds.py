@@ -9,6 +9,7 @@ import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.bus_world import pair as pair
 from tests.support.bus.bus_world import world as world
+from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus.asynchronous import attachment_of
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.core import Delivery, Histories
@@ -328,3 +329,21 @@ def test_gateway_takes_lower_numbers_of_a_restarted_publisher_for_no_repeats(wor
     world.publish("new", every_ms=5_000)
     messages = [each for each in world.run("b", merged.receive) if isinstance(each, Delivery)]
     assert [zc.decode(each.payload) for each in messages] == ["old", "new"]
+
+
+@pytest.mark.parametrize(("past_s", "end"), [(60, [39, "skipped", "live"]), (0, [39, "lost", "live"])])
+def test_topic_that_is_wanted_again_behind_a_slow_link_has_a_gap_only_without_a_replay(pair, monkeypatch, past_s, end):
+    """The messages for an earlier subscription still wait in the link."""
+    links = SlowLinks(monkeypatch)
+    earlier = pair.subscribe()
+    links.bytes_per_s["b"] = 2e5
+    pair.publish(*[(number, bytes(100_000)) for number in range(40)])
+    pair.run("b", earlier.subscription.__aexit__, None, None, None)
+    pair.meet(8)
+    pair.publish("skipped")
+    reader = pair.subscribe(past_s=past_s)
+    pair.publish("live")
+    del links.bytes_per_s["b"]
+    values = [each if type(each) is str else each[0] for each in reader.read(5)]
+    assert values[-3:] == end
+    assert len(reader.gaps) == end.count("lost")

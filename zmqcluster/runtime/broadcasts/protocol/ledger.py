@@ -332,8 +332,9 @@ class Ledger:
             return []
         if is_first and dropped.key is None:
             return [ReportGap(node, dropped.scope, account=account, is_repairable=True, ends_first_broadcasts=True)]
-        had_no_room = dropped.count > 0 and not is_first  # without a count, they were skipped while nobody wanted them
-        return [ReportGap(node, dropped.scope, dropped.key, dropped.count, "slow" if had_no_room else "lost", account)]
+        if dropped.count == 0:  # they were skipped while this node did not want them
+            return [ReportGap(node, dropped.scope, dropped.key, account=account, is_repairable=True)]
+        return [ReportGap(node, dropped.scope, dropped.key, dropped.count, "lost" if is_first else "slow", account)]
 
     # --- departures
 
