@@ -144,10 +144,8 @@ class ConnectionGuard:
                 self._closed_by_peer = True
 
     def _on_disconnected(self, connection: InboundConnection | None) -> None:
-        if connection is not None and not connection.is_admitted and not self._closed_by_peer:
+        if connection is not None and not connection.may_be_admitted and not self._closed_by_peer:
             self._reports.failed(HANDSHAKE_FAILED)
-        if connection is not None and connection.is_admitted and self._closed_by_peer:
-            self._connections.on_handshake_succeeded()  # the success that it was counted for was that of another
         self._closed_by_peer = False
         self._reports.ended(connection.address if connection else None)
 

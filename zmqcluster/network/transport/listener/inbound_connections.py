@@ -41,13 +41,13 @@ class RejectedConnection:
 class InboundConnection:
     """One connection, by the address of its peer; connections are counted by ``host``.
 
-    ``is_admitted`` is only for the log: libzmq reports that a handshake succeeded, but not whose. The kernel's numbers
-    decide what is pending.
+    ``may_be_admitted`` is only for the log: libzmq reports that a handshake succeeded, but not whose. The kernel's
+    numbers decide what is pending.
     """
 
     address: str
     host: str
-    is_admitted: bool
+    may_be_admitted: bool
 
 
 class InboundConnections:
@@ -82,9 +82,9 @@ class InboundConnections:
         self.on_closed(fd)  # of an earlier connection with this descriptor, whose end was not reported
         info = self._connection_info(fd)
         if info is None:  # it is already closed
-            self._connections[fd] = InboundConnection(UNKNOWN_ADDRESS, UNKNOWN_ADDRESS, is_admitted=False)
+            self._connections[fd] = InboundConnection(UNKNOWN_ADDRESS, UNKNOWN_ADDRESS, may_be_admitted=False)
             return []
-        connection = self._connections[fd] = InboundConnection(info.address, info.host, is_admitted=False)
+        connection = self._connections[fd] = InboundConnection(info.address, info.host, may_be_admitted=False)
         self._hosts[connection.host] += 1
         if self._hosts[connection.host] > CONNECTIONS_PER_ADDRESS_MAX and not info.is_local:
             reason = f"it has more than {CONNECTIONS_PER_ADDRESS_MAX} connections"
@@ -94,10 +94,13 @@ class InboundConnections:
         return self.check_handshakes() if len(self._pending) > self._pending_max else []
 
     def on_handshake_succeeded(self) -> None:
-        """Count the oldest connection that is not admitted as admitted; libzmq does not say which one it was."""
-        connection = next((each for each in self._connections.values() if not each.is_admitted), None)
-        if connection is not None:
-            connection.is_admitted = True
+        """libzmq does not say whose handshake it was, so it may have been that of any open connection.
+
+        A guess would blame the cookie of a healthy peer after a network outage, when many handshakes overlap. A peer
+        with a wrong cookie dials again, and is reported when its handshake overlaps no successful one.
+        """
+        for connection in self._connections.values():
+            connection.may_be_admitted = True
 
     def on_closed(self, fd: int) -> InboundConnection | None:
         """Remove a connection and return it."""
@@ -127,7 +130,7 @@ class InboundConnections:
             del self._pending[fd]
         elif info.acknowledged_bytes is None or info.acknowledged_bytes > self.answered_bytes:
             del self._pending[fd]
-            connection.is_admitted = True
+            connection.may_be_admitted = True
         elif info.received_bytes > EARLY_BYTES_MAX:
             problem = f"it sent {info.received_bytes} bytes before its handshake was over"
             return RejectedConnection(fd, connection.address, problem)

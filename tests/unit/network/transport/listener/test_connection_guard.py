@@ -108,11 +108,21 @@ async def test_connection_that_the_peer_closes_during_its_handshake_is_not_repor
 
 @on_loop
 async def test_peer_that_overtakes_a_dialler_that_gives_up_is_not_reported(bench: Bench) -> None:
-    """libzmq does not say whose handshake has succeeded, so that is first counted for the older connection."""
+    """libzmq does not say whose handshake has succeeded, so it may have been that of either connection."""
     bench.start()
     await bench.send((ACCEPTED, 5), (ACCEPTED, 6), (SUCCEEDED, 0))
     await bench.send((CLOSED_BY_PEER, 0), (DISCONNECTED, 5), (DISCONNECTED, 6))
     assert bench.reports == []
+
+
+@on_loop
+async def test_short_connection_that_overtakes_an_older_handshake_is_not_reported(bench: Bench) -> None:
+    """After a network outage, handshakes overlap, and a peer closes some connections as soon as they are admitted."""
+    bench.start()
+    await bench.send((ACCEPTED, 5), (ACCEPTED, 6), (SUCCEEDED, 0), (DISCONNECTED, 6), (SUCCEEDED, 0))
+    assert bench.reports == []
+    await bench.send((DISCONNECTED, 5), (ACCEPTED, 5), (DISCONNECTED, 5))
+    assert bench.reports == [(PEER, HANDSHAKE_FAILED)]
 
 
 @on_loop

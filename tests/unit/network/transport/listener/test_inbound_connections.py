@@ -44,18 +44,18 @@ def test_handshake_is_pending_until_libzmq_has_answered_it() -> None:
     assert not connections.has_pending
     closed = connections.on_closed(5)
     assert closed is not None
-    assert (closed.address, closed.is_admitted) == ("10.0.0.7:40005", True)
+    assert (closed.address, closed.may_be_admitted) == ("10.0.0.7:40005", True)
     assert len(connections) == 0
 
 
-def test_reported_handshake_counts_for_the_oldest_connection() -> None:
+def test_reported_handshake_may_be_that_of_any_open_connection() -> None:
     kernel, connections = new_connections()
     for fd in (5, 6):
         connections.on_accepted(kernel.connect(fd, "this host", 0, None))
     connections.on_handshake_succeeded()
-    first, second = connections.on_closed(5), connections.on_closed(6)
-    assert first and second
-    assert (first.is_admitted, second.is_admitted) == (True, False)
+    connections.on_accepted(kernel.connect(7, "this host", 0, None))
+    closed = [connections.on_closed(fd) for fd in (5, 6, 7)]
+    assert [each and each.may_be_admitted for each in closed] == [True, True, False]
     connections.on_handshake_succeeded()  # there is no connection left
 
 
@@ -142,5 +142,5 @@ def test_connection_that_is_closed_before_it_is_reported_has_an_unknown_address(
     assert not connections.has_pending
     closed = connections.on_closed(5)
     assert closed is not None
-    assert (closed.address, closed.is_admitted) == ("an unknown address", False)
+    assert (closed.address, closed.may_be_admitted) == ("an unknown address", False)
     assert len(connections) == 0
