@@ -28,7 +28,7 @@ from enum import IntEnum
 from functools import cache, partial
 from types import MethodType
 from typing import Protocol
-from weakref import WeakMethod, ref
+from weakref import ref
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
@@ -80,7 +80,7 @@ _guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkSt
 _entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking
 _holders: set[ref[HasDescriptor]] = set()
 _callbacks: dict[object, Callable[[], object]] = {}
-_resets: dict[object, Callable[[], Callable[[], object] | None]] = {}  # references to the functions
+_resets: dict[object, Callable[[], object]] = {}
 _gunicorn_steps: list[Callable[[], object]] = []
 _known_depth = fork_depth()
 _is_unusable = False
@@ -116,7 +116,15 @@ def reset_in_child(reset: Callable[[], object]) -> None:
     A method is called only while its object exists, so an object can register itself when it is created.
     """
     key = object()
-    _resets[key] = WeakMethod(reset, partial(_resets.pop, key)) if isinstance(reset, MethodType) else lambda: reset
+    if isinstance(reset, MethodType):  # WeakMethod would print an error if the object goes at the interpreter's exit
+        _resets[key] = partial(_call_if_alive, reset.__func__, ref(reset.__self__, partial(_resets.pop, key)))
+    else:
+        _resets[key] = reset
+
+
+def _call_if_alive(method: Callable[..., object], reference: ref[object]) -> None:
+    if (owner := reference()) is not None:
+        method(owner)
 
 
 def call_in_gunicorn_worker(step: Callable[[], object]) -> None:
@@ -184,7 +192,7 @@ def _after_fork_in_child() -> None:
 
 
 def _forget_parent() -> None:
-    resets = [reset for reference in _resets.copy().values() if (reset := reference())]
+    resets = _resets.copy().values()
     steps = [_close_holders, *_callbacks.values(), *resets]  # holders first: a callback lowers the descriptor limit
     _callbacks.clear()
     _call_all(steps)
