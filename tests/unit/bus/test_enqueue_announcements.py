@@ -2,15 +2,15 @@
 
 import asyncio
 import queue
+import sqlite3
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.queue_scripts import await_value
-from tests.support.stores.either_store import execute
 from zmqcluster.bus.stored_queues import announcer, appender, planner
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit
 
@@ -55,7 +55,11 @@ def history(bus, count):
 
 
 def await_stored(store, count):
-    await_value(lambda: execute(store, "SELECT count(*) FROM zmqcluster_messages"), [(count,)])
+    until_s = time.monotonic() + WITHIN_S
+    with closing(sqlite3.connect(f"file:{store}?mode=ro", uri=True, timeout=WITHIN_S)) as connection:
+        while (found := connection.execute("SELECT count(*) FROM zmqcluster_messages").fetchall()) != [(count,)]:
+            assert time.monotonic() < until_s, found
+            time.sleep(0.01)
 
 
 def test_later_publication_does_not_overtake_a_copy(never_pauses, bus):
