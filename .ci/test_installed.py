@@ -9,10 +9,12 @@ import contextlib
 import importlib
 import importlib.metadata
 import re
+import shlex
 import subprocess
 import sys
 import sysconfig
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,8 +24,10 @@ import zmqcluster
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = Path(zmqcluster.__file__).parent
-PROGRAMS = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)
-FEED, DESK, SETTLE, PRICER = PROGRAMS
+README = (ROOT / "README.md").read_text(encoding="utf-8")
+PROGRAMS = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+REQUEST = re.findall(r"^\$ python -m zmqcluster (.*)", README, re.MULTILINE)[0]
+FEED, DESK, PRICER, SETTLE = PROGRAMS
 COMMAND = str(Path(sysconfig.get_path("scripts"), "zmqcluster"))
 TIMEOUT_S = 600
 
@@ -72,21 +76,26 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
         assert desk.stdout.readline() == "ticks.gold {'price': 2650}\n"
 
 
-def quoted_nodes(pricer: subprocess.Popen[str]) -> Iterator[str]:
-    """Yield the short name of the node in each quote that a pricer prints."""
-    assert pricer.stdout is not None
-    return (found[1] for line in pricer.stdout if (found := re.match(r"2650, says (\w+)@", line)))
+def await_quote(node: str) -> None:
+    """Repeat the README's request until that node answers with a price, which it lacks before its first tick."""
+    command = [sys.executable, "-m", "zmqcluster", *shlex.split(REQUEST)]
+    until_s = time.monotonic() + TIMEOUT_S
+    while True:
+        ran = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
+        if f"2650, says {node}@" in ran.stdout:
+            return
+        assert time.monotonic() < until_s, ran.stdout + ran.stderr
 
 
 @pytest.mark.program
 def test_pricer_of_the_readme_survives_the_kill_of_its_node() -> None:
+    Path("feed.py").write_text(FEED, encoding="utf-8")
     Path("pricer.py").write_text(PRICER, encoding="utf-8")
-    with terminal("pricer.py", "a") as a, terminal("pricer.py", "b") as b:
-        terminals = {"a": a, "b": b}
-        host = next(one for one, other in zip(quoted_nodes(a), quoted_nodes(b), strict=True) if one == other)
-        terminals.pop(host).kill()
-        ((name, survivor),) = terminals.items()
-        assert name in quoted_nodes(survivor)
+    with terminal("feed.py"), terminal("pricer.py", "a") as first:
+        await_quote("a")
+        with terminal("pricer.py", "b"):
+            first.kill()
+            await_quote("b")
 
 
 @pytest.mark.program
