@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -30,6 +29,7 @@ from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.introspection import is_idle_pool_thread, wait_for_other_task
+from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.system.threads import Thread
@@ -80,11 +80,10 @@ async def _wait_unless_stranded(task: asyncio.Task[bool]) -> bool:
 
 def _has_busy_user_thread() -> bool:
     """``asyncio.run`` cancels no threads, so such a thread may still set an event or fill a queue."""
-    frames = sys._current_frames()
     for thread in threading.enumerate():
         if isinstance(thread, Thread) or thread is threading.current_thread():
             continue
-        if (frame := frames.get(thread.ident or 0)) is not None and not is_idle_pool_thread(frame):
+        if (calls := calls_of(thread.ident or 0)) and not is_idle_pool_thread(calls[0][0]):
             return True
     return False
 
