@@ -267,7 +267,8 @@ def test_no_goal_is_an_absolute_speed() -> None:
 def test_part_of_the_scale_benchmark_prints_its_goals_and_writes_nothing() -> None:
     ended = python("-m", "benchmarks.scale", "--only", "worker", "--workers", "1000")
     assert ended.returncode == 0, ended.stderr
-    assert "at most 1,500" in rows_of(ended, "worker.bytes_on_its_node")[0]
+    [row] = [line for line in ended.stdout.splitlines() if line.startswith("worker.bytes_on_its_node ")]
+    assert "at most 1,500" in row
     assert "of 2 goals hold" in ended.stdout and "written to" not in ended.stdout
 
 
