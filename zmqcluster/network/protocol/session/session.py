@@ -360,6 +360,13 @@ class Session:
     def _end_attempt(self, request: EndRequested, _: bytes) -> list[Action]:
         return self._fail(request.reason)
 
+    def _end_dial_back(self, request: EndRequested, _: bytes) -> list[Action]:
+        """Nothing is wrong with the peer's address, so the peer must not be told that it is unreachable."""
+        assert self.offer is not None
+        notice = SendBack(self.source, Refused(self.offer.epoch, handshake.ENDED))
+        self._become_idle()
+        return [notice, CloseDial(), ConnectFailed(request.reason)]
+
     def _refused(self, refused: Refused, _: bytes) -> list[Action]:
         if refused.epoch not in (self._attempt.half, self.epoch):
             return []
@@ -436,7 +443,7 @@ TABLE: dict[tuple[State, type], InputHandler] = {
     (State.DIALING_BACK, DialConnected): Session._send_welcome,
     (State.DIALING_BACK, DialLost): Session._dial_lost,
     (State.DIALING_BACK, Hello): Session._dial_back,
-    (State.DIALING_BACK, EndRequested): Session._end_attempt,
+    (State.DIALING_BACK, EndRequested): Session._end_dial_back,
     #
     (State.WELCOME_SENT, DialLost): Session._welcome_lost,
     (State.WELCOME_SENT, Hello): Session._dial_back,

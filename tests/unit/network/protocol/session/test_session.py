@@ -182,6 +182,13 @@ def test_dial_back_fails_then_the_peer_gets_the_reason() -> None:
     ]
 
 
+def test_node_stops_while_it_dials_back_then_the_peer_is_not_blamed() -> None:
+    a = session()
+    a.on(hello(), 0, FROM_B)
+    notice = SendBack(FROM_B, Refused(7, handshake.ENDED))
+    assert a.on(EndRequested(nodedown_reasons.STOPPED), 1) == [notice, CloseDial(), ConnectFailed("stopped")]
+
+
 def test_welcome_without_ready_then_the_attempt_ends_and_the_peer_is_informed() -> None:
     a = welcome_sent()
     assert a.on_tick(SETUP_MS) == [
