@@ -15,9 +15,12 @@ cdef extern from * nogil:
     #include <stdint.h>
     #include <sys/stat.h>
 
-    #if defined(__linux__) && defined(STATX_INO) && !defined(ZC_PORTABLE)
-    #include <fcntl.h>
+    #if defined(__linux__)
     #include <sys/syscall.h>
+    #endif
+
+    #if defined(SYS_statx) && defined(STATX_INO) && !defined(ZC_PORTABLE)
+    #include <fcntl.h>
     #include <sys/sysmacros.h>
     #include <unistd.h>
     static int zc_read_identity(const char *path, uint64_t *device, uint64_t *inode) {
