@@ -347,3 +347,22 @@ def test_topic_that_is_wanted_again_behind_a_slow_link_has_a_gap_only_without_a_
     values = [each if type(each) is str else each[0] for each in reader.read(5)]
     assert values[-3:] == end
     assert len(reader.gaps) == end.count("lost")
+
+
+@pytest.mark.parametrize("past_s", [0, 0.1])
+def test_subscription_that_begins_just_before_skipped_broadcasts_gets_their_gap(pair, monkeypatch, past_s):
+    """The messages for an earlier subscription arrive before its filter is confirmed, and no replay follows."""
+    links = SlowLinks(monkeypatch)
+    earlier = pair.subscribe()
+    links.bytes_per_s["b"] = 6e4
+    pair.publish(*[(number, bytes(10_000)) for number in range(150)])
+    pair.run("b", earlier.subscription.__aexit__, None, None, None)
+    pair.meet(8)
+    pair.publish("skipped")
+    pair.subscribe()
+    driver = pair.cluster.at("a", lambda: zc.node().scheduler.node_local[BROADCAST_DRIVER])
+    pair.cluster.eventually(lambda: not driver.publishing.links[pair.name_of("b")].is_behind, 30_000, step_ms=10)
+    reader = pair.subscribe("*", past_s=past_s)
+    pair.meet(5)
+    pair.publish("live")
+    assert [each if type(each) is str else each[0] for each in reader.read()][-3:] == [149, "lost", "live"]

@@ -223,8 +223,10 @@ class Recoveries:
             return set(subscribers)
         if report.scope not in recovery.replayable_scopes:
             return set()
-        if report.ends_first_broadcasts or report.key is not None:
-            return set(recovery.holes)  # one without a hole may have got earlier messages, from before its block
+        if report.ends_first_broadcasts:  # one without a hole may have got some of them, from before its block
+            return set(recovery.holes)
+        if report.key is not None:  # a hole without a position may end without a replay, and release older messages
+            return set(filter(recovery.lacks_messages, recovery.holes))
         return self.subscribers
 
     def _on_absent(self, account: PeerAccount, subscriber: ReplayTarget, *, may_return: bool) -> None:
