@@ -241,6 +241,17 @@ def test_child_with_the_programs_connection_is_refused_only_if_the_log_is_gone(t
             assert database.execute("SELECT id FROM zmqcluster_messages WHERE id = ?", [name]).fetchall() == [(name,)]
 
 
+def test_child_without_an_inherited_connection_calls_a_truncated_backup_corrupted(tmp_path):
+    """A backup has no write-ahead log, and so no index."""
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        database.execute("CREATE TABLE customers AS SELECT zeroblob(100000)")
+    os.truncate(tmp_path / "shop.db", 8192)
+    source = "import os, zmqcluster as zc; os.wait() if os.fork() else zc.Bus('f', store='shop.db').enqueue('a', 1)"
+    variables = os.environ | {"HOME": str(tmp_path), "ZMQCLUSTER_RUN_DIR": str(tmp_path / "run")}
+    ran = subprocess.run([sys.executable, "-c", source], cwd=tmp_path, env=variables, capture_output=True, text=True)
+    assert "shop.db is corrupted" in ran.stderr
+
+
 def test_preloaded_worker_of_gunicorn_uses_the_file_that_django_has_queried(tmp_path):
     pytest.importorskip("gunicorn")
     pytest.importorskip("django")

@@ -285,7 +285,7 @@ class SqliteFile:
             self._pin = Pin(self._path)
         except BaseException as error:
             with closing(database):
-                if may_come_from_index(error):
+                if may_come_from_index(error, self._path):
                     check_index(self._path, was_usable=self.was_usable)
             raise
         self._database, self._is_open = database, True

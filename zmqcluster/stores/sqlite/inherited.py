@@ -42,9 +42,11 @@ def check_index(path: Path, *, was_usable: bool) -> None:
         raise (OSError if was_usable else ConfigError)(INHERITED.format(str(path)))
 
 
-def may_come_from_index(error: BaseException) -> bool:
+def may_come_from_index(error: BaseException, path: Path) -> bool:
     """Return whether a deleted index may have made a new connection fail. It can make a sound file look corrupted."""
-    return isinstance(error, FileNotFoundError) or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT
+    if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT:
+        return beside(path, "-wal").exists()  # a connection that has opened no log, as to a backup, uses no index
+    return isinstance(error, FileNotFoundError)
 
 
 def _uses(index: Path) -> bool:
