@@ -68,10 +68,6 @@ class PostgresClient:
         self._needed: set[str] = set()  # the statements whose ``is_needed`` has ever had a row
         self._watch: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
-    @property
-    def is_connected(self) -> bool:
-        return self._connection is not None
-
     async def transact(self, *statements: Statement) -> list[list[Row]]:
         """See ``Connection.transact``."""
         async with self._turn:
