@@ -1,5 +1,8 @@
 """``Stopping``: the graceful shutdown of a node's broadcasts. It waits for receivers, says goodbye, and reports losses.
 
+    begin ──> wait until ``unsent_nodes`` is empty ──> the node's other parts stop ──> leave
+    leave:    wait for peers that have subscribed meanwhile ──> gather the final facts ──> say goodbye ──> report
+
 protocol/verdicts.py decides about each peer. For a node that Buses have started, bus_close.py supplies the facts.
 
 A script may end before its first connection is up. If it has broadcast, it also waits while it is *joining*: until its
