@@ -35,7 +35,7 @@ class Ledger(zc.GenServer, durable="ledgers"):
 
 class Label(zc.GenServer):
     def init(self, release):
-        note("labels", release)
+        note("labels", release, os.getpid())
 
 ledgers, servers, bus = zc.Workers(Ledger), zc.ClusterSupervisor("servers"), zc.AsyncBus("bank")
 
@@ -49,6 +49,8 @@ async def pay(message):
             break
         except zc.ClusterError:  # the worker is moving
             await asyncio.sleep(0.05)
+    while exists(f"busy-{os.getpid()}"):
+        await asyncio.sleep(0.01)
     if exists(f"hold-{os.getpid()}"):
         note("held", message.id, os.getpid())
         while exists(f"hold-{os.getpid()}"):
@@ -131,6 +133,14 @@ class Bank:
     def await_entry(self, journal: str, program: Program) -> None:
         await_value(lambda: any(pid == str(program.pid) for _, pid in self.journal(journal)), True, WITHIN_S)
 
+    def await_work(self, journal: str, name: str) -> None:
+        """Keep the other node busy meanwhile, because one consumer that keeps up may get every message."""
+        other = self.programs["b" if name == "a" else "a"]
+        busy = self.folder / f"busy-{other.pid}"
+        busy.touch()
+        self.await_entry(journal, self.programs[name])
+        busy.unlink()
+
     def stop(self, name: str) -> None:
         self.programs[name].terminate()
         output(self.programs[name])
@@ -139,7 +149,7 @@ class Bank:
         node = self.programs[name]
         hold = self.folder / f"hold-{node.pid}"
         hold.touch()
-        self.await_entry("held", node)
+        self.await_work("held", name)
         node.send_signal(stop_signal)
         if stop_signal == signal.SIGKILL:
             self.killed_pids.add(str(node.pid))
@@ -147,7 +157,8 @@ class Bank:
             hold.unlink()
         logged = node.communicate()[1]
         assert node.returncode == (-stop_signal if stop_signal == signal.SIGKILL else 0), logged
-        self.await_entry("attempts", self.start(name, release, NODE))
+        self.start(name, release, NODE)
+        self.await_work("attempts", name)
 
     def deploy(self, release: str) -> None:
         self.replace_node("a", release, signal.SIGTERM)
@@ -170,8 +181,10 @@ def test_upgrade_and_rollback_book_each_payment_once(bank: Bank) -> None:
     await_value(lambda: bank.tasks("ledger")["failed"], 1, WITHIN_S)
 
     bank.deploy("new")
-    await_value(lambda: bank.journal("labels")[-1], ["new"], WITHIN_S)
+    await_value(lambda: bank.ids_in("labels")[-1], "new", WITHIN_S)
     bank.deploy("old")
+    # After the kill of b, the 0.7 node a starts the singleton from the cluster's last definition.
+    await_value(lambda: ["new", str(bank.programs["a"].pid)] in bank.journal("labels"), True, WITHIN_S)
     bank.stop("producer")
     await_value(lambda: bank.tasks("ledger"), {"failed": 3}, WITHIN_S)  # one of each producer
     enqueued = bank.ids_in("enqueued")
@@ -188,4 +201,3 @@ def test_upgrade_and_rollback_book_each_payment_once(bank: Bank) -> None:
         pids_by_id[message_id].append(pid)
     assert pids_by_id.keys() == set(enqueued)
     assert {pid for pids in pids_by_id.values() for pid in pids[:-1]} == bank.killed_pids  # only a kill repeats work
-    assert bank.journal("labels")[-1] == ["new"]  # 0.7 starts a singleton from the cluster's last definition
