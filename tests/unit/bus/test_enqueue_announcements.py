@@ -165,3 +165,33 @@ def test_tasks_of_one_turn_share_a_commit(store, monkeypatch):
 
     asyncio.run(main())
     assert counts == [100]
+
+
+def test_thread_that_is_still_awake_does_not_take_a_part_of_a_turn(store, monkeypatch):
+    counts = []
+    may_continue, has_looked = threading.Event(), threading.Event()
+    commit_in_thread, wait_for_signal = appender.Appender._commit_in_thread, appender.Appender._wait_for_signal
+
+    def commit_and_linger(self, commit):
+        counts.append(len(commit.calls))
+        commit_in_thread(self, commit)
+        assert may_continue.wait(WITHIN_S)
+
+    def note_and_wait(self):
+        if counts:
+            has_looked.set()
+        wait_for_signal(self)
+
+    async def let_thread_look():
+        may_continue.set()
+        assert has_looked.wait(WITHIN_S)
+
+    async def main():
+        async with zc.AsyncBus("docs", store=store) as bus:
+            await bus.enqueue("t", 0)
+            await asyncio.gather(bus.enqueue("t", 1), let_thread_look(), bus.enqueue("t", 2))
+
+    monkeypatch.setattr(appender.Appender, "_commit_in_thread", commit_and_linger)
+    monkeypatch.setattr(appender.Appender, "_wait_for_signal", note_and_wait)
+    asyncio.run(main())
+    assert counts == [1, 2]

@@ -58,6 +58,7 @@ class Appender:
         self._publisher = self._queues.node.scheduler.node
         self._calls: set[PendingMessages] = set()  # whose callers wait
         self._waiting: deque[PendingMessages] = deque()  # for a commit
+        self._calls_of_turn: list[PendingMessages] = []  # the thread must not see them until the loop's turn has ended
         # A release wakes the thread. Before Python 3.13, a SimpleQueue may wait forever in spite of a short timeout.
         self._signal = threading.Lock()
         self._signal.acquire()
@@ -66,7 +67,6 @@ class Appender:
         self._count_max = BATCH_MAX
         self._failed_count = 0
         self._pause_s = 0.0  # before the next attempt
-        self._is_signal_planned = False
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         attachment.portal.call_at_end(self._end_thread)  # even if the loop has gone
@@ -76,14 +76,16 @@ class Appender:
     def add(self, pending: PendingMessages) -> None:
         """On the node's loop, unless it ``has_thread``."""
         self._calls.add(pending)
-        self._waiting.append(pending)
         if not self.has_thread:
+            self._waiting.append(pending)
             self._start_task()
-        elif not (pending.is_async and self._portal.is_on_loop()):
+        elif pending.is_async and self._portal.is_on_loop():  # the tasks of one turn of the loop share a commit
+            if not self._calls_of_turn:
+                self._portal.call_soon(self._hand_over_turn)
+            self._calls_of_turn.append(pending)
+        else:
+            self._waiting.append(pending)
             self._signal_thread()
-        elif not self._is_signal_planned:  # the other tasks of this turn of the loop should share the commit
-            self._portal.call_soon(self._signal_after_turn)
-            self._is_signal_planned = True
 
     def discard(self, pending: PendingMessages) -> None:
         self._calls.discard(pending)
@@ -108,8 +110,9 @@ class Appender:
             self._task.cancel()
         self._announcer.stop()
 
-    def _signal_after_turn(self) -> None:
-        self._is_signal_planned = False
+    def _hand_over_turn(self) -> None:
+        calls, self._calls_of_turn = self._calls_of_turn, []
+        self._waiting.extend(calls)
         self._signal_thread()
 
     def _start_task(self) -> None:
