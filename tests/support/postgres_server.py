@@ -94,7 +94,9 @@ class Server:
 
     def run(self, program: str, *arguments: str, check: bool = True) -> None:
         command = [self._binaries / program, *arguments]
-        subprocess.run(command, check=check, capture_output=True, cwd=self.folder, **AS_USER)
+        # PostgreSQL hangs at its start with the AddressSanitizer that make test-sanitized preloads.
+        environment = {name: value for name, value in os.environ.items() if name != "LD_PRELOAD"}
+        subprocess.run(command, check=check, capture_output=True, cwd=self.folder, env=environment, **AS_USER)
 
     def start(self, options: str = "") -> None:
         options = f"-c listen_addresses= -c unix_socket_directories={self.folder} {options}"
