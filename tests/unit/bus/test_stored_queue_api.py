@@ -9,6 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.store import Store
 from zmqcluster.testing import Simulation
 
 
@@ -125,11 +126,11 @@ def test_consume_corrects_a_wildcard_without_advising_subscribe(node, topic, mea
 
 
 class OwnStore:
-    def __init__(self):
-        self._store = MemoryStore()
+    """Has only the methods of ``Store``. Since Python 3.12, ``isinstance`` ignores those of a ``__getattr__``."""
 
-    def __getattr__(self, name):
-        return getattr(self._store, name)
+    def __init__(self):
+        store = MemoryStore()
+        vars(self).update({name: getattr(store, name) for name in vars(Store) if not name.startswith("_")})
 
 
 @pytest.mark.parametrize(("store", "text"), [(None, "no store="), ("copies", "'copies'"), (OwnStore(), "OwnStore")])
