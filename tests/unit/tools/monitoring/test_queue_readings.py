@@ -11,6 +11,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.postgres_server import new_database
+from tests.support.runtime.thread_stress import HAS_GIL
 from zmqcluster.__main__ import main as run_command
 from zmqcluster.core import STATE_WRITER
 from zmqcluster.stores.memory import MemoryStore
@@ -176,7 +177,8 @@ def test_function_that_hangs_is_reported_with_its_line(cluster: Simulation) -> N
     cluster.run_on("b", start)
     cluster.run_ms(61_000)
     text = problems(cluster)["hung_handler"]
-    assert "'waiters'" in text and "test_queue_readings.py" in text
+    assert "'waiters'" in text
+    assert ("test_queue_readings.py" in text) == HAS_GIL  # without the GIL, the stack of a coroutine is not read
 
 
 def test_watching_a_bus_starts_no_state_writer_and_creates_no_store(tmp_path: Path) -> None:
