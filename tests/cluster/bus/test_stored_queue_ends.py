@@ -136,8 +136,13 @@ def test_shutdown_s_returns_a_message_without_counting_a_try(queues):
 
 def test_second_ctrl_c_ends_the_program_and_loses_nothing(queues):
     source = """
+        from zmqcluster.bus.lifecycle import attachment
+        # The close begins before the block waits for it. A Ctrl-C in between lets the close finish at the exit.
+        is_waiting, waits_for_stop = threading.Event(), attachment.waits_for_stop
+        attachment.waits_for_stop = lambda *arguments: is_waiting.set() or waits_for_stop(*arguments)
         def function(message):
             in_thread(message)
+            is_waiting.wait()
             os.kill(os.getpid(), signal.SIGINT)
             time.sleep(600)
         with zc.Bus("f", shutdown_s=600) as bus:
