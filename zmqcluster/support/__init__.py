@@ -16,6 +16,7 @@ end_of_loop.py     tasks that outlast the end of ``asyncio.run``
 forks.py           the hooks of ``os.fork``, and the order of their locks
 host_lookup.py     name resolution that does not block the event loop
 interrupts.py      cleanup that Ctrl-C cannot skip
+locks.py           the lock that Ctrl-C cannot leave locked
 private_names.py   reads the private names of other libraries
 system/            what differs between Linux, musl and macOS: a port starts here
 """

@@ -32,6 +32,7 @@ from weakref import ref
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
+from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.system.descriptors import replace_by_null
 from zmqcluster.support.system.fork_count import fork_depth
 from zmqcluster.support.system.processes import process_status
@@ -74,7 +75,7 @@ class HasDescriptor(Protocol):
 
 # Hold this lock while a descriptor is open but not yet registered here, and during an import in a function. A child
 # would otherwise keep that descriptor, or wait forever for the half-done import.
-fork_lock = threading.RLock()
+fork_lock = signal_safe_lock()
 
 _guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkStage.DESCRIPTORS: lambda: fork_lock}
 _entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking

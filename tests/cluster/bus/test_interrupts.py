@@ -37,6 +37,27 @@ def test_interrupted_start_or_stop_leaves_no_node(start, seed):
     assert int(count) > 20
 
 
+def test_signal_never_leaves_a_shared_future_locked(start):
+    """With real signals, because a profiler only models the moments at which Python runs their handlers."""
+    source = """
+        from zmqcluster.program.host.futures import SharedFuture
+        signal.signal(signal.SIGPROF, signal.default_int_handler)
+        def poll(future):
+            signal.setitimer(signal.ITIMER_PROF, 0.001)
+            while True:
+                future.done()
+        locked_count = 0
+        for _ in range(200):
+            future = SharedFuture()
+            try:
+                poll(future)
+            except KeyboardInterrupt:
+                locked_count += future._condition._is_owned()
+        print(locked_count)
+    """
+    assert output(start(source)) == "0"
+
+
 def test_server_that_anyio_cancels_answers_its_running_request(start):
     server = start("""
         import anyio

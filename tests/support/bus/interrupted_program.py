@@ -23,7 +23,14 @@ handles = {}  # an assignment, unlike a call of ``append``, is no moment
 interrupts = []  # a notebook keeps the traceback, so no finalizer cleans up
 
 
-def is_moment(frame, event):
+def is_entry_interruptible(frame):
+    """Only Python 3.14 runs signal handlers at the start of a ``with`` block. ``threading`` is not safe there."""
+    return sys.version_info[:2] == (3, 14) and frame.f_globals is not vars(threading)
+
+
+def is_moment(frame, event, function):
+    if event == "c_return" and function.__name__ == "__enter__" and not is_entry_interruptible(frame):
+        return False
     if not (event in ("call", "c_return") or (event == "return" and frame.f_code.co_name == "__init__")):
         return False
     while frame is not None:
@@ -40,8 +47,8 @@ def interrupt(use, moment):
     moments = itertools.count()
     error = KeyboardInterrupt()
 
-    def profile(frame, event, _):
-        if is_moment(frame, event) and next(moments) == moment:
+    def profile(frame, event, function):
+        if is_moment(frame, event, function) and next(moments) == moment:
             raise error
 
     def on_unraisable(dropped):

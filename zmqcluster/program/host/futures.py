@@ -7,6 +7,7 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, TypeVar
 
+from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = ["SharedFuture", "settle"]
@@ -25,7 +26,7 @@ class SignalSafeCondition(threading.Condition):
     __slots__ = ("__enter__", "__exit__")
 
     def __init__(self) -> None:
-        lock = threading.RLock()
+        lock = signal_safe_lock()
         super().__init__(lock)
         self.__enter__ = lock.__enter__  # type: ignore[method-assign]
         self.__exit__ = lock.__exit__  # type: ignore[method-assign]

@@ -23,6 +23,7 @@ from contextvars import Context, copy_context
 from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.log_escaping import LOGGERS
 from zmqcluster.support.forks import reset_in_child
+from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.system.threads import Thread
 
 __all__ = ["LOG_RELAY"]
@@ -39,7 +40,7 @@ class LogRelay:
         reset_in_child(self._reset)
 
     def _reset(self) -> None:
-        self._lock = threading.RLock()  # a finalizer may log while its thread holds this
+        self._lock = signal_safe_lock()  # a finalizer may log while its thread holds this
         self._records: deque[tuple[logging.LogRecord, Context]] = deque()
         self._thread: Thread | None = None
         self._sources: set[int] = set()  # the threads whose records are relayed
