@@ -20,7 +20,7 @@ from functools import partial
 from typing import NoReturn, TypeVar
 
 from zmqcluster.errors import UsageError
-from zmqcluster.support.forks import on_fork
+from zmqcluster.support.forks import ForkStage, guard_forks, on_fork
 from zmqcluster.support.system.descriptors import empty_selectors, inheritable_selectors
 
 __all__ = ["BACK_IN_LOOP", "call_or_end_child", "end_child_of_loop", "forbid_loop", "new_runner"]
@@ -31,6 +31,7 @@ BACK_IN_LOOP = "a forked child must not run the event loop of its parent's node:
 
 _is_child_of_loop = False  # this process was forked by code that the loop of a node had called
 _forking_task: object = None  # in such a child
+_task_before_fork: object = None  # the current task of the thread that is forking
 
 
 def call_or_end_child(function: Callable[[], T]) -> T:
@@ -69,11 +70,22 @@ def _replace_selectors(loop_thread: int, fds: set[int]) -> None:
         empty_selectors(fds)
 
 
+@contextmanager
+def _note_forking_task() -> Iterator[None]:
+    """Look up the task before the fork, because Python 3.14 clears it in the child before any hook runs."""
+    global _task_before_fork
+    parent, loop = os.getpid(), asyncio._get_running_loop()
+    _task_before_fork = None if loop is None else asyncio.current_task(loop)
+    yield
+    if os.getpid() == parent:
+        _task_before_fork = None
+
+
 def forbid_loop(loop: asyncio.AbstractEventLoop) -> None:
     """In a child that was forked in a callback of ``loop``: end the child if it ever gets back to the loop."""
     global _is_child_of_loop, _forking_task
     _is_child_of_loop = True
-    _forking_task = asyncio.current_task(loop)
+    _forking_task = _task_before_fork
     loop.call_soon(_end_as_task_or, UsageError(BACK_IN_LOOP))
 
 
@@ -106,3 +118,6 @@ def _end(error: BaseException) -> NoReturn:
                 stream.flush()
     finally:
         os._exit(code)
+
+
+guard_forks(ForkStage.TASK, _note_forking_task)

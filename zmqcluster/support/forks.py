@@ -65,6 +65,7 @@ class ForkStage(IntEnum):
     DESCRIPTORS = 3  # ``fork_lock``
     STACKS = 4  # no thread has paused the garbage collector to read a stack: runtime/thread_stack.py
     SIGNALS = 5  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
+    TASK = 6  # takes no lock, and only notes which task is forking: runtime/forked_child.py
 
 
 class HasDescriptor(Protocol):
