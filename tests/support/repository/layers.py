@@ -32,7 +32,7 @@ ROWS = [
         *("errors", "constants", "exits", "telemetry", "lazy_imports"),
         *("text_encoding", "shown_text", "secret_text", "node_local", "node_log", "own_command"),
     ],
-    ["private_names", "interrupts"],
+    ["private_names", "interrupts", "locks"],
     ["forks"],
     ["core", "daemon_threads"],
     ["ids", "host_lookup", "end_of_loop", "values"],

@@ -248,8 +248,9 @@ def test_ctrl_c_in_a_caller_that_waits_does_not_block_the_loop(returns_count: in
     """A signal handler can raise after the last call of any Python function, such as the one that takes a lock."""
     left = [None] * returns_count
 
-    def interrupt(_: object, event: str, __: object) -> None:
-        if event == "return":
+    def interrupt(frame, event: str, _: object) -> None:
+        # The lock of Python 3.14 is taken after the last call of its ``__enter__``, so no handler runs at that return.
+        if event == "return" and frame.f_code.co_qualname != "InterpretedEntryLock.__enter__":
             left.pop()
             if not left:
                 raise KeyboardInterrupt
