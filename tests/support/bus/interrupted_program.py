@@ -23,13 +23,18 @@ handles = {}  # an assignment, unlike a call of ``append``, is no moment
 interrupts = []  # a notebook keeps the traceback, so no finalizer cleans up
 
 
-def is_entry_interruptible(frame):
-    """Only Python 3.14 runs signal handlers at the start of a ``with`` block. ``threading`` is not safe there."""
-    return sys.version_info[:2] == (3, 14) and frame.f_globals is not vars(threading)
+def is_exempt_with_statement(frame):
+    """From Python 3.14 on, a profiler also sees the ``__enter__`` that a ``with`` statement calls.
+
+    Only 3.14 runs signal handlers there, and the package cannot protect the statements of ``threading`` itself.
+    """
+    if sys.version_info < (3, 14) or frame.f_code.co_name == "__enter__":  # an ordinary call, as in ``Condition``
+        return False
+    return sys.version_info >= (3, 15) or frame.f_globals is vars(threading)
 
 
 def is_moment(frame, event, function):
-    if event == "c_return" and function.__name__ == "__enter__" and not is_entry_interruptible(frame):
+    if event == "c_return" and function.__name__ == "__enter__" and is_exempt_with_statement(frame):
         return False
     if not (event in ("call", "c_return") or (event == "return" and frame.f_code.co_name == "__init__")):
         return False
