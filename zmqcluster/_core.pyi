@@ -1384,6 +1384,7 @@ class BaseBacklog:
     put_count: int
     dropped_count: int
     missed_count: int
+    rejected_count: int
     lock: ReentrantLock
     last_messages: LastMessages | None
     def __init__(

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 import time
 from collections.abc import Hashable
 from contextlib import suppress
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError, RemoteError
+from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["FailureLimit", "FailureLog", "LossLog"]
@@ -57,7 +57,7 @@ class FailureLimit:
         self._subject = subject
         self._repeats_max = repeats_max
         self._loop = loop
-        self._lock = threading.Lock()
+        self._lock = signal_safe_lock()
         self._limit = RateLimit(INTERVAL_S * 1000, FAILURES_LOGGED_MAX)
         self._left_out_count = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -122,7 +122,7 @@ class LossLog:
         self._scope = scope
         self._gaps = FailureLimit(f"Bus({scope!r})", SAME_GAPS_LOGGED_MAX, loop, noun="gaps of subscriptions")
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
-        self._rejections_lock = threading.Lock()
+        self._rejections_lock = signal_safe_lock()
 
     def add_gap(self, topic: str, gap: Gap, *, is_queue_group: bool) -> None:
         if self._gaps.allows((gap.cause, gap.publisher)):

@@ -58,7 +58,7 @@ BYPASSED = (
 
 
 class ForkStage(IntEnum):
-    """The order of locks. A thread that holds the lock of one stage must never wait for that of an earlier stage."""
+    """The order of the guards. A thread that holds one stage's lock must never wait for an earlier stage's lock."""
 
     STARTS = 1  # waits for the nodes that are starting, which need the locks below: bus/lifecycle/
     SQLITE = 2  # waits for running transactions, and closes the connections: stores/sqlite/forks.py

@@ -93,6 +93,14 @@ def subscribe(bus, **options):
         assert orders.get().value == 1
 
 
+def skip_invalid(bus):
+    """The reader's own thread counts and logs the invalid message and its gap."""
+    with bus.subscribe("orders", int) as orders:
+        bus.publish("orders", "no number")
+        bus.publish("orders", 1)
+        assert next(iter(orders)).value == 1
+
+
 def stream(bus):
     with bus.stream("endless", timeout_s=None) as items:
         assert next(items) == 1
@@ -157,7 +165,7 @@ def close(_):
         other.close()
 
 
-USES = [publish, ask, subscribe, stream, on, serve, watch_programs, wait, block, close]
+USES = [publish, ask, subscribe, skip_invalid, stream, on, serve, watch_programs, wait, block, close]
 USES += [partial(subscribe, queue="packers"), partial(on, queue="packers")]
 
 

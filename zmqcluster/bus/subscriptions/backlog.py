@@ -105,7 +105,6 @@ class Backlog(BaseBacklog):
         self.replay_s = replay_s
         self.past_s = past_s
         self.gaps = GapCounts()
-        self.rejected_count = 0
         self.last_rejection: RejectedMessage | None = None
 
     @property
@@ -126,8 +125,5 @@ class Backlog(BaseBacklog):
 
     def on_rejected(self, delivery: Delivery, problem: str) -> None:
         """A reader cannot decode a message."""
-        rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
-        with self.lock:
-            self.rejected_count += 1
-            self.last_rejection = rejection
+        self.last_rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
         self.reject(delivery)

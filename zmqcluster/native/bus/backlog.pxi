@@ -22,11 +22,12 @@ cdef class BaseBacklog:
         lock: hold it to combine several calls.
         last_messages: None until ``remember`` is called, which ``latest`` does.
         dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
+        rejected_count: the messages that a reader has found invalid.
     """
     cdef readonly object topic, queue, error
     cdef readonly bint is_pattern, latest, is_closed
     cdef readonly size_t size_bytes
-    cdef readonly uint64_t put_count, dropped_count, missed_count
+    cdef readonly uint64_t put_count, dropped_count, missed_count, rejected_count
     cdef readonly ReentrantLock lock
     cdef readonly LastMessages last_messages
     cdef Ring items
@@ -94,6 +95,7 @@ cdef class BaseBacklog:
     def reject(self, Delivery delivery not None):
         """A message that was just taken is invalid, and so is a gap."""
         with self.lock:
+            self.rejected_count += 1
             if self.last_messages is not None:
                 note_rejected(self.last_messages, delivery)
                 note_gap_read(self)
