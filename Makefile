@@ -24,8 +24,9 @@ commit_0_3 := 766d7015
 commit_0_4 := b57d7293
 commit_0_5 := 2c7c1638
 commit_0_6 := c50cb55c
-released := 802a2752
-earlier := 0_1 0_2 0_3 0_4 0_5 0_6
+commit_0_7 := 802a2752
+released := cadc14e3
+earlier := 0_1 0_2 0_3 0_4 0_5 0_6 0_7
 # A checkout without a release, such as a shallow clone, can still run all other tests: $(call if_present,COMMIT,TEXT)
 if_present = $(if $(shell git cat-file -e $(1) 2>/dev/null && echo yes),$(2))
 # The Python that has a release, and the file that stands for its build: $(call python_of,COMMIT)

@@ -164,9 +164,7 @@ class ProgressCampaign:
             window = self.handled() - before
             share = window["healthy"] / window[CONTROL]
             print(f"{share:.2f}", end=" ", flush=True)
-            # A consumer of 0.7 marks each message with a lost lease as a suspect, which ours then runs alone too.
-            is_enough = share > 0 if "released" in self.programs else share >= SHARE_MIN
-            assert is_enough, f"the healthy consumer has fallen behind: {window}"
+            assert share >= SHARE_MIN, f"the healthy consumer has fallen behind: {window}"
 
     def check_safety(self) -> None:
         for name in ("healthy", CONTROL):
@@ -176,8 +174,7 @@ class ProgressCampaign:
         events = read_events(self.journal)
         returned = [event for event in events if event.kind == "returned"]
         assert {event.id for event in returned} == {event.id for event in events if event.kind == "confirmed"}
-        # A consumer of 0.7 waits for a victim's locks, and so loses its own leases.
-        runs = Counter(event.id for event in returned if event.program in ("healthy", CONTROL))
+        runs = Counter(event.id for event in returned if event.program in ("healthy", "released", CONTROL))
         assert [each for each, runs_count in runs.items() if runs_count > 1] == []
 
     # --- faults

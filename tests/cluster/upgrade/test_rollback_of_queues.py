@@ -1,4 +1,4 @@
-"""After a rollback, 0.7 meets what only 0.8 writes: delays, cancellations, and the keys of a durable consumer."""
+"""What one release leaves in stored queues, another finds: delays, cancellations, and a durable consumer's keys."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import pytest
 from tests.support.bus.queue_scripts import DATABASES
 from tests.support.bus.scripts import Program, output, scripts
 from tests.support.postgres_server import new_database
-from tests.support.releases import NEW, OLD, needs_release
+from tests.support.releases import NEW, OLD, PYTHON_0_7, needs_0_7, needs_release
 
-pytestmark = [pytest.mark.cluster, needs_release]
+pytestmark = pytest.mark.cluster
 
-PYTHONS = {"old": OLD, "new": NEW}
+PYTHONS = {"0.7": PYTHON_0_7, "old": OLD, "new": NEW}
 
 LEAVES_MESSAGES = """
 with zc.Bus("docs", store=STORE) as bus:
@@ -41,7 +41,7 @@ with zc.Bus("docs", store=STORE) as bus:
         def work(message, name=name):
             runs.put([name, message.id, "due" if time.time() >= message.value else "early"])
         bus.consume("t", work, queue=name, ordered=name == "ordered")
-    found = [runs.get() for _ in range(9)]
+    found = [runs.get() for _ in range(8)]
 print(json.dumps([*found, *runs.queue]))
 """
 COUNTS = """
@@ -49,6 +49,17 @@ with zc.Bus("docs", store=STORE) as bus:
     for name in ("plain", "ordered"):
         counts = bus.stored_queue(name).counts()
         print(counts.delayed, sum(counts))
+"""
+LEAVES_A_BACKLOG = """
+with zc.Bus("docs", store=STORE) as bus:
+    bus.consume("t", print, queue="plain").stop()
+    for number in range(3):
+        bus.enqueue("t", number)
+"""
+DRAINS = """
+with zc.Bus("docs", store=STORE) as bus:
+    bus.consume("t", lambda message: print(message.value), queue="plain")
+    bus.stored_queue("plain").join()
 """
 LEDGER = """
 class Ledger(zc.GenServer, durable="ledgers"):
@@ -89,17 +100,25 @@ def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StartRelea
         yield lambda release, source: start_script(head + source, python=PYTHONS[release])
 
 
-def test_only_a_new_queue_ignores_delays_and_cancellations(start: StartRelease) -> None:
+@needs_release
+def test_delays_and_cancellations_survive_a_rollback(start: StartRelease) -> None:
     output(start("new", LEAVES_MESSAGES))
     runs = json.loads(output(start("old", CONSUMES)).splitlines()[-1])
     for queue in ("plain", "ordered"):
         assert [rest for name, *rest in runs if name == queue] == [["now", "due"], ["soon", "due"]]
     created = {message_id: timing for name, message_id, timing in runs if name == "created"}
-    assert list(created) == ["cancelled", "purged", "tomorrow", "soon", "now"]
-    assert created["tomorrow"] == "early"
+    assert created == dict.fromkeys(["cancelled", "purged", "soon", "now"], "due")  # a new queue gets what is retained
     assert output(start("new", COUNTS)).splitlines() == ["1 1"] * 2  # the next upgrade finds "tomorrow" still delayed
 
 
+@needs_release
 def test_durable_consumer_keeps_its_total_through_a_rollback_and_an_upgrade(start: StartRelease) -> None:
     totals = [output(start(release, LEDGER)) for release in ("new", "old", "new")]
     assert totals == ["0 5", "5 10", "10 15"]
+
+
+@needs_0_7
+def test_backlog_and_durable_consumer_of_0_7_continue(start: StartRelease) -> None:
+    output(start("0.7", LEAVES_A_BACKLOG))
+    assert output(start("new", DRAINS)).split() == ["0", "1", "2"]
+    assert [output(start(release, LEDGER)) for release in ("0.7", "new")] == ["0 5", "5 10"]

@@ -33,6 +33,7 @@ from tests.support.releases import (
     PYTHON_0_4,
     PYTHON_0_5,
     PYTHON_0_6,
+    PYTHON_0_7,
     from_0_2_to_0_6,
     needs_0_1,
     needs_0_2,
@@ -40,6 +41,7 @@ from tests.support.releases import (
     needs_0_4,
     needs_0_5,
     needs_0_6,
+    needs_0_7,
     needs_release,
 )
 from tests.support.running import run_real
@@ -233,12 +235,12 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
         async with zc.running(Tree, store=tmp_path / "state.db"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.7\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.8\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.7\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.8\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
@@ -420,6 +422,7 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
         pytest.param(OLD, NEW, id="upgrade", marks=needs_release),
         pytest.param(PYTHON_0_5, NEW, id="0.5.0", marks=needs_0_5),
         pytest.param(PYTHON_0_6, NEW, id="0.6.0", marks=needs_0_6),
+        pytest.param(PYTHON_0_7, NEW, id="0.7.0", marks=needs_0_7),
         pytest.param(PYTHON_0_4, NEW, id="0.4.0", marks=needs_0_4),
         pytest.param(PYTHON_0_3, NEW, id="0.3.0", marks=needs_0_3),
     ],

@@ -18,10 +18,12 @@ from tests.support.releases import (
     PYTHON_0_4,
     PYTHON_0_5,
     PYTHON_0_6,
+    PYTHON_0_7,
     needs_0_3,
     needs_0_4,
     needs_0_5,
     needs_0_6,
+    needs_0_7,
     needs_release,
 )
 
@@ -62,6 +64,7 @@ def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
         pytest.param(PYTHON_0_4, COMMITS, id="0.4.0", marks=needs_0_4),
         pytest.param(PYTHON_0_5, COMMITS, id="0.5.0", marks=needs_0_5),
         pytest.param(PYTHON_0_6, COMMITS, id="0.6.0", marks=needs_0_6),
+        pytest.param(PYTHON_0_7, COMMITS, id="0.7.0", marks=needs_0_7),
     ],
 )
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)

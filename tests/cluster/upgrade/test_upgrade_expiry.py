@@ -112,6 +112,6 @@ def test_a_refused_node_on_a_migrated_store_loses_no_call(start: Any, python: st
     with start(NEW, new_name) as new:
         new("rows", "x")
         with start(python, old_name, new_name) as old:
-            until(lambda: f"{old_name} runs a release before 0.7.0" in capfd.readouterr().err)
+            until(lambda: f"{old_name} runs a release before 0.8.0" in capfd.readouterr().err)
             replies = [node("add", "x", number, number + 1) for number, node in enumerate((old, new) * 3)]
             assert replies == [[total] for total in range(1, 7)] and not new("peers")

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300), needs_release]
 PYTHONS = {"old": OLD, "new": NEW}
 WITHIN_S = 60
 
-# Each program uses only what 0.7 has. A payment is 1 cent, so the ledger's total is the number of payments.
+# Each program uses only what 0.8 has. A payment is 1 cent, so the ledger's total is the number of payments.
 NODE = """
 class Ledger(zc.GenServer, durable="ledgers"):
     total: int = 0
@@ -183,8 +183,7 @@ def test_upgrade_and_rollback_book_each_payment_once(bank: Bank) -> None:
     bank.deploy("new")
     await_value(lambda: bank.ids_in("labels")[-1], "new", WITHIN_S)
     bank.deploy("old")
-    # After the kill of b, the 0.7 node a starts the singleton from the cluster's last definition.
-    await_value(lambda: ["new", str(bank.programs["a"].pid)] in bank.journal("labels"), True, WITHIN_S)
+    await_value(lambda: bank.ids_in("labels")[-1], "old", WITHIN_S)
     bank.stop("producer")
     await_value(lambda: bank.tasks("ledger"), {"failed": 3}, WITHIN_S)  # one of each producer
     enqueued = bank.ids_in("enqueued")

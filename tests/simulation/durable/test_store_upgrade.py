@@ -80,7 +80,7 @@ def test_a_node_that_has_refused_an_old_peer_changes_nothing(old_b) -> None:
 
     async def start() -> None:
         assert not await zc.node().connect(cluster.node("b").name)
-        with pytest.raises(zc.ClusterError, match=r"b@\S+ runs a release before 0\.7\.0.*stop all nodes"):
+        with pytest.raises(zc.ClusterError, match=r"b@\S+ runs a release before 0\.8\.0.*stop all nodes"):
             await Meter.start(name="a")
 
     with Simulation(seed=1, nodes=2, store=store) as cluster:

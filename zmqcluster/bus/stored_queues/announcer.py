@@ -75,7 +75,7 @@ class Announcer:
         """
         if self.needs_wake_up or real_monotonic_s() < self._quiet_until_s:
             return False
-        self._portal.call_soon(self._queues.wakeups.start_searches, queues, first_number)
+        self._portal.call_soon(self._queues.wakeups.wake, queues, first_number)
         return True
 
     def can_defer(self, announcement: Announcement) -> bool:
@@ -126,11 +126,9 @@ class Announcer:
             self._announce([self._deferred.popleft() for _ in range(len(self._deferred))])
 
     def _announce(self, announcements: list[Announcement]) -> None:
-        wakeups = self._queues.wakeups
-        wakeups.wake_older_peers({queue for each in announcements for queue in each.queues})
         if unwoken := [each for each in announcements if not each.has_woken]:
             queues = {queue for each in unwoken for queue in each.queues}
-            wakeups.start_searches(queues, min(each.first_number for each in unwoken))
+            self._queues.wakeups.wake(queues, min(each.first_number for each in unwoken))
         self._queues.note_enqueued(self._scope, [topic for each in announcements for topic in each.topics])
         for each in announcements:
             for copy in each.copies:

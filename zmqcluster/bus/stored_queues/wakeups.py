@@ -7,12 +7,10 @@ promptly, all remaining peers are woken, so a frozen program delays nothing for 
 Each node with stored queues has a process of one name, which takes these messages from those of its peers:
 
     ("members", node, store, scopes, queues, is_first)    the queues that have a consumer there. The first is answered
-    ("answers", node)                                     that node understands the next two messages
+    ("answers", node)                                     ignored. Without it, a node of 0.8 sends no "wake"
     ("wake", node, queue, first_number, serial)           messages from that number on may be new
     ("woken", queue, serial, is_accepted)                 the answer
     ("work", queues)                                      wakes all consumers of these queues
-
-Release 0.7 knows only "members" and "work", and ignores the other messages. Its nodes get "work" for each wake-up.
 """
 
 from __future__ import annotations
@@ -81,7 +79,6 @@ class Wakeups:
         self._scopes: set[str] = set()
         self._consumers: dict[int, list[Wakeable]] = {}  # by queue
         self._peers: dict[str, frozenset[int]] = {}  # with the queues of their consumers, in the order of asking
-        self._answering_peers: set[str] = set()
         self._searches: dict[int, ConsumerSearch] = {}  # by queue
         self._serial = NO_ANSWER
         self._woken: set[int] = set()  # the queues that it has ever woken
@@ -123,18 +120,6 @@ class Wakeups:
 
     def wake(self, queues: Collection[int], first_number: int = 0) -> None:
         """Wake a consumer of each queue. Messages from ``first_number`` on are new. 0 means any change."""
-        self.wake_older_peers(queues)
-        self.start_searches(queues, first_number)
-
-    def wake_older_peers(self, queues: Collection[int]) -> None:
-        """The half of ``wake`` for the nodes of release 0.7."""
-        self._woken.update(queues)
-        for peer, wanted in list(self._peers.items()):
-            if peer not in self._answering_peers:
-                self._wake_all_of_peer(peer, wanted.intersection(queues))
-
-    def start_searches(self, queues: Collection[int], first_number: int) -> None:
-        """The half of ``wake`` for this node, and for the peers that answer."""
         self._woken.update(queues)
         for queue in queues:
             if (search := self._searches.get(queue)) is None:
@@ -154,7 +139,7 @@ class Wakeups:
                 self._ask_next(queue)
 
     def _peers_to_ask(self, queue: int) -> list[str]:
-        return [peer for peer, queues in self._peers.items() if queue in queues and peer in self._answering_peers]
+        return [peer for peer, queues in self._peers.items() if queue in queues]
 
     def _ask_next(self, queue: int) -> None:
         search = self._searches[queue]
@@ -222,8 +207,6 @@ class Wakeups:
                     self._on_answer(queue, serial, is_accepted)
                 case ("work", list(queues)):
                     self._wake_all_here(queues)
-                case ("answers", str(peer)) if self._node.state(peer) != "down":
-                    self._answering_peers.add(peer)
                 case ("members", str(peer), str(store), list(scopes), list(queues), bool(is_first)):
                     if is_first:
                         self._announce([peer], is_first=False)
@@ -241,7 +224,6 @@ class Wakeups:
         if isinstance(event, NodeUp):
             self._announce([event.node], is_first=True)
             return
-        self._answering_peers.discard(event.node)
         if self._peers.pop(event.node, None) is not None:
             for consumer in [each for consumers in self._consumers.values() for each in consumers]:
                 consumer.on_peer_down()

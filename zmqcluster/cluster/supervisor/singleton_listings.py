@@ -8,8 +8,7 @@ A child's record does not say that the child is a singleton, so the replicas tel
 
     ("singletons", the sender's replica, {child id: checksum of the sender's listing, or None})
 
-None marks a singleton that the sender has only heard of. The announcement is a plain tuple, which nodes of 0.7 ignore.
-They send none either, so there is no warning while one of them is a member.
+None marks a singleton that the sender has only heard of.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ class NodeEntry:
         scope_hashes: of all scopes of broadcasts that it has run; None if they are not known, or too many.
         subscribed_hashes: of those in which it has ever subscribed.
         patterns: the topics and patterns to which it has ever subscribed, each with the hash of its scope. None if
-            they are too many, or the node runs 0.7: then any topic of those scopes may have a subscriber.
+            they are too many: then any topic of those scopes may have a subscriber.
     """
 
     name: str

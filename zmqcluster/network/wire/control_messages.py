@@ -10,8 +10,6 @@
 
 Rules: a field that is missing, of another type or beyond its limit raises a ``DecodeError`` that names it. An unknown
 field is ignored, so a later version may add some. A decoded message needs no further checks.
-
-A node of 0.7 rejects more than 32 ``capabilities``, so any further ones go into the optional ``more_capabilities``.
 """
 
 from __future__ import annotations
@@ -35,7 +33,6 @@ from zmqcluster.network.protocol.failure_detector.probes import (
     Watch,
 )
 from zmqcluster.network.protocol.session.handshake import (
-    KNOWN_TO_0_7,
     Control,
     Goodbye,
     GoodbyeAck,
@@ -57,8 +54,7 @@ Check = Callable[[Any], Any]  # converts a field, or raises a ValueError that sa
 
 TEXT_CHARACTERS_MAX = 1_000
 ENDPOINTS_MAX = 32
-CAPABILITIES_MAX = 1_000  # in each of the two fields
-CAPABILITIES_OF_0_7_MAX = 32
+CAPABILITIES_MAX = 1_000
 NEIGHBOURS_MAX = 1_000
 
 
@@ -127,7 +123,6 @@ NODE_DESCRIPTION: Mapping[str, Check] = {  # in the order of the fields of NodeD
     "links": _texts,
     "gossip": _texts,
 }
-MORE_CAPABILITIES: Mapping[str, Check] = {"more_capabilities": NODE_DESCRIPTION["capabilities"]}
 node_description_values = attrgetter(*(field.name for field in dataclasses.fields(NodeDescription)))
 OFFER: Mapping[str, Check] = {"to": _text, "epoch": _u64, "attempt": _u64}
 EPOCH: Mapping[str, Check] = {"epoch": _u64}
@@ -172,10 +167,6 @@ def _encode(message: Control | Probe) -> bytes:
     fields = {field: getattr(message, field) for field in SCHEMA[kind][1]}
     if isinstance(message, Hello | Welcome):
         fields |= zip(NODE_DESCRIPTION, node_description_values(message.node), strict=True)
-        if len(message.node.capabilities) > CAPABILITIES_OF_0_7_MAX:
-            ordered = sorted(message.node.capabilities, key=lambda each: each not in KNOWN_TO_0_7)
-            fields["capabilities"] = ordered[:CAPABILITIES_OF_0_7_MAX]
-            fields["more_capabilities"] = ordered[CAPABILITIES_OF_0_7_MAX:]
     elif isinstance(message, Neighbours):
         fields["nodes"] = [(each.name, each.incarnation, each.endpoints) for each in message.nodes]
     return bytes((kind,)) + pack(fields, CONTROL_BYTES_MAX - 1)
@@ -195,10 +186,7 @@ def decode_control(frame: bytes) -> Control | Probe:
     packed = unpack(frame[1:])
     fields = _checked(packed, checks)
     if message in (Hello, Welcome):
-        node = _checked(packed, NODE_DESCRIPTION)
-        if "more_capabilities" in packed:
-            node["capabilities"] += _checked(packed, MORE_CAPABILITIES)["more_capabilities"]
-        fields["node"] = NodeDescription(*node.values())
+        fields["node"] = NodeDescription(*_checked(packed, NODE_DESCRIPTION).values())
     return message(**fields)
 
 

@@ -7,7 +7,7 @@
 
 A *paused* task waits for a retry, and a *failed* task is a dead letter. A task that has begun is never waiting again,
 so an ordered queue knows which task nothing may pass. ``due_ms`` is the earliest time of the next attempt, or 0. While
-a task is running, that column holds the token of its lease, which consumers of release 0.7 rely on.
+a task is running, that column holds the token of its lease.
 """
 
 from __future__ import annotations

@@ -8,9 +8,6 @@ import pytest
 
 from zmqcluster.errors import DecodeError, FrameTooLarge
 from zmqcluster.network.protocol.session.handshake import (
-    DUPLEX,
-    KNOWN_TO_0_7,
-    MEMORY,
     Control,
     Goodbye,
     GoodbyeAck,
@@ -25,8 +22,6 @@ from zmqcluster.network.protocol.session.handshake import (
 from zmqcluster.network.wire.control_messages import decode_control, encode_control
 from zmqcluster.network.wire.frames import Kind
 from zmqcluster.network.wire.msgpack_codec import pack, unpack
-from zmqcluster.runtime.connections.advertised_endpoints import as_seen_from
-from zmqcluster.runtime.node import Node
 from zmqcluster.support.constants import CONTROL_BYTES_MAX
 
 NAME = "b@10.0.0.2:7100"
@@ -74,22 +69,6 @@ def test_decode_accepts_a_thousand_capabilities() -> None:
     assert hello.node.capabilities == capabilities
 
 
-@pytest.mark.parametrize("added_count", [0, 1, 500])
-@pytest.mark.parametrize("role", ["hub", "client", "tool"])
-def test_release_0_7_can_read_the_capabilities_of_the_fullest_hello(role: str, added_count: int) -> None:
-    """That release accepts 32, and must find all that it knows among them. A later release gets the rest too."""
-    node = Node(NAME, store="copies", hidden=role == "tool", cookie="a cookie that has 32 characters.")
-    node._become_node_of_bus()
-    node._become_client() if role == "client" else node._become_dialling_only()
-    capabilities = (*(f"new{number}" for number in range(added_count)), *{*node.capabilities, MEMORY})
-    hello = Hello(NodeDescription(NAME, 1, "c", capabilities=capabilities), "a@10.0.0.1", 1, 1)
-    frame = encode_control(as_seen_from("tcp://10.0.0.1:7100", hello, is_everywhere=False))
-    read_by_0_7 = unpack(frame[1:])["capabilities"]
-    assert len(read_by_0_7) <= 32
-    assert set(read_by_0_7) >= KNOWN_TO_0_7.intersection({*capabilities, DUPLEX})
-    assert sorted(decode_control(frame).node.capabilities) == sorted((*capabilities, DUPLEX))
-
-
 WRONG: list[tuple[str, Any]] = [
     ("name", "no name"),
     ("name", "x@" + "h" * 254),
@@ -106,8 +85,6 @@ WRONG: list[tuple[str, Any]] = [
     ("links", [1]),
     ("links", ["x"] * 33),
     ("capabilities", ["x"] * 1_001),
-    ("more_capabilities", ["x"] * 1_001),
-    ("more_capabilities", "x"),
     ("to", b"bytes"),
 ]
 

@@ -52,11 +52,11 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.7.0"
+OLDEST_RELEASE = "0.8.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
-    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets", "stamps", "digests"),
+    *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets", "stamps", "digests", "ends"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -71,13 +71,9 @@ WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see f
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
-ENDS = "ends"  # sends and reads ``broadcast.client_ended``: see runtime/broadcasts/known_peers.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
-
-# Add no new capability to this set. A node of 0.7 reads only 32, so these are sent first: see wire/control_messages.py.
-KNOWN_TO_0_7 = frozenset({*REQUIRED, HIDDEN, MESH, COPIES, WATCH, MEMORY, QUIET, TEXTS, ENDS, CLIENT, DIALS, DUPLEX})
 
 RELAYED = "relayed://"  # in place of an endpoint: a tunnel through a node
 
@@ -211,13 +207,9 @@ def local_endpoints(endpoints: Iterable[str]) -> tuple[str, ...]:
 def has_required(node: NodeDescription) -> bool:
     """Return whether a node has the capabilities of OLDEST_RELEASE.
 
-    No single capability distinguishes 0.7 from 0.6. A node of 0.7 announces TEXTS unless it is a JSON gateway, and ENDS
-    if it has MESH. A JSON gateway without MESH announces neither, so any Bus without MESH is accepted.
+    A node of 0.7 with MESH has them too. It announces the same as a node of 0.8, and so cannot be refused.
     """
-    capabilities = set(node.capabilities)
-    may_be_unmeshed_gateway = QUIET in capabilities and MESH not in capabilities
-    is_after_0_6 = TEXTS in capabilities or ENDS in capabilities or may_be_unmeshed_gateway
-    return is_after_0_6 and capabilities.issuperset(REQUIRED)
+    return set(REQUIRED) <= set(node.capabilities)
 
 
 def is_too_old(problem: str) -> bool:

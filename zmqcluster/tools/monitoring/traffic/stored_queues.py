@@ -64,7 +64,7 @@ class QueueReport:
 
 @dataclass(frozen=True, slots=True)
 class ConsumerReport:
-    """One consumer. Nodes of release 0.7 report none.
+    """One consumer.
 
     Attributes:
         is_failing: Whether its last attempts have all failed, so that it takes few retries.
