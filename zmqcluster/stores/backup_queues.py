@@ -1,7 +1,11 @@
 """The stored queues in a backup. stores/queues explains their tables.
 
-A backup has no leases: a task that was running is paused and due, with the tries that had failed before. So after a
-restore, the failure of a consumer that still runs matches no task, and its success counts as a late acknowledgement.
+A backup has no leases: a task that was running is paused and due, with the attempts that had failed before.
+
+Invariant: no outcome of an attempt that began before a restore matches a restored task. The restore may have undone
+what that attempt committed, so even a late acknowledgement would lose the message. A restore therefore gives every
+message a new number.
+
 The queues get a new version, so that running programs read them again before they store another message.
 """
 

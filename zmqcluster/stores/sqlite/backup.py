@@ -143,9 +143,24 @@ def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -
             for table in QUEUE_TABLES:
                 database.execute(f"DELETE FROM {table}")
         present = read_stage(database)
-        stage = restored_stage(present, _put_items(database, path, rows, restore.revision, restore.writer))
+        stage = restored_stage(present, _put_items(database, path, _renumbered(rows), restore.revision, restore.writer))
         if stage is not present:
             change_stage(database, present, stage)
+
+
+def _renumbered(items: Iterable[BackupItem]) -> Iterator[BackupItem]:
+    """Give the messages new numbers, in their old order. stores/backup_queues.py says why.
+
+    The offset is random, because SQLite forgets the numbers of deleted messages, which a lease may still name.
+    """
+    offset = 1 + secrets.randbits(32)
+    for item in items:
+        if isinstance(item, BackupMessage | BackupTask):
+            yield item._replace(number=item.number + offset)
+        elif isinstance(item, BackupQueue):
+            yield item._replace(backfilled=item.backfilled + offset, backfill_end=item.backfill_end + offset)
+        else:
+            yield item
 
 
 def _has_queues(database: sqlite3.Connection, path: Path) -> bool:

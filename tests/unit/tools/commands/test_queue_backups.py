@@ -129,6 +129,32 @@ def test_a_restore_voids_leases_and_cached_definitions(store: str) -> None:
     assert execute(store, "SELECT max(due_ms) FROM zmqcluster_tasks") == [(0,)]
 
 
+@pytest.mark.parametrize("backups", [["monday.db"], ["monday.db", "empty.db", "monday.db"]], ids=["one", "several"])
+@pytest.mark.parametrize("is_fetched_again", [False, True])
+def test_a_success_from_before_a_restore_acknowledges_nothing(
+    store: str, backups: list[str], is_fetched_again: bool
+) -> None:
+    """The restore may have undone what that attempt committed."""
+
+    async def main() -> None:
+        await enqueue("empty.db", "")
+        async with opened(store) as database:
+            await create_queue(database, WORKERS, DAY_MS)
+            await enqueue(store, "x")
+            assert command(["backup", "monday.db", "--store", store]) == 0
+            leases = []
+            for number, backup in enumerate(backups, 1):
+                leases += await exchange(database, WORKERS, "consumer", number=number, count=1)
+                assert await asyncio.to_thread(command, ["restore", backup, "--store", store, "--replace"]) == 0
+            if is_fetched_again:
+                assert await exchange(database, WORKERS, "other", count=1)
+            assert leases
+            await exchange(database, WORKERS, "consumer", *[TaskOutcome(each, ACKNOWLEDGED) for each in leases])
+
+    asyncio.run(main())
+    assert [task[:2] for task in tasks_of(store, WORKERS)] == [("x", "running" if is_fetched_again else "waiting")]
+
+
 def test_a_first_append_waits_for_a_restore_and_sees_its_queues() -> None:
     """Otherwise its message would be stored without a task."""
     source, target = new_database(), new_database()
