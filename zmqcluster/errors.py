@@ -409,6 +409,7 @@ class CallTimeout(ProcessError, TimeoutError):
     is_unsaved: bool = False  # the server has replied, and the store has not committed its state yet
     store_problem: str = ""  # which store fails, since when and why; then durable servers wait for it
     thread_problem: str = ""  # what fills the threads for blocking code on the caller's node
+    own_method: str = ""  # the caller is a server, and serves the requested service with this method
 
     @property
     def whom(self) -> str:
@@ -422,6 +423,12 @@ class CallTimeout(ProcessError, TimeoutError):
         if self.is_unsaved:
             problem = self.store_problem or "see the log."
             return f" It was handled, and waits for the store, which has not saved it yet: {problem}"
+        if self.own_method:
+            return (
+                f" The caller is the server that answers this service with {self.own_method}, and a server handles one "
+                "message at a time, so a longer timeout does not help. Call that code directly, or make the request "
+                "in a task that the server does not await."
+            )
         if self.circle:
             return f" They wait for each other: {' -> '.join((*self.circle, self.circle[0]))}."
         if self.store_problem:

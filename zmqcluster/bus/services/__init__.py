@@ -4,6 +4,7 @@ requester.py   the caller of ``request``; caller.py finds its server, and has it
 servers.py     ``serve``, with start.py; function_kinds.py tells generators and async functions from plain ones
 member.py      one server, with function.py, or with method.py for a method of a GenServer
 tickets.py     how requests wait for a free server: waiting_line.py at the caller, and offers.py at the server
+occupancy.py   the other work of the server behind a method, which offers.py takes into account
 streams.py     the block of ``stream``; reading.py is that on the node's loop
 generator.py   the server's end of a stream; generator_steps.py runs its generator
 """

@@ -18,6 +18,7 @@ from typing import Any
 from weakref import WeakSet
 
 from zmqcluster.bus.handlers.runner import HandlerRunner
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.services.function_kinds import may_be_async
 from zmqcluster.bus.values import Decoder
 from zmqcluster.core import BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
@@ -101,6 +102,7 @@ class ServiceFunction:
     takes_streams = False
     passes_request = False  # the function takes the request and a tuple of the arguments
     chained: tuple[object, bool] | None = None  # see method.py
+    own_server: ServerMethod | None = None  # see occupancy.py
 
     def __init__(
         self,

@@ -37,7 +37,7 @@ from zmqcluster.core import (
     never_pause,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import NoProcessError, Refusal, RemoteError, UsageError
+from zmqcluster.errors import CallTimeout, NoProcessError, Refusal, RemoteError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
@@ -84,7 +84,8 @@ class ServiceMember(SystemServer):
             call_on_loop=self._call_on_loop,
             on_abandoned=self._cancel if function.is_cancellable else None,
         )
-        self._offers = Offers(self._queue, partial(_other_members, groups, function.name, current_pid()))
+        other_members = partial(_other_members, groups, function.name, current_pid())
+        self._offers = Offers(self._queue, other_members, function.own_server)
         self._tasks: dict[asyncio.Task[None], ServiceTask] = {}
         self._replies: list[tuple[Call, Outcome]] = []  # of threads, until the loop takes them
         self._replies_lock = threading.Lock()
@@ -292,6 +293,8 @@ class ServiceMember(SystemServer):
             caller.reply(outcome)
             return
         if not isinstance(outcome, RemoteError):
+            if isinstance(outcome, CallTimeout):
+                self._offers.on_request_expired()
             caller.fail(outcome)
             return
         if caller in self._cancelled and outcome.kind == "CancelledError":

@@ -47,6 +47,8 @@ class ServiceMethod(ServiceFunction):
         self._method = method
         self._warnings = RateLimit()
         self.reply_of = method.reply_of
+        if not method.is_worker:  # all members that serve the handle of a worker share that worker
+            self.own_server = method
         if self.runner.is_on_node_loop and not is_cancellable:
             self.chained = method.chained()
 

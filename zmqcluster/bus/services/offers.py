@@ -17,6 +17,8 @@ from collections import deque
 from collections.abc import Callable
 from math import inf
 
+from zmqcluster.bus.handlers.server_method import ServerMethod
+from zmqcluster.bus.services.occupancy import Occupancy
 from zmqcluster.bus.services.tickets import Demand, LineId
 from zmqcluster.core import HANDED_BACK, PREFETCH_S, Call, ServiceQueue, current_scheduler
 from zmqcluster.ids import Pid
@@ -27,6 +29,7 @@ __all__ = ["Offers"]
 PREFETCH_COUNT_MAX = 1_000
 ROUND_TRIP_S_MAX = 0.5  # an offer without an answer by then went to a frozen caller
 STUCK_S = 2 * PREFETCH_S
+BLOCKED_S = 3_600.0  # as the duration of a request, so that any other member has a shorter wait
 RECHECK_S = 0.1  # for another member, while stuck requests cannot move
 
 
@@ -65,12 +68,18 @@ class Prefetch:
 
 
 class Offers:
-    """It is used only on the node's loop. ``other_members`` returns the rest of the group."""
+    """It is used only on the node's loop.
 
-    def __init__(self, queue: ServiceQueue, other_members: Callable[[], list[Pid]]) -> None:
+    ``other_members`` returns the rest of the group. ``method`` is given if a server of this member alone answers.
+    """
+
+    def __init__(
+        self, queue: ServiceQueue, other_members: Callable[[], list[Pid]], method: ServerMethod | None
+    ) -> None:
         self.tickets: dict[LineId, WaitingTicket] = {}  # by waiting line
         self._queue = queue
         self._other_members = other_members
+        self._occupancy = None if method is None else Occupancy(method, self.offer_room)
         scheduler = current_scheduler()
         self._loop = scheduler.loop
         self._context = scheduler.context.copy()
@@ -81,6 +90,11 @@ class Offers:
     def load(self) -> tuple[int, int, float]:
         """Return the answer to a probe. It shows a long wait to a request that would overtake a ticket."""
         count, concurrency, duration_s = self._own_load()
+        if count == 0 and self._occupancy is not None:
+            is_inside_method, count = self._occupancy.work_ahead()
+            if is_inside_method:  # nobody knows for how long
+                count += concurrency
+                duration_s = max(duration_s, STUCK_S * concurrency)
         if self.tickets:
             return max(count, concurrency) + len(self.tickets), concurrency, max(duration_s, STUCK_S * concurrency)
         return count, concurrency, duration_s
@@ -89,8 +103,14 @@ class Offers:
         """In any thread: return this member's share of the requests that wait at callers."""
         return sum(ticket.demand.share_count for ticket in self.tickets.copy().values())
 
+    def on_request_expired(self) -> None:
+        if self._occupancy is not None:
+            self._occupancy.on_request_expired()
+
     def close(self) -> None:
         self.tickets.clear()
+        if self._occupancy is not None:
+            self._occupancy.close()
         for line in list(self._holds):
             self._end_hold(line)
         if self._next_check is not None:
@@ -145,6 +165,8 @@ class Offers:
             count += hold.count
         if not self._queue.has_finished_any:  # no prefetch until the function has shown that it is quick
             duration_s = max(duration_s, STUCK_S * concurrency)
+        if self._occupancy is not None and self._occupancy.is_blocked:
+            return count + concurrency, concurrency, BLOCKED_S
         return count, concurrency, duration_s
 
     def _room_count(self) -> int:

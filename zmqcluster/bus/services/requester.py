@@ -10,9 +10,11 @@ from typing import Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS, MISSING, MissingAwait
 from zmqcluster.bus.checks import checked_service_name, checked_timeout
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.payloads import PlainDecoder
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter
+from zmqcluster.errors import CallTimeout
 
 __all__ = ["REQUESTER", "REQUEST_TIMEOUT_S"]
 
@@ -30,7 +32,18 @@ class Requester(BaseRequester):
             await waiter.wait(self.limit_s(request), attachment.portal.check_of_wait())
         finally:
             self.withdraw(request, attachment.portal, queued)
-        return self.decoder.decode(request.result())
+        return self.decoder.decode(self.result_or_error(request, attachment))
+
+    def result_or_error(self, request: PendingRequest, attachment: BusAttachment | None) -> bytes:
+        """As ``request.result``, in the caller's task. A timeout says if a server has waited for itself."""
+        try:
+            return request.result()
+        except CallTimeout as error:
+            services = attachment.endpoint.services if attachment is not None and attachment.is_open else None
+            for server in services.servers() if services is not None else ():
+                if server.name == request.name and (method := server.method_of_caller()):
+                    error.with_details(own_method=method)
+            raise
 
     def checked(self, name: object, timeout_s: object) -> str:
         """Return the name as a plain ``str``. Raises ConfigError."""

@@ -79,6 +79,10 @@ class Server:
         """In any thread: return whether the caller is the handler or its server, which cannot wait for the stop."""
         return self._function.is_calling() or (self._method is not None and self._method.is_running_process())
 
+    def method_of_caller(self) -> str | None:
+        """In any thread: return the name of the served method if the caller is the server of that method."""
+        return self._method.name if self._method is not None and self._method.is_running_process() else None
+
     def member(self) -> ServiceMember | None:
         """In any thread: return what has its counts, unless that has ended."""
         member: ServiceMember | None = self._scheduler.server_of(self._member)

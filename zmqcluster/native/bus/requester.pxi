@@ -12,7 +12,7 @@ cdef enum:
 
 
 cdef class BaseRequester:
-    """Makes the requests of all Buses. A subclass defines ``checked``, ``await_through_outbox``, ``missing_await``."""
+    """Makes the requests of all Buses. The subclass in bus/services/requester.py has what is rare."""
     cdef readonly BaseDecoder decoder   # of results
     cdef BaseAwaitChecks await_checks
     cdef set valid_names
@@ -178,6 +178,8 @@ cdef object take_outcome(QuickCoroutine call):
     if request.promise is not None:
         return await_outcome(call, request.promise)
     end_request(call)
+    if type(request.outcome) is not bytes:
+        call.owner.result_or_error(request, request.lifetime.current)      # raises
     return decode_payload((<BaseRequester>call.owner).decoder, request.result())
 
 

@@ -303,7 +303,7 @@ def call(dest=..., request=..., timeout_s=DEFAULT_TIMEOUT_S, *, read_only=False,
     return call_to(require_scheduler("call()"), dest, request, timeout_s, None, None, HANDLE_CALL)
 
 
-def cast(dest, request=...):
+def cast(dest=..., request=..., *, raises=...):
     """Decorate a server's method as a one-way message, or send a one-way request to a server's ``handle_cast``.
 
     With ``@zc.cast``, senders write ``server.method(...)``, without ``await``. As a function, it is used as
@@ -312,9 +312,15 @@ def cast(dest, request=...):
     Args:
         dest: The server: a handle, a pid, a local name, ``(name, node)``, or a name in a registry.
         request: The value that the server's ``handle_cast`` receives.
+        raises: Always refused, because a cast has no caller to get the exception. Use ``@zc.call(raises=...)``.
 
     Source: gen_server:cast/2.
     """
+    if raises is not ...:
+        raise UsageError("@cast takes no raises=, because a cast has no caller to get the exception. Write "
+                         "@zc.call(raises=...), which bus.on accepts too")
+    if dest is ...:
+        raise TypeError("write @cast without parentheses, or cast(dest, request)")
     if request is ...:
         return CastMethod(decorated("cast", dest))
     cast_to(require_scheduler("cast()"), dest, request, None, None)
