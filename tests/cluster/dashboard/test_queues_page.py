@@ -23,6 +23,7 @@ bus = zc.Bus("docs")
 bus.enqueue("<img/src=typo", 0)
 for value in range(3):
     bus.enqueue("documents.new", value, id=f"invoice-{value}")
+bus.enqueue_many("documents.new", [0, 0], delay_s=3600)
 bus.consume("documents.*", process, queue="<img/src=x\\u202e", retries=0)
 bus.wait()
 """
@@ -50,7 +51,7 @@ def test_findings_are_text_and_end_with_their_repair(
         headline = opened.page.locator("#sentences")
         for text in (r"(ValueError: <img src=x onerror=alert(1)>\u001b[2J)", "It has 2 messages", "'<img/src=typo'"):
             expect(headline).to_contain_text(text, timeout=SHOWN_MS_MAX)
-        expect(opened.page.locator("#stored-queues td")).to_contain_text([r"<img/src=x\u202e", "0", "1", "1", "1"])
+        expect(opened.page.locator("#stored-queues td")).to_contain_text([r"<img/src=x\u202e", "0", "1", "2", "1", "1"])
         expect(opened.page.locator("img")).to_have_count(0)
 
         for repair in ("--retry invoice-0", "--scope docs --drop-unmatched >"):

@@ -228,6 +228,7 @@ class StoredQueueLine:
     name: str
     programs: int
     waiting: str
+    delayed: str
     running: str
     failed: str
     oldest: str

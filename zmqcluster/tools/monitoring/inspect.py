@@ -514,8 +514,8 @@ class Inspector(SystemServer):
             case ("arguments", tuple(about)):
                 spawn(_reply_with_arguments, about, caller)
                 return NoReply()
-            case ("stored queues", float(wait_s)):
-                spawn(_reply_about_queues, wait_s, caller)
+            case ("stored queues" | "stored queues and delays" as wanted, float(wait_s)):
+                spawn(_reply_about_queues, wait_s, wanted != "stored queues", caller)
                 return NoReply()
             case ("detailed traffic",):
                 from zmqcluster.tools.monitoring.traffic.node_details import detailed_traffic
@@ -539,16 +539,19 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         from zmqcluster.tools.monitoring import queue_readings  # slow to import
 
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
+        fields["counts_delayed"] = True
         fields["enqueued"] = queue_readings.enqueued_topics(own_node())
         fields["consumers"] = queue_readings.consumer_reports(own_node())
         fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())
     reply(caller, fields)
 
 
-async def _reply_about_queues(wait_s: float, caller: Call) -> None:
+async def _reply_about_queues(wait_s: float, wants_delayed: bool, caller: Call) -> None:
     from zmqcluster.tools.monitoring.queue_readings import queue_readings  # slow to import
 
-    reply(caller, await queue_readings(own_node()).report(wait_s))
+    readings = queue_readings(own_node())
+    report = await readings.report(wait_s)
+    reply(caller, (report, readings.delayed) if wants_delayed else report)
 
 
 async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:

@@ -86,10 +86,17 @@ def _consumers(node: Node) -> list[Any]:
 
 
 class QueueReadings:
-    """``last`` is None before the first count, and after one has failed."""
+    """The counts of one node.
+
+    Attributes:
+        last: None before the first count, and after one has failed.
+        delayed: The scope, the name and the number of delayed messages of each queue of ``last``. They are kept apart,
+            because the fields of a ``CountedQueue`` are part of the wire format.
+    """
 
     def __init__(self, node: Node) -> None:
         self.last: StoreCounts | None = None
+        self.delayed: list[tuple[str, str, int]] = []
         self._node = node
         self._loop = node.scheduler.loop
         self._problem = ""
@@ -133,7 +140,7 @@ class QueueReadings:
 
     async def _refresh(self) -> None:
         try:
-            self.last = await self._read()
+            self.last, self.delayed = await self._read()
         except Exception as error:
             self.last = None
             self._problem = brief(masked_text(f"{type(error).__name__}: {error}"))
@@ -144,7 +151,7 @@ class QueueReadings:
             self._ended_s = self._loop.time()
             self._is_idle.set()
 
-    async def _read(self) -> StoreCounts:
+    async def _read(self) -> tuple[StoreCounts, list[tuple[str, str, int]]]:
         from zmqcluster.stores.queues.store import QueueStore  # slow to import
 
         store = self._shared_store() or QueueStore(self._node.store)
@@ -155,20 +162,22 @@ class QueueReadings:
                 await store.close()
 
 
-async def _count(store: QueueStore, *, shows_values: bool) -> StoreCounts:
+async def _count(store: QueueStore, *, shows_values: bool) -> tuple[StoreCounts, list[tuple[str, str, int]]]:
     from zmqcluster.stores.queues import summary
 
     if not await store.open(may_migrate=False):
-        return StoreCounts("", (), 0, ())
+        return StoreCounts("", (), 0, ()), []
     queues = []
+    delayed = []
     for queue in await summary.all_queues(store.synced):
         counts = await summary.count_queue(store.synced, queue)
         failed = await summary.tasks_with_errors(store.synced, queue, 1) if counts.failed else []
         line = failed[0].error_line if failed else ""
         error = brief(line) if shows_values else _class_of(line)
         queues.append(CountedQueue(*queue, counts.waiting, counts.running, counts.failed, counts.oldest_s, error))
+        delayed.append((queue.scope, queue.name, counts.delayed))
     unmatched = await summary.count_unmatched(store.synced)
-    return StoreCounts(store.identity, tuple(queues), unmatched.total, tuple(unmatched.topics))
+    return StoreCounts(store.identity, tuple(queues), unmatched.total, tuple(unmatched.topics)), delayed
 
 
 def _class_of(error_line: str) -> str:

@@ -45,13 +45,16 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
     """Ask the nodes whose answer to ``store_at`` offers stored queues."""
 
     async def ask(name: str) -> None:
-        request = ("stored queues", timeout_s / 2)
+        counts_delayed = stores[name].get("counts_delayed")  # a node of release 0.8 does not
+        request = ("stored queues and delays" if counts_delayed else "stored queues", timeout_s / 2)
         try:
-            snapshot.queues[name] = await call((inspect.NAME, name), request, timeout_s=timeout_s)
+            answer = await call((inspect.NAME, name), request, timeout_s=timeout_s)
         except NoConnectionError:
             pass  # it has just ended, and its members with it
         except ClusterError as error:
             snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
+        else:
+            snapshot.queues[name], snapshot.delayed[name] = answer if counts_delayed else (answer, [])
 
     for name, store in stores.items():
         snapshot.consumers[name] = [ConsumerReport(*each) for each in store.get("consumers", ())]

@@ -20,5 +20,6 @@ class Snapshot:
     details: dict[str, Details] = field(default_factory=dict)
     unreached: dict[str, str] = field(default_factory=dict)
     queues: dict[str, QueueReport] = field(default_factory=dict)
+    delayed: dict[str, list[tuple[str, str, int]]] = field(default_factory=dict)  # scope, queue and count
     consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)
     enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known

@@ -79,10 +79,11 @@ class ConsumerReport:
 
 @dataclass(frozen=True, slots=True)
 class StoredQueueRow:
-    """``members`` are the nodes that have any."""
+    """``members`` are the nodes that have any. ``delayed`` is None if only nodes of release 0.8 have counted."""
 
     queue: CountedQueue
     members: list[str]
+    delayed: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,18 +97,27 @@ class QueueOverview:
     consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)  # by node
 
 
-def queue_overview(reports: Mapping[str, QueueReport], consumers: dict[str, list[ConsumerReport]]) -> QueueOverview:
-    """Both arguments are by node. Queues with failed messages come first, and then those without a member."""
+def queue_overview(
+    reports: Mapping[str, QueueReport],
+    consumers: dict[str, list[ConsumerReport]],
+    delayed: Mapping[str, list[tuple[str, str, int]]],
+) -> QueueOverview:
+    """All arguments are by node. Queues with failed messages come first, and then those without a member."""
     members: dict[tuple[str, str, str], list[str]] = {}
     for node, report in sorted(reports.items()):
         for scope, name in report.members:
             members.setdefault((report.store, scope, name), []).append(node)
-    oldest_first = sorted(reports.values(), key=lambda each: -each.age_s)
-    stores = {each.counts.store: each.counts for each in oldest_first if each.counts is not None}
+    stores: dict[str, StoreCounts] = {}
+    delayed_counts: dict[tuple[str, str, str], int] = {}
+    for node, report in sorted(reports.items(), key=lambda each: -each[1].age_s):  # the newest count comes last
+        if (counts := report.counts) is not None:
+            stores[counts.store] = counts
+            delayed_counts |= {(counts.store, scope, name): count for scope, name, count in delayed.get(node, ())}
     rows = [
-        StoredQueueRow(queue, members.get((store, queue.scope, queue.name), []))
+        StoredQueueRow(queue, members.get(key, []), delayed_counts.get(key))
         for store, counts in sorted(stores.items())
         for queue in counts.queues
+        for key in [(store, queue.scope, queue.name)]
     ]
     return QueueOverview(
         sorted(rows, key=lambda each: (not each.queue.failed, bool(each.members))),

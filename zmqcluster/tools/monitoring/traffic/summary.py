@@ -259,7 +259,7 @@ class Rows:
             if topic.gone:
                 topic.successor = self._successor(topic)
         _match(topics, self._subscriptions)
-        stored_queues = queue_overview(self._snapshot.queues, self._snapshot.consumers)
+        stored_queues = queue_overview(self._snapshot.queues, self._snapshot.consumers, self._snapshot.delayed)
         _match_stored_queues(topics, stored_queues.rows)
         _find_bypassers(topics, self._snapshot.enqueued)
         for scope_and_name, service in self._services.items():
