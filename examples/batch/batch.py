@@ -64,14 +64,12 @@ def main(source: Path, target: Path) -> int:
         bus.consume("files", handle, queue="converters", concurrency=os.cpu_count() or 1, retries=2, retry_on=OSError)
         bus.enqueue_many("files", names, ids=ids, keep_s=MONTH_S)  # it skips the ids of earlier runs
         queue = bus.stored_queue("converters")
-        while True:
-            try:
-                failed_count = queue.join(timeout_s=0.5).failed
-                break
-            except TimeoutError:
-                counts = queue.counts()
-                bar.update(len(names) - counts.waiting - counts.delayed - counts.running - bar.n)
-        bar.update(len(names) - bar.n)
+        failed_count = 0
+        step = len(ids) // 100 + 1  # without a progress bar, one join(ids=ids) would do
+        for start in range(0, len(ids), step):
+            part = ids[start : start + step]
+            failed_count += queue.join(ids=part).failed
+            bar.update(len(part))
     print(f"{len(names)} files, {failed_count} failed")
     return 1 if failed_count else 0
 

@@ -111,7 +111,7 @@ class Comparison:
 
     async def delete(self):
         self.model.delete_expired()
-        while await delete_step(self.database):
+        while await delete_step(self.database) is not None:
             pass
 
     # --- queues

@@ -97,6 +97,10 @@ def test_batch_converts_each_file_through_all_interruptions(tmp_path: Path, file
     log = (tmp_path / "log").read_text()
     assert "run the same command to continue" in log and "100%" in log
 
+    (source / "broken.json").unlink()
+    with running_batch(tmp_path) as script:
+        assert script.communicate(timeout=WITHIN_S)[0] == f"{files_count} files, 0 failed\n"
+
 
 def test_batch_finds_files_with_unusual_names_and_no_folders(tmp_path: Path) -> None:
     names = ["REPORT.JSON", os.fsdecode(b"caf\xe9.json"), "export.json/part.json"]

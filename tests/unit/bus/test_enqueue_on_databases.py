@@ -13,6 +13,7 @@ from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
 from zmqcluster.bus.stored_queues import announcer, planner
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit
+from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.sqlite.lock import LockFile, LockIsHeld
 
 TASKS = """
@@ -84,6 +85,20 @@ def test_only_a_drop_for_a_cancelled_id_is_a_warning(bus, caplog):
     bus.enqueue_many("t", range(4), ids=["new", "b", "a", "c"])
     assert warnings() == [("c", "t", ""), ("a", "t", " and 1 more")]
     assert bus.stored_queue("q").counts().waiting == 2
+
+
+@pytest.mark.parametrize("store", ["postgres"], indirect=True)
+def test_read_only_server_is_sent_a_message_only_once(store, monkeypatch):
+    with zc.Bus("docs", store=store) as bus:
+        bus.enqueue("t", 0)
+    [(database,)] = execute(store, "SELECT current_database()")
+    execute(store, f"ALTER DATABASE {database} SET default_transaction_read_only = on")
+    batches = []
+    send = MessageBatch.run_on_postgres
+    monkeypatch.setattr(MessageBatch, "run_on_postgres", lambda *each: (batches.append(each), send(*each))[1])
+    with zc.Bus("docs", store=store) as bus, pytest.raises(zc.EnqueueError, match=r"not stored.*read-only"):
+        bus.enqueue("t", 1, timeout_s=2)
+    assert len(batches) == 1
 
 
 def test_subscriber_of_the_same_program_has_its_copy_when_enqueue_returns(bus):

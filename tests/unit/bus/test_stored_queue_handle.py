@@ -13,16 +13,18 @@ import psycopg
 import pytest
 
 import zmqcluster as zc
+from tests.support.bus.queue_scripts import await_value
 from tests.support.postgres_server import WITHIN_S, new_database
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
-from zmqcluster.stores.queues import cancelling
+from zmqcluster.stores.queues import cancelling, repairs
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
     monkeypatch.setattr(cancelling, "STEP_ROWS", 2)
+    monkeypatch.setattr(repairs, "STEP_ROWS", 2)
     return new_database() if request.param == "postgres" else str(tmp_path / "docs.db")
 
 
@@ -79,6 +81,39 @@ def test_each_method_meets_a_message_in_each_state(bus: zc.Bus, store: str, caps
     assert queue.status("f") == "waiting"
     assert drained(bus) == "f"
     assert drained(bus, "other") == "dfgrwxyz"
+
+
+def test_join_of_a_batch_ignores_other_messages(bus: zc.Bus, store: str, caplog: pytest.LogCaptureFixture) -> None:
+    ids = ["NULL", 'it\'s "\\{,}', "é😀", " ", *map(str, range(1_100))]
+    queue = bus.stored_queue("q")
+    bus.enqueue("t", 0, id="tomorrow", delay_s=86_400)
+    bus.enqueue_many("t", range(len(ids)), ids=ids)
+    with pytest.raises(TimeoutError, match=r"1,104 waiting, 1 delayed, 0 running, 0 failed.*--list delayed"):
+        queue.join(0, ids=[*ids, *ids, "tomorrow"])
+    bus.consume(">", lambda message: 1 / message.value, queue="q", retries=0, concurrency=8)
+    assert queue.join(WITHIN_S, ids=ids) == (0, 0, 0, 1)
+    assert "does not know" not in caplog.text
+    with zc.Bus("other", store=store) as other:
+        other.enqueue("t", 0, id="foreign")
+    assert queue.join(0, ids=["1", "foreign"]) == (0, 0, 0, 0)
+    assert "does not know 1 of the ids of join(), such as 'foreign'" in caplog.text
+
+
+@pytest.mark.parametrize("store", ["postgres"], indirect=True)
+@pytest.mark.parametrize("way", ["purge", "delete"])
+def test_removal_beside_an_old_snapshot_reads_each_task_only_a_few_times(bus: zc.Bus, store: str, way: str) -> None:
+    count = 200
+    bus.enqueue_many("t", range(count))
+    with psycopg.connect(store) as dump:
+        dump.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        dump.execute("SELECT 1")
+        bus.close()
+        assert command(["queues", "--store", store, "--queue", "q", f"--{way}"]) == 0
+    sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
+    await_value(lambda: execute(store, sessions), [(1,)])  # a session reports its statistics when it ends
+    reads = "SELECT idx_tup_read FROM pg_stat_user_indexes WHERE indexrelname = 'zmqcluster_tasks_pkey'"
+    [(read_count,)] = execute(store, reads)
+    assert count <= read_count < 5 * count
 
 
 def test_cancel_that_races_with_a_fetch_has_one_winner(bus: zc.Bus) -> None:

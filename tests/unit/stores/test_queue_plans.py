@@ -10,11 +10,13 @@ from tests.support.postgres_server import new_database
 from zmqcluster.stores.postgres import queue_connection as postgres
 from zmqcluster.stores.postgres.migration_sql import create_store
 from zmqcluster.stores.queues import (
+    batches,
     cancelling,
     definitions,
     exchange,
     exchange_postgres,
     exchange_sqlite,
+    listing,
     progress,
     repairs,
     retention,
@@ -34,6 +36,10 @@ EXPECTED = {
     "FAILED_PAGE": "messages.number tasks.queue",
     "STILL_FAILED": "messages.number tasks.number",
     "FAIL_PAUSED": "tasks.number",
+    "STILL_PAUSED": "messages.number tasks.number",
+    "END_BACKOFF": "tasks.number",
+    "LISTED_PAGE": "messages.number tasks.queue",
+    "STATUSES_OF_IDS": "messages.id tasks.number",
     "RETRY": "tasks.number",
     "DROP": "tasks.number",
     "EXAMINE_AGAIN": "messages.number",
@@ -82,6 +88,7 @@ EXPECTED = {
 }
 FRAGMENTS = {"TASKS", "SQLITE_TASKS", "POSTGRES_TASKS", "OF_QUEUE", "ADD_TOMBSTONES"}
 TYPES = {
+    "ids": "text[]",
     **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id", "topic"], "text"),
     **dict.fromkeys(["kept_state", "tombstone_scope"], "text"),
     **dict.fromkeys(["numbers", "running", "held", "tokens"], "bigint[]"),
@@ -105,7 +112,7 @@ LAST_ROW = "messages.last"
 
 def statements(database):
     own = {"sqlite": exchange_sqlite, "postgres": exchange_postgres}[database]
-    for module in (cancelling, definitions, exchange, own, progress, repairs, retention, summary):
+    for module in (batches, cancelling, definitions, exchange, own, listing, progress, repairs, retention, summary):
         for name, value in vars(module).items():
             text = getattr(value, database) if isinstance(value, Sql) else value
             is_statement = isinstance(text, str) and re.match(r"\s*(SELECT|UPDATE|DELETE|INSERT|WITH)", text)

@@ -7,6 +7,8 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
 
     enqueue.py      the caller of ``enqueue``
     enqueue_many.py the caller of ``enqueue_many``, which commits in chunks
+    iterables.py    checks the tables, columns, QuerySets and readers that programs pass as values and ids
+    message_ids.py  generates and checks ids
     appender.py     commits the messages of concurrent callers together
     group_commit.py one attempt at such a commit
     announcer.py    wakes consumers after a commit, and publishes the copies for subscribers
@@ -23,7 +25,8 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     activity.py     counts the attempts of a consumer for the dashboard
     wakeups.py      finds an idle consumer for new work
     handle.py       what ``bus.stored_queue`` returns
-    control.py      counts, joins, cancels and retries for that handle
+    control.py      counts, cancels and retries for that handle
+    joining.py      waits for a queue, or for a batch of its messages
     bus_queues.py   what one Bus has: its appender, and its share of the next file
     node_queues.py  what the Buses of one node share
 """

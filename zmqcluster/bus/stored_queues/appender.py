@@ -25,7 +25,7 @@ from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.backoff import retry_pause_s
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.stores.queues.appending import Appended
+from zmqcluster.stores.queues.appending import Appended, append_probe
 from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted, StatementTimeout
 from zmqcluster.stores.queues.definitions import read_scope
 from zmqcluster.support.daemon_threads import is_late_thread
@@ -139,7 +139,7 @@ class Appender:
                     self._on_answer(commit, appended)
 
     async def _read_definitions(self) -> None:
-        """After a failure, this also makes sure that the store answers before any message is sent again."""
+        """After a failure, this also makes sure that the store accepts writes before any message is sent again."""
         if self._pause_s:
             await asyncio.sleep(self._pause_s)
             self._pause_s = 0.0
@@ -148,7 +148,8 @@ class Appender:
                 return
         try:
             await self._queues.open(self._scope)
-            version, definitions = await read_scope(self._database, self._scope)
+            checks = [append_probe(self._scope)] if self._failed_count else []
+            version, definitions = await read_scope(self._database, self._scope, *checks)
         except OSError as problem:
             self._on_outage(problem)
         except Exception as error:

@@ -9,18 +9,18 @@ from __future__ import annotations
 import json
 import logging
 import math
-import os
 import time
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from zmqcluster.bus.checks import checked_name, checked_seconds, checked_stored_topic, checked_timeout
+from zmqcluster.bus.checks import checked_seconds, checked_stored_topic, checked_timeout
 from zmqcluster.bus.headers import checked_headers, encode_headers, with_carrier
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.appender import Appender
 from zmqcluster.bus.stored_queues.bus_queues import BusQueues, queues_of
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
+from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_ids
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, TaskWaiter, ThreadWaiter, current_tracer
 from zmqcluster.errors import ConfigError, EnqueueError, FrameTooLarge, UsageError
@@ -33,10 +33,7 @@ __all__ = [
     "CommitWait",
     "EnqueueCall",
     "EnqueueOptions",
-    "check_storable",
-    "checked_id",
     "checked_value",
-    "new_ids",
     "storable_ms",
 ]
 
@@ -44,26 +41,16 @@ log = logging.getLogger("zmqcluster.bus")
 
 STORED_MS_MAX = 2**60
 RETRIED_S_MAX = 86_400
+YEAR_S = 365.25 * 86_400
+TIMESTAMP_RANGE_S = 5 * YEAR_S  # a delay that is this close to the current Unix time is refused
 CANCELLED = (
     "enqueue has dropped the message %r of the topic %r%s, because a message with that id was cancelled or purged. "
     "That does not free an id while the message is retained: to enqueue it again, give it a new id"
 )
 
 
-def check_storable(*names: str) -> None:
-    for name in names:
-        if "\0" in name:
-            raise ConfigError(f"{name!r:.100} has the character NUL, which a database cannot store")
-
-
 def storable_ms(seconds: float) -> int:
     return int(min(seconds * 1000, STORED_MS_MAX))
-
-
-def checked_id(message_id: object) -> str:
-    text = checked_name(message_id, "the id of a message")
-    check_storable(text)
-    return text
 
 
 def checked_value(value: object) -> bytes:
@@ -74,10 +61,21 @@ def checked_value(value: object) -> bytes:
     return encoded
 
 
-def new_ids(count: int) -> list[str]:
-    """Return up to 65,536 unique ids. They begin with the time, so that they are neighbours in the store's index."""
-    prefix = f"{time.time_ns() // 1_000_000:012x}{os.urandom(8).hex()}"
-    return [f"{prefix}{position:04x}" for position in range(count)]
+def _checked_delay_ms(delay_s: object) -> int:
+    """A negative delay is what a program computes for a time that has passed, so it means "now"."""
+    if isinstance(delay_s, bool) or not isinstance(delay_s, float | int) or not -math.inf < delay_s < math.inf:
+        raise ConfigError(f"delay_s is a finite number of seconds, not {delay_s!r:.100}")
+    if delay_s <= 0:
+        return 0
+    if delay_s > DELAY_S_MAX:
+        raise ConfigError(f"delay_s is a number of seconds from now, at most 100 years, not {delay_s!r:.100}")
+    # The first condition protects ordinary delays on a host whose clock has started at 1970.
+    if delay_s > 2 * TIMESTAMP_RANGE_S and abs(delay_s - time.time()) < TIMESTAMP_RANGE_S:
+        raise ConfigError(
+            f"delay_s is a number of seconds from now, but {delay_s:.0f} looks like a Unix time, and would delay the "
+            f"message by {delay_s / YEAR_S:.0f} years. For a point in time, write delay_s=due_time - time.time()"
+        )
+    return math.ceil(delay_s * 1000) + 1  # the store's clock is rounded, which must not make a message early
 
 
 class EnqueueOptions:
@@ -93,11 +91,7 @@ class EnqueueOptions:
             raise ConfigError("timeout_s=0 leaves no time for the commit: give some seconds, or None for no limit")
         # Only a message that is retained stops a retry from storing it again.
         self._keep_ms = storable_ms(max(checked_seconds(keep_s, "keep_s"), min(self.timeout_s, RETRIED_S_MAX)))
-        delay_s = checked_seconds(delay_s, "delay_s")
-        if delay_s > DELAY_S_MAX:
-            raise ConfigError(f"delay_s is a number of seconds from now, at most 100 years, not {delay_s:g}")
-        # The store's clock is rounded to milliseconds, which must not make a message early.
-        self._delay_ms = math.ceil(delay_s * 1000) + 1 if delay_s else 0
+        self._delay_ms = _checked_delay_ms(delay_s)
         self._headers = checked_headers(headers)
         self._prefix = encode_headers(self._headers, None) or b""  # of each copy
 

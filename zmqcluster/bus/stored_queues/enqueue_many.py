@@ -3,23 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
+import logging
+import time
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import chain, islice, tee
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.stored_queues.enqueue import CommitWait, EnqueueOptions, checked_id, checked_value, new_ids
+from zmqcluster.bus.stored_queues.enqueue import CommitWait, EnqueueOptions, checked_value
+from zmqcluster.bus.stored_queues.iterables import (
+    can_read_twice,
+    check_pairs,
+    checked_iterable,
+    is_column,
+    is_file_reader,
+    stated_length,
+    without_progress_bar,
+)
+from zmqcluster.bus.stored_queues.message_ids import checked_ids, new_ids
 from zmqcluster.errors import ConfigError, EnqueueError
 
 __all__ = ["EnqueueManyCall"]
 
+log = logging.getLogger("zmqcluster.bus")
+
 CHUNK_MAX = 1_000
 CHUNK_BYTES_MAX = 2**20
 IDS_AHEAD_MAX = 1_000_000  # of a generator, which may have no end
-# These can be read twice. Another object that has a length may still wrap a generator, as a progress bar does.
-COLLECTIONS = (list, tuple, range, set, frozenset, deque, KeysView, ValuesView, ItemsView)
+VALUES_AHEAD_BYTES_MAX = 64 * 2**20  # encoded
+VALUES_AHEAD_S_MAX = 5.0
+UNVERIFIED = "enqueue_many has got %d ids, but its values have the length %d. Unless that is an estimate, it will fail"
 UNEQUAL = "enqueue_many needs one id for each value, and got {} ids than values"
 SHARED = ". If both come from one generator, make a list of it first"
 
@@ -35,13 +49,14 @@ class EnqueueManyCall:
     def __init__(self, lifetime: Lifetime, options: EnqueueOptions, values: object, ids: object) -> None:
         self._lifetime = lifetime
         self._options = options
-        self._values = _checked_iterable(values, "values")
-        self._ids = None if ids is None else _checked_iterable(ids, "ids")
+        self._values = checked_iterable(values, "values")
+        self._ids = None if ids is None else checked_iterable(ids, "ids")
         if isinstance(ids, set | frozenset) and ids is not values:
             raise ConfigError("ids of enqueue_many cannot be a set, whose order would not match that of the values")
-        self._is_one_stream = ids is values and not isinstance(values, COLLECTIONS)
+        self._is_one_stream = ids is values and not can_read_twice(values)
         if self._is_one_stream:  # each would otherwise get half of the items
             self._values, self._ids = tee(self._values)
+        self._begun_chunks: Iterator[EncodedChunk] | None = None  # if values have been read ahead
         self._confirmed_ids: list[str] = []
 
     def result(self) -> list[str]:
@@ -66,31 +81,60 @@ class EnqueueManyCall:
 
     def _check_ahead(self) -> Iterator[object]:
         """Raise for a bad argument, as far as that is possible before the first commit. Yield after each chunk."""
-        if isinstance(self._values, COLLECTIONS):
-            yield from _chunks(self._values, None)
-        if self._ids is not None and not self._is_one_stream:
-            yield from self._read_ids(self._ids)
+        values, ids = without_progress_bar(self._values), self._ids
+        if can_read_twice(values):
+            yield from _chunks(values, None)
+        if ids is not None and not self._is_one_stream:
+            yield from self._read_ids(values, ids)
+            check_pairs(values, ids)
 
-    def _read_ids(self, ids: Iterable[object]) -> Iterator[None]:
+    def _read_ids(self, values: object, ids: Iterable[object]) -> Iterator[None]:
         """Read them before the values. They are returned anyway, so that takes no further memory.
 
         Ids that are drawn from the generator of the values, as in ``ids=map(str, values)``, thereby leave no value.
         Read in turns, they would store messages under the ids of other values, and a rerun would drop those values.
         """
-        values_count = len(self._values) if isinstance(self._values, COLLECTIONS) else None
+        values_count = len(values) if can_read_twice(values) else None
         count_max = IDS_AHEAD_MAX if values_count is None else values_count + 1
+        if can_read_twice(ids):
+            count_max = len(ids) + 1
         remaining = iter(ids)
-        ahead = islice(remaining, None if isinstance(ids, COLLECTIONS) else count_max)
+        ahead = islice(remaining, count_max)
         checked: list[str] = []
-        while chunk := [checked_id(each) for each in islice(ahead, CHUNK_MAX)]:
+        while chunk := checked_ids(islice(ahead, CHUNK_MAX)):
             checked += chunk
             yield
+        self._ids = chain(checked, remaining)
         if values_count is not None and len(checked) != values_count:
             raise ConfigError(UNEQUAL.format("fewer" if len(checked) < values_count else "more"))
-        self._ids = chain(checked, remaining)
+        if values_count is None and len(checked) < count_max:
+            length = stated_length(self._values)
+            is_table = is_file_reader(values) or is_column(ids)
+            if length != len(checked) and (length is not None or is_table):
+                yield from self._read_values(len(checked), length)
+
+    def _read_values(self, ids_count: int, length: int | None) -> Iterator[None]:
+        """Read values that can be read only once into memory, to compare their number with that of the ids.
+
+        That is done for the rows of a table, and for a ``length`` that differs, because the length of a progress bar
+        may be an estimate. Any other generator is not read ahead, because its code may wait for the consumers.
+        """
+        chunks = _chunks(self._values, self._ids)
+        ahead = []
+        size_bytes = 0
+        until_s = time.monotonic() + VALUES_AHEAD_S_MAX
+        for chunk in chunks:
+            ahead.append(chunk)
+            size_bytes += sum(map(len, chunk.values))
+            if size_bytes >= VALUES_AHEAD_BYTES_MAX or time.monotonic() >= until_s:
+                if length is not None:
+                    log.warning(UNVERIFIED, ids_count, length)
+                break
+            yield
+        self._begun_chunks = chain(ahead, chunks)
 
     def _commits(self) -> Iterator[tuple[list[str], CommitWait]]:
-        for given_ids, values in _chunks(self._values, self._ids):
+        for given_ids, values in self._begun_chunks or _chunks(self._values, self._ids):
             ids = given_ids or new_ids(len(values))
             yield ids, CommitWait(self._options.pending(ids, values), self._options.timeout_s)
 
@@ -107,21 +151,12 @@ class EnqueueManyCall:
             raise
 
 
-def _checked_iterable(given: object, name: str) -> Iterable[Any]:
-    if isinstance(given, str | bytes | bytearray | memoryview | Mapping) or not isinstance(given, Iterable):
-        raise ConfigError(
-            f"{name} of enqueue_many is a list or another iterable, with an item for each message, and cannot be of "
-            f"type {type(given).__name__}. For a single message, use enqueue"
-        )
-    return given
-
-
 def _chunks(values: Iterable[object], ids: Iterable[object] | None) -> Iterator[EncodedChunk]:
     """Check and encode the arguments. Raises ConfigError, EncodeError and FrameTooLarge."""
     remaining_values = iter(values)
     remaining_ids = iter(() if ids is None else ids)
     while encoded := _next_values(remaining_values):
-        given_ids = [checked_id(each) for each in islice(remaining_ids, len(encoded))]
+        given_ids = checked_ids(islice(remaining_ids, len(encoded)))
         if ids is not None and len(given_ids) < len(encoded):
             raise ConfigError(UNEQUAL.format("fewer"))
         yield EncodedChunk(given_ids, encoded)

@@ -5,7 +5,7 @@ They check their arguments in the caller's thread, and control.py does the work 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, TypeVar
 
@@ -16,8 +16,9 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.shared_docstrings import documented_like
 from zmqcluster.bus.stored_queues.control import QueueControl
-from zmqcluster.bus.stored_queues.enqueue import check_storable
-from zmqcluster.errors import UsageError
+from zmqcluster.bus.stored_queues.iterables import refuse_table
+from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, checked_ids
+from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
 
 __all__ = ["AsyncStoredQueue", "StoredQueue"]
@@ -71,23 +72,33 @@ class StoredQueue(StoredQueueHandle):
         refuse_await("queue.counts()")
         return self._call(QueueControl.counts)
 
-    def join(self, timeout_s: float | None = None) -> QueueCounts:
-        """Wait until no message of this queue is waiting, delayed or running.
+    def join(self, timeout_s: float | None = None, *, ids: Iterable[str] | None = None) -> QueueCounts:
+        """Wait until no message of this queue, or none with one of ``ids``, is waiting, delayed or running.
 
-        It also returns when a failed message has stopped an ordered queue. This program does not have to be a consumer.
-        If the store is unreachable, it logs a warning every 30 seconds and keeps waiting.
+        It also returns when any dead letter has stopped an ordered queue, and then the counts show what is left. It
+        notices the end within a second. This program does not have to be a consumer. If the store is unreachable, it
+        logs a warning every 30 seconds and keeps waiting.
+
+        Example::
+
+            ids = bus.enqueue_many("documents.new", ["a.pdf", "b.pdf"])
+            failed_count = bus.stored_queue("workers").join(ids=ids).failed
 
         Args:
             timeout_s: Maximum time to wait, in seconds. Defaults to no limit. With 0, the queue is checked once.
-                A store that does not answer can extend the wait by two seconds.
+                A store that does not answer can extend the wait by two seconds. With ``ids``, a count of the messages
+                is always completed, which takes several seconds for a million ids.
+            ids: The ids of the messages to wait for, such as the result of ``enqueue_many``. By default it waits for
+                the whole queue. An id that this queue does not know counts as finished, and a warning is logged.
         Returns:
-            The final counts. Their ``failed`` is the number of dead letters.
+            The final counts of the queue, or of the messages with these ids. ``failed`` is the number of dead letters.
         Raises:
-            TimeoutError: The queue has not finished in time. Its consumers continue.
-            UsageError: The caller is a handler of this queue, which would wait for itself.
+            TimeoutError: The messages have not finished in time. The error says what is left. Consumers continue.
+            ConfigError: ``ids`` is a single string, or contains something that is not an id.
+            UsageError: The caller is a handler of this queue, which could wait for itself.
         """
         refuse_await("queue.join()")
-        return self._call(QueueControl.join, checked_timeout(timeout_s))
+        return self._call(QueueControl.join, *_join_arguments(timeout_s, ids))
 
     def status(self, id: str) -> MessageStatus | None:
         """Look up the state of one message in this queue.
@@ -101,7 +112,7 @@ class StoredQueue(StoredQueueHandle):
             had it. It is None if the id is unknown, or the message is no longer retained.
         """
         refuse_await("queue.status(id)")
-        return self._call(QueueControl.status, _checked_id(id))
+        return self._call(QueueControl.status, checked_id(id))
 
     def cancel(self, id: str) -> bool:
         """Remove a waiting, delayed or failed message from this queue. Other queues still get the message.
@@ -114,7 +125,7 @@ class StoredQueue(StoredQueueHandle):
             True if a message was removed. False if it is running, done or unknown.
         """
         refuse_await("queue.cancel(id)")
-        return self._call(QueueControl.cancel, _checked_id(id))
+        return self._call(QueueControl.cancel, checked_id(id))
 
     def retry(self, id: str) -> bool:
         """Run a failed message again, with all its attempts. A message that waits for a retry also starts over now.
@@ -125,7 +136,7 @@ class StoredQueue(StoredQueueHandle):
             True if a message was changed. False if it is running, done or unknown, or has had no attempt yet.
         """
         refuse_await("queue.retry(id)")
-        return self._call(QueueControl.retry, _checked_id(id))
+        return self._call(QueueControl.retry, checked_id(id))
 
     def purge(self) -> int:
         """Remove all waiting and delayed messages from this queue, as ``cancel`` does for one.
@@ -158,13 +169,15 @@ class AsyncStoredQueue(StoredQueueHandle):
         require_await("queue.counts()")
         return MustAwait(self._call(QueueControl.counts), "queue.counts()")
 
-    def join(self, timeout_s: float | None = None) -> Coroutine[Any, Any, QueueCounts]:
-        """Wait until no message of this queue is waiting, delayed or running.
+    def join(
+        self, timeout_s: float | None = None, *, ids: Iterable[str] | None = None
+    ) -> Coroutine[Any, Any, QueueCounts]:
+        """Wait until no message of this queue, or none with one of ``ids``, is waiting, delayed or running.
 
         See ``StoredQueue.join``.
         """
         require_await("queue.join()")
-        return MustAwait(self._call(QueueControl.join, checked_timeout(timeout_s)), "queue.join()")
+        return MustAwait(self._call(QueueControl.join, *_join_arguments(timeout_s, ids)), "queue.join()")
 
     def status(self, id: str) -> Coroutine[Any, Any, MessageStatus | None]:
         """Look up the state of one message in this queue.
@@ -172,7 +185,7 @@ class AsyncStoredQueue(StoredQueueHandle):
         See ``StoredQueue.status``.
         """
         require_await("queue.status(id)")
-        return MustAwait(self._call(QueueControl.status, _checked_id(id)), "queue.status(id)")
+        return MustAwait(self._call(QueueControl.status, checked_id(id)), "queue.status(id)")
 
     def cancel(self, id: str) -> Coroutine[Any, Any, bool]:
         """Remove a waiting, delayed or failed message from this queue. Other queues still get the message.
@@ -180,7 +193,7 @@ class AsyncStoredQueue(StoredQueueHandle):
         See ``StoredQueue.cancel``.
         """
         require_await("queue.cancel(id)")
-        return MustAwait(self._call(QueueControl.cancel, _checked_id(id)), "queue.cancel(id)")
+        return MustAwait(self._call(QueueControl.cancel, checked_id(id)), "queue.cancel(id)")
 
     def retry(self, id: str) -> Coroutine[Any, Any, bool]:
         """Run a failed message again, with all its attempts. A message that waits for a retry also starts over now.
@@ -188,7 +201,7 @@ class AsyncStoredQueue(StoredQueueHandle):
         See ``StoredQueue.retry``.
         """
         require_await("queue.retry(id)")
-        return MustAwait(self._call(QueueControl.retry, _checked_id(id)), "queue.retry(id)")
+        return MustAwait(self._call(QueueControl.retry, checked_id(id)), "queue.retry(id)")
 
     def purge(self) -> Coroutine[Any, Any, int]:
         """Remove all waiting and delayed messages from this queue, as ``cancel`` does for one.
@@ -202,7 +215,15 @@ class AsyncStoredQueue(StoredQueueHandle):
         return await self._new_call(await self._lifetime.async_attachment(), method, *arguments).outcome()
 
 
-def _checked_id(message_id: object) -> str:
-    checked = checked_name(message_id, "the id of a message")
-    check_storable(checked)
-    return checked
+def _join_arguments(timeout_s: object, ids: object) -> tuple[float, list[str] | None]:
+    if isinstance(timeout_s, list):
+        raise ConfigError("the first argument of join is timeout_s. To wait for some messages, write join(ids=ids)")
+    if ids is None:
+        return checked_timeout(timeout_s), None
+    refuse_table(ids, "ids", "join")
+    if isinstance(ids, str | bytes) or not isinstance(ids, Iterable):
+        raise ConfigError(
+            f"ids of join is a list or another iterable of ids, and cannot be of type {type(ids).__name__}. "
+            "For a single message, write join(ids=[id])"
+        )
+    return checked_timeout(timeout_s), list(dict.fromkeys(checked_ids(ids)))

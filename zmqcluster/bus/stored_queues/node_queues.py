@@ -87,7 +87,8 @@ class NodeQueues:
         loop = asyncio.get_running_loop()
         try:
             began_s = loop.time()
-            while await delete_step(self.store.synced):
+            from_ms: int | None = 0
+            while (from_ms := await delete_step(self.store.synced, from_ms or 0)) is not None:
                 await asyncio.sleep(REST_FACTOR * (loop.time() - began_s))
                 began_s = loop.time()
         except (OSError, ConfigError) as problem:

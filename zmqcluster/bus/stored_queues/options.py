@@ -11,8 +11,9 @@ from typing import Any, TypeVar
 
 from zmqcluster.bus.checks import check_callback, check_flag, checked_filters, checked_name, checked_timeout
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.stored_queues.enqueue import check_storable, storable_ms
+from zmqcluster.bus.stored_queues.enqueue import storable_ms
 from zmqcluster.bus.stored_queues.group_commit import QueueMatcher
+from zmqcluster.bus.stored_queues.message_ids import check_storable
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError, NoConnectionError

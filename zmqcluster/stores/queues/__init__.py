@@ -14,6 +14,8 @@
     retention.py    deletes the messages that have expired
     summary.py      counts the messages, and reads those with errors
     progress.py     exact counts of a queue, the status of one message, and whether the queue is finished
+    batches.py      the progress of the messages with some ids
+    listing.py      lists the messages of a queue that have a status
     cancelling.py   removes one message, or all waiting ones, from a queue
     repairs.py      retries and drops messages, and changes and deletes queues
 

@@ -13,14 +13,14 @@ import json
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zmqcluster.stores.queues.database import NOW_MS, Query, TextList, Transact, scope_lock_key
+from zmqcluster.stores.queues.database import NOW_MS, Query, Sql, TextList, Transact, scope_lock_key
 from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
 from zmqcluster.stores.sqlite.statements import write
 
 if TYPE_CHECKING:
     import sqlite3
 
-__all__ = ["Appended", "MessageBatch"]
+__all__ = ["Appended", "MessageBatch", "append_probe"]
 
 # No number is used again while a backfill may still read it. AUTOINCREMENT would write a further page in each commit.
 SQLITE_HEAD = """
@@ -83,6 +83,19 @@ FROM new
 """
 # A commit waits for the synchronous standbys only if its transaction has written to the log.
 POSTGRES_WRITE_TO_LOG = "SELECT pg_logical_emit_message(true, 'zmqcluster', '')"
+POSTGRES_APPEND_NOTHING = f"""
+WITH messages AS (INSERT INTO zmqcluster_messages (id) SELECT '' WHERE false),
+    tasks AS (INSERT INTO zmqcluster_tasks (number) SELECT 0 WHERE false)
+{POSTGRES_SHARE_LOCK}
+"""
+
+
+def append_probe(scope: str) -> Query:
+    """Return a statement that changes nothing, and fails if PostgreSQL is read-only or an append cannot get its locks.
+
+    The server logs a failed statement with its values, so a producer sends this one before it repeats an append.
+    """
+    return Sql(sqlite="", postgres=POSTGRES_APPEND_NOTHING), {"key": scope_lock_key(scope)}
 
 
 class Appended(NamedTuple):

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 
 from zmqcluster.stores.queues.database import (
+    FROM_CURSOR,
     JOIN_MESSAGE,
     LAST_NUMBER,
     MAINTENANCE,
@@ -32,10 +33,11 @@ LOCKED_S_MAX = 30.0
 LOCKED_PAUSE_S = 0.05
 
 # The token is in no index. Without it, PostgreSQL might answer CANCELLABLE by reading the whole primary key.
-CANDIDATE = "number, token, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)"
+CANDIDATE = "number, due_ms, token, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)"
 PURGEABLE = f"""
 SELECT {CANDIDATE} FROM zmqcluster_tasks t
-WHERE queue = :queue AND state = :state AND number + 0 <= :end ORDER BY due_ms, number LIMIT :count
+WHERE queue = :queue AND state = :state AND {FROM_CURSOR} AND number + 0 <= :end
+ORDER BY due_ms, number LIMIT :count
 """
 IS_REMOVABLE = "+queue = :queue AND state NOT IN ('running', :kept_state)"  # which fits no index
 CANCELLABLE = Sql(
@@ -92,13 +94,14 @@ async def purge(database: QueueDatabase, queue: QueueDefinition) -> int:
 async def _remove(database: QueueDatabase, queue: QueueDefinition, candidates: Query) -> int:
     """Remove tasks in short transactions, until the query finds none. Return their number."""
     statement, values = candidates
-    values = values | {"queue": queue.id, "tombstone_scope": cancelled_scope(queue.scope)}
+    values = values | {"queue": queue.id, "tombstone_scope": cancelled_scope(queue.scope), "due_ms": 0, "number": 0}
     total = 0
     locked_s = 0.0
     while locked_s < LOCKED_S_MAX:
         [rows] = await database.read((statement, values))
         if not rows:
             return total
+        values["number"], values["due_ms"], *_ = rows[0]  # the first task may be locked, so it is read again
         chosen = values | {"numbers": [number for number, *_ in within_step(rows)]}
         steps = [(each, chosen) for each in (BURY, REMOVE, REMOVED_COUNT, EXAMINE_AGAIN)]
         _, _, postgres_count, sqlite_count, _ = await database.write(MAINTENANCE, *steps)

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from zmqcluster.stores.queues.records import queue_id
 
 __all__ = [
+    "FROM_CURSOR",
     "JOIN_MESSAGE",
     "LAST_NUMBER",
     "LOCK",
@@ -68,6 +69,9 @@ LOCK = Sql(sqlite="", postgres="SELECT pg_advisory_xact_lock(:key)")  # SQLite h
 MAINTENANCE: Query = (LOCK, {"key": queue_id("", "")})
 # For a plain join to the tasks ``t``, or for max(), PostgreSQL would read all of a table that it believes to be empty.
 JOIN_MESSAGE = "CROSS JOIN LATERAL (SELECT * FROM zmqcluster_messages WHERE number = t.number OFFSET 0) AS m"
+# While PostgreSQL has an old snapshot, as during a dump, its index keeps the entries of deleted tasks. Work that goes
+# in steps therefore continues from a cursor. From the head, each step would read all that was deleted before it.
+FROM_CURSOR = "(t.due_ms, t.number) >= (:due_ms, :number)"
 LAST_NUMBER = "SELECT coalesce((SELECT number FROM zmqcluster_messages ORDER BY number DESC LIMIT 1), 0)"
 
 

@@ -80,9 +80,9 @@ ADVANCE = f"UPDATE zmqcluster_queues SET backfilled = :last WHERE {IS_NEXT_STEP}
 WAITING_COUNT = "SELECT count(*) FROM zmqcluster_tasks WHERE queue = :queue AND state = 'waiting'"
 
 
-async def read_scope(database: QueueDatabase, scope: str) -> tuple[int, dict[str, QueueDefinition]]:
-    """Return the version of a scope, and its queues by name."""
-    [rows] = await database.read((OF_SCOPE, {"scope": scope}))
+async def read_scope(database: QueueDatabase, scope: str, *checks: Query) -> tuple[int, dict[str, QueueDefinition]]:
+    """Return the version of a scope, and its queues by name. ``checks`` run first, and only their errors matter."""
+    *_, rows = await database.read(*checks, (OF_SCOPE, {"scope": scope}))
     queues = {
         name: QueueDefinition(scope, name, tuple(json.loads(topics)), bool(is_ordered))
         for name, topics, is_ordered, _ in rows

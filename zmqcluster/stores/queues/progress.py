@@ -11,9 +11,10 @@ from typing import Literal, NamedTuple
 
 from zmqcluster.stores.queues.database import NOW_MS, QueueDatabase, Sql
 from zmqcluster.stores.queues.records import FAILED, RUNNING, QueueDefinition
-from zmqcluster.stores.queues.summary import WITH_ID, QueuedTask
+from zmqcluster.stores.queues.summary import WITH_ID, QueuedTask, count_groups
+from zmqcluster.support.constants import QUEUE_COUNT_MAX
 
-__all__ = ["MessageStatus", "QueueCounts", "exact_counts", "final_counts", "status_of"]
+__all__ = ["MessageStatus", "QueueCounts", "capped_counts", "exact_counts", "final_counts", "is_stopped", "status_of"]
 
 MessageStatus = Literal["delayed", "waiting", "running", "failed", "done"]
 LEAST_FINISHED_FIRST: tuple[MessageStatus, ...] = ("delayed", "waiting", "running", "failed")
@@ -58,6 +59,22 @@ async def exact_counts(database: QueueDatabase, queue: QueueDefinition) -> Queue
     return QueueCounts(**counts)
 
 
+async def capped_counts(database: QueueDatabase, queue: QueueDefinition) -> QueueCounts:
+    """Return counts that stop at QUEUE_COUNT_MAX, and need not be from one snapshot. They are cheap for any backlog."""
+    groups = await count_groups(database, queue)
+    waiting_count = groups.undelayed.total + groups.due.total + groups.due_retries.total
+    counts = (waiting_count, groups.delayed.total + groups.in_backoff.total, groups.running.total, groups.failed.total)
+    return QueueCounts._make(min(count, QUEUE_COUNT_MAX) for count in counts)
+
+
+async def is_stopped(database: QueueDatabase, queue: QueueDefinition) -> bool:
+    """Return whether a dead letter has stopped this ordered queue, and no message is running any longer."""
+    if not queue.is_ordered:
+        return False
+    [[(_, _, has_running, has_failed)]] = await database.read((HAS_TASKS, {"queue": queue.id}))
+    return bool(has_failed and not has_running)
+
+
 async def final_counts(database: QueueDatabase, queue: QueueDefinition) -> QueueCounts | None:
     """Return the counts if the queue is finished, or else None, which costs the same for any backlog."""
     [[has_tasks]] = await database.read((HAS_TASKS, {"queue": queue.id}))
@@ -68,8 +85,8 @@ async def final_counts(database: QueueDatabase, queue: QueueDefinition) -> Queue
 
 
 def _is_finished(queue: QueueDefinition, counts: QueueCounts) -> bool:
-    is_stopped = queue.is_ordered and counts.failed > 0
-    return not counts.running and (is_stopped or not (counts.waiting or counts.delayed))
+    is_blocked = queue.is_ordered and counts.failed > 0
+    return not counts.running and (is_blocked or not (counts.waiting or counts.delayed))
 
 
 async def status_of(database: QueueDatabase, queue: QueueDefinition, message_id: str) -> MessageStatus | None:

@@ -11,7 +11,8 @@ from collections.abc import AsyncIterator, Callable, Iterable
 
 from zmqcluster.stores.queues.database import LAST_NUMBER, MAINTENANCE, Query, QueueDatabase, Rows, Sql, within_step
 from zmqcluster.stores.queues.definitions import change_scope
-from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.listing import pages_with_status
+from zmqcluster.stores.queues.records import PAUSED, QueueDefinition
 from zmqcluster.stores.queues.summary import POSTGRES_TASKS, SQLITE_TASKS, QueuedTask, tasks_with_id
 
 __all__ = [
@@ -20,6 +21,7 @@ __all__ = [
     "delete_queue",
     "drop_failed",
     "drop_unmatched",
+    "end_backoffs",
     "failed_pages",
     "retry",
     "retry_failed",
@@ -28,11 +30,10 @@ __all__ = [
 STEP_ROWS = 500
 
 PAGE = "number > :after AND number <= :end ORDER BY number LIMIT :count"
-OF_QUEUE = """
-SELECT number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)
-FROM zmqcluster_tasks t WHERE queue = :queue
+NUMBER_AND_SIZE = "number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)"
+FAILED_PAGE = f"""
+SELECT {NUMBER_AND_SIZE} FROM zmqcluster_tasks t WHERE queue = :queue AND state = 'failed' AND due_ms = 0 AND {PAGE}
 """
-FAILED_PAGE = f"{OF_QUEUE} AND state = 'failed' AND due_ms = 0 AND {PAGE}"
 SQLITE_NUMBERS = "SELECT value FROM json_each(:numbers)"
 SQLITE_CHOSEN = f"number IN ({SQLITE_NUMBERS}) AND +queue = :queue"
 POSTGRES_CHOSEN = "+number = ANY(:numbers) AND +queue = :queue"
@@ -56,6 +57,14 @@ RETRY = Sql(
     sqlite=f"UPDATE zmqcluster_tasks {START_OVER} WHERE {SQLITE_CHOSEN} AND {IS_FAILED}",
     postgres=f"UPDATE zmqcluster_tasks {START_OVER} WHERE {POSTGRES_CHOSEN} AND {IS_FAILED}",
 )
+STILL_PAUSED = Sql(
+    sqlite=SQLITE_TASKS.format(numbers=SQLITE_NUMBERS) + f"WHERE {IS_PAUSED}",
+    postgres=POSTGRES_TASKS.format(numbers="SELECT unnest(:numbers)") + f"WHERE {IS_PAUSED}",
+)
+END_BACKOFF = Sql(
+    sqlite=f"UPDATE zmqcluster_tasks SET due_ms = 0 WHERE {SQLITE_CHOSEN} AND {IS_PAUSED}",
+    postgres=f"UPDATE zmqcluster_tasks SET due_ms = 0 WHERE {POSTGRES_CHOSEN} AND {IS_PAUSED}",
+)
 DROP = Sql(
     sqlite=f"DELETE FROM zmqcluster_tasks WHERE {SQLITE_CHOSEN} AND {IS_FAILED}",
     postgres=f"DELETE FROM zmqcluster_tasks WHERE {POSTGRES_CHOSEN} AND {IS_FAILED}",
@@ -70,7 +79,12 @@ SET_TOPICS = "UPDATE zmqcluster_queues SET topics = :topics WHERE id = :queue"
 SET_ORDERED = "UPDATE zmqcluster_queues SET is_ordered = :is_ordered WHERE id = :queue"
 CLOSE = "UPDATE zmqcluster_queues SET topics = '[]', backfilled = backfill_end WHERE id = :queue"
 CLOSED = "FROM zmqcluster_queues WHERE id = :queue AND topics = '[]'"
-REMAINING = f"{OF_QUEUE} AND EXISTS (SELECT 1 {CLOSED}) ORDER BY state, due_ms, number LIMIT :count"
+# See FROM_CURSOR for why it has a cursor.
+REMAINING = f"""
+SELECT state, due_ms, {NUMBER_AND_SIZE} FROM zmqcluster_tasks t
+WHERE queue = :queue AND (state, due_ms, number) >= (:state, :due_ms, :number) AND EXISTS (SELECT 1 {CLOSED})
+ORDER BY state, due_ms, number LIMIT :count
+"""
 DELETE_TASKS = Sql(
     sqlite=f"DELETE FROM zmqcluster_tasks WHERE {SQLITE_CHOSEN} AND EXISTS (SELECT 1 {CLOSED})",
     postgres=f"DELETE FROM zmqcluster_tasks WHERE {POSTGRES_CHOSEN} AND EXISTS (SELECT 1 {CLOSED})",
@@ -107,6 +121,16 @@ async def retry_failed(
     return await _change_failed(database, queue, numbers, [RETRY], fails_paused)
 
 
+async def end_backoffs(database: QueueDatabase, queue: QueueDefinition) -> AsyncIterator[list[QueuedTask]]:
+    """Make the messages that wait for a retry due, and yield them in pages. They keep their count of attempts."""
+    # All are found first. Otherwise a message that fails again would be found again, until it had no attempt left.
+    pages = pages_with_status(database, queue, "delayed", states=(PAUSED,))
+    for numbers in [[task.number for task in page] async for page in pages]:
+        values = {"queue": queue.id, "numbers": numbers}
+        _, _, rows = await database.write(MAINTENANCE, (END_BACKOFF, values), (STILL_PAUSED, values))
+        yield [QueuedTask(*row) for row in sorted(rows)]
+
+
 async def drop_failed(
     database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *, fails_paused: bool = False
 ) -> list[QueuedTask]:
@@ -141,11 +165,16 @@ async def delete_queue(database: QueueDatabase, queue: QueueDefinition) -> int:
     values = {"queue": queue.id, "count": STEP_ROWS}
     await change_scope(database, queue.scope, MAINTENANCE, (CLOSE, values))
     deleted_count = 0
+    cursor = head = {"state": "", "due_ms": 0, "number": 0}
     while True:
-        [rows] = await database.read((REMAINING, values))
-        numbers = [number for number, _ in within_step(rows)]
-        if not numbers:
+        [rows] = await database.read((REMAINING, values | cursor))
+        if not rows and cursor is head:
             break
+        if not rows:
+            cursor = head  # a consumer may have moved a task behind the cursor
+            continue
+        cursor = dict(zip(head, rows[0][:-1], strict=True))
+        numbers = [number for *_, number, _ in within_step(rows)]
         chosen = {"queue": queue.id, "numbers": numbers}
         await database.write(MAINTENANCE, (DELETE_TASKS, chosen), (EXAMINE_AGAIN, chosen))
         deleted_count += len(numbers)

@@ -16,12 +16,16 @@ __all__ = ["HAS_DUE", "delete_step"]
 
 STEP_ROWS = 500
 
-SQLITE_DUE = "FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= :now_ms ORDER BY expires_ms"
-POSTGRES_DUE = f"FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= {NOW_MS} ORDER BY expires_ms"
-HAS_DUE = Sql(sqlite=f"SELECT 1 {SQLITE_DUE} LIMIT 1", postgres=f"SELECT 1 {POSTGRES_DUE} LIMIT 1")
+SQLITE_DUE = "FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= :now_ms"
+POSTGRES_DUE = f"FROM zmqcluster_messages WHERE status = 'matched' AND expires_ms <= {NOW_MS}"
+HAS_DUE = Sql(
+    sqlite=f"SELECT 1 {SQLITE_DUE} ORDER BY expires_ms LIMIT 1",
+    postgres=f"SELECT 1 {POSTGRES_DUE} ORDER BY expires_ms LIMIT 1",
+)
+NEXT_STEP = f"expires_ms >= :from_ms ORDER BY expires_ms LIMIT {STEP_ROWS}"  # see FROM_CURSOR for why it has a start
 NEXT_DUE = Sql(
-    sqlite=f"SELECT number, length(value) {SQLITE_DUE} LIMIT {STEP_ROWS}",
-    postgres=f"SELECT number, length(value) {POSTGRES_DUE} LIMIT {STEP_ROWS}",
+    sqlite=f"SELECT number, expires_ms, length(value) {SQLITE_DUE} AND {NEXT_STEP}",
+    postgres=f"SELECT number, expires_ms, length(value) {POSTGRES_DUE} AND {NEXT_STEP}",
 )
 # The deletion can be done later, so it never keeps the other users of its connection waiting for long.
 BRIEF_WAIT = Sql(sqlite="", postgres="SELECT set_config('lock_timeout', '500ms', true)")
@@ -53,11 +57,12 @@ DELETE = Sql(
 )
 
 
-async def delete_step(database: QueueDatabase) -> bool:
-    """Examine some of the messages whose time is over. Return whether more are waiting."""
-    [due] = await database.read((NEXT_DUE, {}))
-    numbers = [number for number, _ in within_step(due)]
+async def delete_step(database: QueueDatabase, from_ms: int = 0) -> int | None:
+    """Examine some of the messages whose time is over. If more are waiting, return the ``from_ms`` of the next step."""
+    [due] = await database.read((NEXT_DUE, {"from_ms": from_ms}))
+    numbers = [number for number, *_ in within_step(due)]
     if numbers:
         chosen = {"numbers": numbers}
         await database.write((BRIEF_WAIT, {}), MAINTENANCE, (SET_EXPIRED, chosen), (DELETE, chosen))
-    return len(numbers) < len(due) or len(due) == STEP_ROWS
+    has_more = len(numbers) < len(due) or len(due) == STEP_ROWS
+    return due[0][1] if has_more else None

@@ -14,16 +14,20 @@ from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, Q
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 
 __all__ = [
+    "NEVER_MS",
     "NUMBERS_OF_ID",
     "POSTGRES_TASKS",
     "SQLITE_TASKS",
+    "TASK_FIELDS",
     "WITH_ID",
     "QueueSummary",
     "QueuedTask",
     "UnmatchedMessages",
     "all_queues",
+    "count_groups",
     "count_queue",
     "count_unmatched",
+    "read_clock_ms",
     "read_content",
     "tasks_in_state",
     "tasks_with_errors",
@@ -51,14 +55,16 @@ UNMATCHED = "FROM zmqcluster_messages WHERE status = 'unmatched' ORDER BY expire
 UNMATCHED_COUNT = f"SELECT count(*) FROM (SELECT 1 {UNMATCHED}) AS messages"
 UNMATCHED_TOPICS = f"SELECT DISTINCT scope, topic FROM (SELECT scope, topic {UNMATCHED}) AS messages"
 NUMBERS_OF_ID = "SELECT number FROM zmqcluster_messages WHERE id = :id"
-# The fields of a QueuedTask, of the tasks with these ``numbers``.
-SQLITE_TASKS = """
-SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error, holder, due_ms <= :now_ms
-FROM (SELECT * FROM zmqcluster_tasks WHERE number IN (SELECT * FROM ({numbers})) AND +queue = :queue) AS t
+# The fields of a QueuedTask, except for the last.
+TASK_FIELDS = "t.number, id, topic, publisher, time_ms, state, failed_count, error, holder, due_ms"
+# The tasks with these ``numbers``.
+SQLITE_TASKS = f"""
+SELECT {TASK_FIELDS}, due_ms <= :now_ms
+FROM (SELECT * FROM zmqcluster_tasks WHERE number IN (SELECT * FROM ({{numbers}})) AND +queue = :queue) AS t
 JOIN zmqcluster_messages m ON m.number = t.number + 0
 """
 POSTGRES_TASKS = f"""
-SELECT t.number, id, topic, publisher, time_ms, state, failed_count, error, holder, due_ms <= {NOW_MS}
+SELECT {TASK_FIELDS}, due_ms <= {NOW_MS}
 FROM (SELECT * FROM zmqcluster_tasks WHERE +number = ANY(ARRAY({{numbers}})) AND +queue = :queue) AS t
 {JOIN_MESSAGE}
 """
@@ -91,6 +97,19 @@ class TaskGroupCount(NamedTuple):
     first_enqueued_ms: int | None
 
 
+class TaskGroups(NamedTuple):
+    """The tasks of one queue at the time ``now_ms``. ``due`` and ``delayed`` are those that have a ``delay_s``."""
+
+    now_ms: int
+    undelayed: TaskGroupCount
+    due: TaskGroupCount
+    delayed: TaskGroupCount
+    due_retries: TaskGroupCount
+    in_backoff: TaskGroupCount
+    running: TaskGroupCount
+    failed: TaskGroupCount
+
+
 class UnmatchedMessages(NamedTuple):
     """Those of all scopes. ``topics`` are examples, each after its scope."""
 
@@ -114,6 +133,7 @@ class QueuedTask(NamedTuple):
     failed_count: int
     error: str
     holder: str  # of its last lease
+    due_ms: int  # of a waiting or paused task: the end of its delay or backoff, or 0
     is_due: int  # of a waiting or paused task: whether its delay or backoff has passed
 
     @property
@@ -133,19 +153,30 @@ async def all_queues(database: QueueDatabase) -> list[QueueDefinition]:
     )
 
 
-async def count_queue(database: QueueDatabase, queue: QueueDefinition) -> QueueSummary:
+async def read_clock_ms(database: QueueDatabase) -> int:
+    [[(now_ms,)]] = await database.read((CLOCK, {}))
+    return int(now_ms)
+
+
+async def count_groups(database: QueueDatabase, queue: QueueDefinition) -> TaskGroups:
     def group(state: str, from_ms: int = 0, to_ms: int = NEVER_MS) -> Query:
         values = {"queue": queue.id, "state": state, "from_ms": from_ms, "to_ms": to_ms, "count": QUEUE_COUNT_MAX}
         return COUNT_AND_TIME, values
 
-    [[(now_ms,)]] = await database.read((CLOCK, {}))
+    now_ms = await read_clock_ms(database)
     waiting_groups = group(WAITING, 0, 0), group(WAITING, 1, now_ms), group(WAITING, now_ms + 1)
-    answers = await database.read(*waiting_groups, group(PAUSED), group(RUNNING), group(FAILED))
-    undelayed, due, delayed, paused, running, failed = (TaskGroupCount(*row) for [row] in answers)
-    times_ms = [undelayed.first_enqueued_ms, due.first_due_ms, paused.first_enqueued_ms, running.first_enqueued_ms]
-    oldest_s = max((max(0, now_ms - each) / 1000 for each in times_ms if each is not None), default=None)
-    waiting_count = min(undelayed.total + due.total + paused.total, QUEUE_COUNT_MAX)
-    return QueueSummary(waiting_count, running.total, failed.total, oldest_s, delayed.total)
+    paused_groups = group(PAUSED, 0, now_ms), group(PAUSED, now_ms + 1)
+    answers = await database.read(*waiting_groups, *paused_groups, group(RUNNING), group(FAILED))
+    return TaskGroups(now_ms, *(TaskGroupCount(*row) for [row] in answers))
+
+
+async def count_queue(database: QueueDatabase, queue: QueueDefinition) -> QueueSummary:
+    groups = await count_groups(database, queue)
+    backlog = (groups.undelayed, groups.due_retries, groups.in_backoff)
+    times_ms = [groups.due.first_due_ms, *(each.first_enqueued_ms for each in (*backlog, groups.running))]
+    oldest_s = max((max(0, groups.now_ms - each) / 1000 for each in times_ms if each is not None), default=None)
+    waiting_count = min(sum(each.total for each in (*backlog, groups.due)), QUEUE_COUNT_MAX)
+    return QueueSummary(waiting_count, groups.running.total, groups.failed.total, oldest_s, groups.delayed.total)
 
 
 async def count_unmatched(database: QueueDatabase) -> UnmatchedMessages:

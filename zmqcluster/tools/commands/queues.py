@@ -21,8 +21,9 @@ from zmqcluster.bus.stored_queues.leases import node_of_holder
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.open_store import COPIES
-from zmqcluster.stores.queues import cancelling, repairs, summary
+from zmqcluster.stores.queues import cancelling, listing, repairs, summary
 from zmqcluster.stores.queues.database import QueueDatabase
+from zmqcluster.stores.queues.progress import QueueCounts
 from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.stores.queues.summary import QueuedTask
@@ -38,6 +39,7 @@ from zmqcluster.tools.monitoring.text_table import capped_count, columns, durati
 __all__ = ["QUEUES"]
 
 ALL = "all"
+DELAYED = "delayed"
 ERRORS_OF_EACH_MAX = 5  # in the list of all queues
 ERRORS_OF_ONE_MAX = 1_000
 RUNNING_MAX = 1_000
@@ -51,8 +53,19 @@ def _configure(options: argparse.ArgumentParser) -> None:
     add_text("--scope", help="the scope of a Bus; default: all")
     add_text("--queue", help="the name of a stored queue; default: all")
     options.add_argument("--json", action="store_true", help="print a line of JSON for each queue or message")
+    add_text(
+        "--list",
+        metavar="STATE",
+        choices=QueueCounts._fields,
+        help="print the ids, topics and due times of the waiting, delayed, running or failed messages of --queue",
+    )
     add_text("--show", metavar="ID", help="print a message with its value and its last traceback")
-    add_text("--retry", metavar="ID", help=f"run a failed message again; '{ALL}' is each one of --queue")
+    add_text(
+        "--retry",
+        metavar="ID",
+        help=f"run a failed message again; '{ALL}' is each one of --queue; "
+        f"'{DELAYED}' ends the backoff of each message of --queue that waits for a retry",
+    )
     add_text("--drop", metavar="ID", help=f"remove a failed message from its queue; '{ALL}' is each one of --queue")
     add_text("--cancel", metavar="ID", help="remove a message from --queue, unless it is running")
     add_flag("--purge", help="remove all waiting and delayed messages from --queue")
@@ -144,6 +157,8 @@ async def _list(database: QueueDatabase, options: Options) -> None:
         print_text(*columns(HEADER, rows), *delayed_lines, *running_lines, *error_lines)
     if options.queue is None:
         _print_unmatched(await summary.count_unmatched(database), options)
+    if delayed_lines and not options.json:
+        print_remark("--queue NAME --list delayed prints the delayed messages")
     if error_lines:
         print_remark("--show ID prints a traceback; --retry ID and --drop ID resolve a failed message")
 
@@ -174,6 +189,39 @@ def _print_unmatched(unmatched: summary.UnmatchedMessages, options: Options) -> 
     print_remark("they are kept for a new queue; --scope SCOPE --drop-unmatched PATTERN deletes them")
 
 
+async def _list_messages(database: QueueDatabase, options: Options) -> None:
+    """Print each page when it is read, so that a large backlog needs no memory."""
+    queue = await _named_queue(database, options)
+    listed_count = 0
+    async for tasks in listing.pages_with_status(database, queue, options.list):
+        listed_count += len(tasks)
+        if options.json:
+            print("\n".join(to_json(_fields(queue, task) | {"due": _due_time(task)}) for task in tasks))
+        else:
+            print_text(*map(_listed_line, tasks))
+    print_remark(f"{listed_count:,} {options.list} message(s)")
+
+
+def _listed_line(task: QueuedTask) -> str:
+    details = [task.id, task.topic]
+    if (due_time := _due_time(task)) is not None:
+        details.append(f"due {due_time}")
+    if task.state == RUNNING:
+        details.append(f"on {node_of_holder(task.holder)}")
+    if task.failed_count:
+        details += [f"tries: {task.failed_count}", f"{task.error_line:.200}"]
+    return "  ".join(details)
+
+
+def _due_time(task: QueuedTask) -> str | None:
+    """A message without a delay or a backoff has been due since it was enqueued."""
+    return _utc_time(task.due_ms or task.time_ms) if task.state in (WAITING, PAUSED) else None
+
+
+def _utc_time(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
 async def _show(database: QueueDatabase, options: Options) -> None:
     for queue, task in await _with_id(database, options, options.show):
         content = await summary.read_content(database, task)
@@ -201,7 +249,7 @@ def _fields(queue: QueueDefinition, task: QueuedTask) -> dict[str, Any]:
         "status": _status(task),
         "tries": task.failed_count,
         "publisher": task.publisher,
-        "enqueued": datetime.fromtimestamp(task.time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+        "enqueued": _utc_time(task.time_ms),
         "error": task.error,
     }
 
@@ -219,6 +267,33 @@ def _line(task: QueuedTask) -> str:
 # --- changing
 
 
+async def _retry(database: QueueDatabase, options: Options) -> None:
+    if options.retry != DELAYED:
+        await _resolve(database, options, drops=False)
+    elif any([await summary.tasks_with_id(database, each, DELAYED) for each in await _selected(database, options)]):
+        print_remark(f"a message has the id {DELAYED!r}, so this command concerns only that message")
+        await _resolve(database, options, drops=False)
+    else:
+        await _end_backoffs(database, options)
+
+
+async def _end_backoffs(database: QueueDatabase, options: Options) -> None:
+    queue = await _named_queue(database, options)
+    done_count = 0
+    async for tasks in repairs.end_backoffs(database, queue):
+        _print_changed(queue, tasks, options)
+        done_count += len(tasks)
+    print_remark(f"{done_count} message(s) are retried now; those that wait for their delay_s are left as they are")
+
+
+def _print_changed(queue: QueueDefinition, tasks: list[QueuedTask], options: Options) -> None:
+    for task in tasks:
+        if options.json:
+            print(to_json(_fields(queue, task)))
+        else:
+            print_text(_line(task))
+
+
 async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) -> None:
     """Print each message that is changed, so that a dropped one is on record."""
     wanted = options.drop if drops else options.retry
@@ -228,17 +303,16 @@ async def _resolve(database: QueueDatabase, options: Options, *, drops: bool) ->
 
     async def apply(queue: QueueDefinition, numbers: list[int]) -> int:
         tasks = await repair(database, queue, numbers, fails_paused=fails_paused)
-        for task in tasks:
-            if options.json:
-                print(to_json(_fields(queue, task)))
-            else:
-                print_text(_line(task))
+        _print_changed(queue, tasks, options)
         return len(tasks)
 
     if wanted == ALL:
         queue = await _named_queue(database, options)
         if await summary.tasks_in_state(database, queue, PAUSED, 1):
-            print_remark("messages that are still retrying are left as they are: each runs again after its backoff")
+            print_remark(
+                "messages that are still retrying are left as they are: each runs again after its backoff, "
+                f"which --retry {DELAYED} ends"
+            )
         done_count = sum([await apply(queue, numbers) async for numbers in repairs.failed_pages(database, queue)])
     else:
         done_count = await apply(*await _failed_with_id(database, options, wanted, fails_paused))
@@ -314,7 +388,8 @@ async def _delete(database: QueueDatabase, options: Options) -> None:
 
 ACTIONS: dict[str, Callable[[QueueDatabase, Options], Awaitable[None]]] = {
     "show": _show,
-    "retry": partial(_resolve, drops=False),
+    "list": _list_messages,
+    "retry": _retry,
     "drop": partial(_resolve, drops=True),
     "cancel": _cancel,
     "purge": _purge,

@@ -1,6 +1,7 @@
 """``enqueue``: what is stored, what its caller learns of a fault, and when a message is deleted."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -116,6 +117,20 @@ def test_producer_warns_once_of_a_member_with_another_store(world, caplog, monke
     world.pass_s(1)
     named = [each.args[1].partition("@")[0] for each in caplog.records if "uses another store" in each.message]
     assert sorted(named) == ["a", "b"]
+
+
+def test_unix_time_is_refused_as_a_delay_and_an_overdue_delay_means_now(world):
+    year_s = 365 * 86_400
+    world.consume("b", ordered=True)
+    for delay_s in (time.time() + 60, time.time() - 4 * year_s, int(time.time()) + 4 * year_s):
+        with pytest.raises(zc.ConfigError, match="looks like a Unix time"):
+            world.enqueue("timestamp", delay_s=delay_s)
+    world.enqueue("in thirty years", delay_s=30 * year_s)
+    world.enqueue("overdue", delay_s=-90.5)
+    world.enqueue("plain")
+    world.pass_s(1)
+    assert world.handled() == ["overdue", "plain"]
+    assert world.store.ids() == ["in thirty years", "overdue", "plain"]
 
 
 def test_published_message_is_not_stored(world):

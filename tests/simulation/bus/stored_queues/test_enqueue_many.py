@@ -95,7 +95,8 @@ def test_generator_is_read_one_chunk_at_a_time(world, value, expected):
         ({"values": iter(NAMES), "ids": iter([*NAMES[1:], 7])}, zc.ConfigError),
         ({"ids": [*NAMES[1:], 7]}, zc.ConfigError),
         ({"ids": [*NAMES[1:], "a\0"]}, zc.ConfigError),
-        ({"delay_s": -1}, zc.ConfigError),
+        ({"delay_s": float("nan")}, zc.ConfigError),
+        ({"delay_s": -float("inf")}, zc.ConfigError),
         ({"delay_s": float("inf")}, zc.ConfigError),
         ({"delay_s": 1_800_000_000_000}, zc.ConfigError),  # a Unix time in ms
         ({"delay_s": "1"}, zc.ConfigError),

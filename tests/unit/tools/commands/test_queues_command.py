@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import shlex
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +21,7 @@ from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.__main__ import main
 from zmqcluster.bus.stored_queues.group_commit import QueueMatcher
 from zmqcluster.stores.open_store import open_store
-from zmqcluster.stores.queues import repairs, summary
+from zmqcluster.stores.queues import listing, repairs, summary
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
@@ -33,10 +35,11 @@ ERROR = 'Traceback (most recent call last):\n  File "worker.py", line 3\nValueEr
 HOUR_MS = 3_600_000
 
 
-async def append(database: QueueDatabase, topic: str, ids: str, scope: str = "docs") -> None:
+async def append(database: QueueDatabase, topic: str, ids: str, scope: str = "docs", delay_ms: int = 0) -> None:
     """Each character is an id. The messages expire at once."""
     version, queues = await read_scope(database, scope)
-    messages = [NewMessage(each, topic, 0, "", zc.encode({"pages": 3, "password": "hunter2"})) for each in ids]
+    value = zc.encode({"pages": 3, "password": "hunter2"})
+    messages = [NewMessage(each, topic, 0, "", value, delay_ms) for each in ids]
     matching = {topic: QueueMatcher(queues.values()).matching(topic)}
     assert await database.run(MessageBatch(scope, "front@host", version, messages, matching))
 
@@ -118,6 +121,35 @@ def test_counts_and_errors_are_shown_as_text(operator: Operator, monkeypatch: py
     assert [each["error"] for each in operator.lines("--show a")] == [ERROR, ERROR]
     monkeypatch.setattr(summary, "QUEUE_COUNT_MAX", 1)
     assert operator.counts()["workers"] == (1, 1, 1)
+
+
+def test_list_prints_the_messages_of_one_state_in_pages(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(listing, "PAGE_ROWS", 2)
+    operator.in_store(append, "new.txt", "xyz", "docs", HOUR_MS)
+    operator.in_store(append, "new.txt", "gh")
+    for state, ids in {"waiting": "fgh", "delayed": "dxyz", "running": "e", "failed": "abc"}.items():
+        assert "".join(each["id"] for each in operator.lines(f"--queue workers --list {state}")) == ids
+    for line in operator.lines("--queue workers --list delayed"):
+        assert datetime.fromisoformat(line["due"]) > datetime.now(UTC) + timedelta(minutes=30)
+    assert operator.run("--queue workers --list delayed") == 0 and "4 delayed" in operator.err
+    assert re.match(r"d  new.txt  due \S+Z  tries: 1  ValueError: \\u001b.*\nx  new.txt  due \S+Z\n", operator.out)
+    assert operator.run("--list delayed") == 2
+
+
+def test_retry_delayed_ends_only_backoffs_and_keeps_the_attempts(operator: Operator) -> None:
+    operator.in_store(append, "new.txt", "x", "docs", HOUR_MS)
+    assert operator.run("--retry delayed") == 2
+    assert [(each["id"], each["tries"]) for each in operator.lines("--queue workers --retry delayed")] == [("d", 1)]
+    assert [each["id"] for each in operator.lines("--queue workers --list delayed")] == ["x"]
+    assert operator.counts()["workers"] == (2, 1, 3)
+    assert operator.in_store(fail, WORKERS, 5, PAUSED) == [1]
+
+
+def test_retry_still_finds_a_message_whose_id_is_delayed(operator: Operator) -> None:
+    operator.in_store(append, "new.txt", ["delayed"])
+    operator.in_store(fail, WORKERS, 2, WAITING)
+    assert [each["id"] for each in operator.lines("--retry delayed")] == ["delayed"]
+    assert [each["id"] for each in operator.lines("--queue workers --list delayed")] == ["d"]
 
 
 def test_an_unclear_or_wrong_command_changes_nothing(operator: Operator) -> None:

@@ -1,0 +1,45 @@
+"""The ids of stored messages: generates them, and checks those that a program gives. The checks raise ConfigError."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterable
+from numbers import Integral
+from pathlib import PurePath
+from uuid import UUID
+
+from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_name
+from zmqcluster.errors import ConfigError
+
+__all__ = ["check_storable", "checked_id", "checked_ids", "new_ids"]
+
+
+def new_ids(count: int) -> list[str]:
+    """Return up to 65,536 unique ids. They begin with the time, so that they are neighbours in the store's index."""
+    prefix = f"{time.time_ns() // 1_000_000:012x}{os.urandom(8).hex()}"
+    return [f"{prefix}{position:04x}" for position in range(count)]
+
+
+def check_storable(*names: str) -> None:
+    for name in names:
+        if "\0" in name:
+            raise ConfigError(f"{name!r:.100} has the character NUL, which a database cannot store")
+
+
+def checked_id(message_id: object) -> str:
+    if not isinstance(message_id, str) and isinstance(message_id, Integral | PurePath | UUID):
+        raise ConfigError(f"the id of a message is a non-empty string, not {message_id!r:.100}: convert it with str()")
+    text = checked_name(message_id, "the id of a message")
+    check_storable(text)
+    return text
+
+
+def checked_ids(ids: Iterable[object]) -> list[str]:
+    """Return ``checked_id`` of each. The usual ids are checked together, which is many times faster."""
+    given = list(ids)
+    texts = [each for each in given if type(each) is str and 0 < len(each) <= TOPIC_LENGTH_MAX]
+    joined = "".join(texts)
+    if len(texts) == len(given) and joined.isascii() and "\0" not in joined:
+        return texts
+    return [checked_id(each) for each in given]
