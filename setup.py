@@ -1,6 +1,6 @@
 """Builds the extension modules, and the description for an index; everything else is in pyproject.toml.
 
-    Cython: the core, and beside it the other modules in turn ──> compact() ──> the C compiler, on all cores
+    Cython: the core, and beside it the other modules in turn ──> the C compiler, on all cores
 
 ``ZMQCLUSTER_BUILD=development`` compiles without optimisation: quick to build, slow to run. ``make develop`` does that.
 ``ZMQCLUSTER_BUILD_JOBS`` sets the number of compilers. docs/internals/decisions/compiled-code.md has the reasons.
@@ -63,52 +63,10 @@ GCC_OPTIMISATION = [
     *("-fno-ssa-phiopt", "-fno-if-conversion", "-fno-if-conversion2", "-fno-split-wide-types"),
     "-ftrack-macro-expansion=0",  # it serves only gcc's messages
     # Cython's code for errors makes our inline functions look too long to gcc; 6 % of a message's time
-    *("--param=max-inline-insns-single=200", "--param=inline-unit-growth=100"),
+    *("--param=max-inline-insns-single=400", "--param=large-function-growth=1000", "--param=inline-unit-growth=100"),
     '-DCYTHON_SMALL_CODE=__attribute__((cold,optimize("O0")))',  # what runs once, at the import
 ]
 COMPILER_BYTES = 1 << 30  # of the compiler of the core, and of Cython
-
-# Cython's helpers that begin with these names are long or rarely used, so inlining them only makes the build slower.
-NEVER_INLINED = (
-    *("PyObject_GetAttrStr", "PyObject_SetAttrStr", "PyObject_Call", "ParseKeywords", "PyObject_Compare"),
-    *("ErrFetch", "ErrRestore", "ExceptionReset", "ExceptionSwap", "PyErr_", "PyObject_Format", "PyUnicode_Concat"),
-    *("PyLong_As", "PyIndex", "PyList_Append", "ListComp_Append", "PyDict_", "dict_iter", "set_iter"),
-)
-SHORT_FORMS = """
-static __attribute__((cold, noinline, unused)) void zc_release(void *object) { Py_XDECREF((PyObject *)object); }
-
-static __attribute__((noinline, unused))
-PyObject *zc_call(PyObject *callable, PyObject *const *arguments, size_t count) {
-    PyTypeObject *type = Py_TYPE(callable);
-    vectorcallfunc call = NULL;
-    if (type->tp_flags & Py_TPFLAGS_HAVE_VECTORCALL)
-        call = *(vectorcallfunc *)((char *)callable + type->tp_vectorcall_offset);
-    return (call ? call : PyObject_Vectorcall)(callable, arguments, count, NULL);
-}
-"""
-
-
-def compact(code: str) -> str:
-    """Return Cython's C code with short forms of what it inlines most: error paths, calls, and long helpers.
-
-    Where another version of Cython does not match a pattern, its own code stays, and only the build is slower.
-    """
-    head, mark, code = code.partition("\n/* CModulePreamble */\n")  # after Python.h
-    if not mark:
-        return head
-    error_path = r"_error:;\n(?: *(?:__Pyx_XDECREF\(|Py_XDECREF\(|__pyx_r = |for \(Py_ssize_t __pyx_temp).*\n)+"
-    code = re.sub(error_path, lambda path: re.sub(r"\w+_XDECREF", "zc_release", path[0]), code)
-    code = re.sub(r"\nstatic (?=void __Pyx_(AddTraceback|WriteUnraisable)\()", r"\g<0>__attribute__((cold)) ", code)
-    code = code.replace("__Pyx_PyObject_FastCallDict(func, args, (size_t)(nargs), NULL)", "zc_call(func, args, nargs)")
-    long_helper = rf"\nstatic CYTHON_INLINE (?=[^(\n]*__Pyx_+({'|'.join(NEVER_INLINED)}))"
-    code = re.sub(long_helper, "\nstatic __attribute__((noinline, unused)) ", code)
-    return head + SHORT_FORMS + code
-
-
-def thread_local(code: str) -> str:
-    """Return the C code with a running process for each thread, if there is no GIL. Cython cannot declare that."""
-    declaration = r"\nstatic (struct \w+ \*)zc_running = 0;"
-    return re.sub(declaration, r"\nstatic ZC_THREAD_LOCAL \1zc_running = (\1)Py_None;", code)
 
 
 def cgroup_limit(*names: str) -> float:
@@ -175,7 +133,7 @@ class ParallelBuild(build_ext):
         return GCC_OPTIMISATION if probe.returncode == 0 else OTHER_OPTIMISATION
 
     def c_file(self, module: Extension) -> Path:
-        return Path(self.build_temp, f"{module.name}.c")
+        return Path(self.build_temp, *module.name.split(".")).with_suffix(".c")
 
     def translate(self, module: Extension) -> None:
         """Write the C file of ``module``, unless it is up to date."""
@@ -183,12 +141,7 @@ class ParallelBuild(build_ext):
 
         target = self.c_file(module)
         is_stale = self.force or not target.exists() or target.stat().st_mtime < Path("setup.py").stat().st_mtime
-        (translated,) = cythonize(module, build_dir=self.build_temp, force=is_stale, **CYTHON_OPTIONS)
-        source = Path(translated.sources[0])
-        if is_stale or target.stat().st_mtime < source.stat().st_mtime:
-            partial = target.with_suffix(".partial")
-            partial.write_text(thread_local(compact(source.read_text(encoding="utf-8"))), encoding="utf-8")
-            partial.replace(target)
+        cythonize(module, build_dir=self.build_temp, force=is_stale, **CYTHON_OPTIONS)
 
     def compile(self, module: Extension, flags: list[str], translator: BaseProcess | None = None) -> None:
         """Build ``module`` unless it is up to date, and show the progress. ``translator`` has begun to write its C."""

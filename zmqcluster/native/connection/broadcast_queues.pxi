@@ -305,7 +305,7 @@ cdef bint is_publisher_ahead(PeerConnection connection, uint64_t sender, uint64_
 
 cdef int pause_if_ahead(PeerConnection connection, uint64_t sender) except -1:
     if connection.paces_publishers and may_pause(None) and is_publisher_ahead(connection, sender, BUSY_BYTES):
-        pause_publisher(connection, running)
+        pause_publisher(connection, running_process())
     return 0
 
 

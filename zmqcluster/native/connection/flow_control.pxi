@@ -424,6 +424,7 @@ cdef inline int throttle(PeerConnection connection) except -1:
     """Pause the running process, which has just written a message, if too many bytes wait."""
     if connection.out.used + connection.shared_bytes <= BUSY_BYTES and connection.queued_bytes == 0:
         return 0
+    cdef Process running = running_process()
     if running_id() == 0 or running.bits.never_paused or not is_busy_for(connection, running, BUSY_BYTES):
         return 0
     return pause_sender(connection, running)

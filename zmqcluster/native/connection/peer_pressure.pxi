@@ -131,6 +131,7 @@ cdef int refuse_burst(PeerConnection connection) except -1:
         count = len(connection.pending_envelopes)
     else:
         count = connection.sent_count - connection.acked_count
+    cdef Process running = running_process()
     if count < UNACKED_MESSAGES_MAX or (running is not None and running.bits.never_paused):
         return 0
     return connection.refuse_send(f"{count} messages wait")

@@ -65,6 +65,7 @@ cdef inline int exit_worker_context(Scheduler scheduler, WorkerContext worker) e
 
 cpdef object run_init(object server, tuple arguments, dict keywords):
     """Call ``init`` of the running server. If that has a context of its own, ``new_server`` has marked it."""
+    cdef Process running = running_process()
     assert running is not None
     cdef Scheduler scheduler = running.scheduler
     cdef WorkerContext entered = None
@@ -81,6 +82,7 @@ cpdef object run_init(object server, tuple arguments, dict keywords):
 
 cdef inline bint is_worker_running() except -1:
     """Whether the running code is a handler, a job or a commit callback of a durable server, or a task of these."""
+    cdef Process running = running_process()
     if running is not None and running.id != 0:
         return running.sender_id != running.id
     return get_value(IS_OF_WORKER) is not None
@@ -105,6 +107,7 @@ cdef uint64_t sender_id_of(PeerConnection connection, uint64_t process_id) excep
 
 cdef inline void note_writer(SenderQueue queue, uint64_t size_bytes) noexcept:
     """Count an envelope that was added to a queue, if one of the sender's processes is running."""
+    cdef Process running = running_process()
     if running is None or running.sender_id != queue.sender:
         return
     if is_durable(running):
@@ -121,6 +124,7 @@ cdef inline bint is_filled_by_others(SenderQueue queue) noexcept:
     That bound refuses code that escapes its pause. The callbacks of one commit start together, and may exceed it with
     one message each. Only the bound of the whole connection applies to them.
     """
+    cdef Process running = running_process()
     if running is None or running.sender_id == running.id:
         return False
     return queue.writer_id != running.id or queue.writer_bytes <= BUFFER_BYTES_MAX

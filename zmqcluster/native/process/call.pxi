@@ -458,6 +458,7 @@ cdef PySendResult resume_call(PyObject* awaited, PyObject* sent, PyObject** resu
         Py_INCREF(call)
         result[0] = awaited
         return PYGEN_NEXT
+    cdef Process running = running_process()
     if running is not None and not count_await(running):
         return wait_for_mailbox(running, result)
     if call.state != REPLIED:

@@ -72,7 +72,7 @@ cdef class CommitTracker(UseEntry):
         self.fields = fields
         self.store_key = key
         self.pid = require_running("a durable server").pid()
-        running.sender_id = sender_id_of_worker(key)
+        running_process().sender_id = sender_id_of_worker(key)
         self.loaded_revision = 0
         self.writer = writer
         self.extra_fields = {}
@@ -228,7 +228,7 @@ cdef class CommitTracker(UseEntry):
 
     def is_running_now(self):
         """Whether the caller is a handler of this server."""
-        return is_in_process() and running.id == self.pid.id
+        return is_in_process() and running_process().id == self.pid.id
 
     cdef bint hold(self, Call call, object reply) except -1:
         """Hold a reply until all changes that are settled now are saved; return whether there are any."""

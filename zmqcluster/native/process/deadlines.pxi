@@ -130,6 +130,7 @@ def time_left_s():
     cdef Call call
     if not is_in_process():
         return None
+    cdef Process running = running_process()
     if type(running.current_message) is Call:
         call = <Call>running.current_message
     elif current_server == <PyObject*>running and running.phase == SERVING:

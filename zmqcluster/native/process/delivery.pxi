@@ -58,7 +58,7 @@ cdef inline int push_message(Process process, object message) except -1:
 
 cdef int notice_busy(Process process) except -1:
     """Measure each doubling while the process awaits something else: its ring may have grown long before."""
-    if process.mailbox.used >= MEASURED_MAILBOX and process is not running:
+    if process.mailbox.used >= MEASURED_MAILBOX and process is not running_process():
         held = process                              # a hook may end it
         add_arrivals(process, last_message_bytes(process), 0)
     return 0

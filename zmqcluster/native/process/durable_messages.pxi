@@ -56,11 +56,12 @@ cdef object copy_for_durable(object message):
 
 def is_in_durable():
     """Whether the running process is a durable server."""
-    return is_in_process() and is_durable(running)
+    return is_in_process() and is_durable(running_process())
 
 
 def running_state():
     """Return the state of the running process if that is a durable server, otherwise None."""
+    cdef Process running = running_process()
     return state_of(running.server) if is_in_process() and is_durable(running) else None
 
 

@@ -77,12 +77,13 @@ cdef bint settle_read(Process process, CommitTracker state, Call call, object va
 
 cdef inline bint may_show_state(Call call) noexcept:
     """Whether an explicit ``reply()`` may show the state of a durable server: the replying or the called one."""
-    return is_durable(running) or is_durable(call.callee)
+    return is_durable(running_process()) or is_durable(call.callee)
 
 
 cdef bint hold_reply(Call call, object value) except -1:
     """As ``settle_result``, for an explicit ``reply()`` for which ``may_show_state`` is true."""
     cdef CommitTracker state
+    cdef Process running = running_process()
     if is_durable(running):
         state = state_of(running.server)
         call.is_held = state.withhold(running.server, call, value) or state.settle(running.server, call, value)

@@ -22,13 +22,12 @@ cdef inline bint has_lost_lease(Process process) except -1:
 
 cdef bint run_lease_guards(Scheduler scheduler) except -1:
     """If a lease may be over, call the guards, outside of any process, and return True."""
-    global running
     cdef int64_t now_ms = lease_clock_ms(scheduler)
     cdef int64_t due_ms = NO_LEASE_MS
     if now_ms < scheduler.leases_due_ms:
         return False
-    cdef Process outer = running
-    running = None
+    cdef Process outer = running_process()
+    set_running(None)
     try:
         for key, guard in list(scheduler.lease_guards.items()):
             next_ms = guard(now_ms)
@@ -37,6 +36,6 @@ cdef bint run_lease_guards(Scheduler scheduler) except -1:
             else:
                 due_ms = min(due_ms, <int64_t>next_ms)
     finally:
-        running = outer
+        set_running(outer)
     scheduler.leases_due_ms = due_ms
     return True

@@ -66,6 +66,7 @@ cdef class Arrival:
 
 
 cdef PySendResult resume_arrival(PyObject* arrival, PyObject* sent, PyObject** result) except PYGEN_ERROR:
+    cdef Process running = running_process()
     if running is None:
         raise NotInProcess("Arrival()")
     if (<Arrival>arrival).has_waited:

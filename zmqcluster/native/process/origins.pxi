@@ -73,6 +73,7 @@ cdef object origin_at(Process process, uint32_t position):
 
 def keep_origins():
     """Record the origin of each further message of the running server, for ``taken_origin``."""
+    cdef Process running = running_process()
     if running is not None and running.behaviour is not None:
         running.ensure_extras()
         running.flags |= NEEDS_ORIGINS
@@ -80,6 +81,7 @@ def keep_origins():
 
 def taken_origin():
     """The origin of the message that the running server is handling."""
+    cdef Process running = running_process()
     if running is None or not running.flags & NEEDS_ORIGINS:
         return None
     return running.extras.taken_origin

@@ -37,9 +37,6 @@ cdef enum MailboxRule:              # with one of them a message does not take t
 
 cdef extern from *:
     """
-    #ifdef Py_GIL_DISABLED          /* does not compile unless ``thread_local`` in setup.py has done its work */
-    static __thread struct __pyx_obj_10zmqcluster_5_core_Process *zc_running;
-    #endif
     typedef struct {
         _Bool traps_exits: 1, failed: 1, was_cancelled: 1, hibernated: 1;
         _Bool must_cancel: 1, blocking: 1, ready_while_paused: 1, never_paused: 1;
@@ -49,12 +46,32 @@ cdef extern from *:
         bint traps_exits, failed, was_cancelled, hibernated
         bint must_cancel, blocking, ready_while_paused, never_paused
 
-cdef Process running "zc_running"   # the process whose code runs now, or None
+# Without the GIL, each thread has its own running process. Cython cannot declare a thread-local variable, so C does.
+cdef extern from *:
+    """
+    static ZC_THREAD_LOCAL PyObject *zc_running = Py_None;
+    """
+    PyObject* running_object "zc_running"           # owns a reference; the hottest paths read it directly
+
+Py_INCREF(None)                     # the reference that the variable starts with; without the GIL, None is immortal
+
+
+cdef inline Process running_process():
+    """The process whose code runs now, or None."""
+    return <Process>running_object
+
+
+cdef inline void set_running(Process process) noexcept:
+    global running_object
+    cdef PyObject* before = running_object
+    Py_INCREF(process)
+    running_object = <PyObject*>process
+    Py_XDECREF(before)
 
 
 cdef inline uint64_t running_id() noexcept:
     """The sender id of the running process; 0 if there is none, or if it is not in the process table."""
-    return running.sender_id if running is not None else 0
+    return (<Process>running_object).sender_id if <Process>running_object is not None else 0
 
 
 @cython.final

@@ -80,8 +80,7 @@ cdef int limit_cleanup(Process process) except -1:
 
 cdef int unwind(Process process) except -1:
     """Raise ProcessExit in the coroutine until it ends, whatever it awaits. Catching that does not keep it alive."""
-    global running
-    cdef Process outer = running
+    cdef Process outer = running_process()
     cdef object outer_task = process.scheduler.current.task
     cdef int throws = 0
     cdef list awaited = []
@@ -93,7 +92,7 @@ cdef int unwind(Process process) except -1:
     if context is not None:
         PyContext_Enter(context)
     set_current_task(process.scheduler, process)
-    running = process
+    set_running(process)
     process.stepping = 1
     try:
         while throws < UNWIND_THROWS_MAX:
@@ -112,7 +111,7 @@ cdef int unwind(Process process) except -1:
         if context is not None:
             PyContext_Exit(context)
         process.stepping = 0
-        running = outer
+        set_running(outer)
         set_current_task(process.scheduler, outer_task)
     return 0
 

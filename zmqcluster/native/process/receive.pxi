@@ -54,7 +54,7 @@ cdef inline PySendResult wait_for_mailbox(Process process, PyObject** result) no
 
 
 cdef PySendResult resume_receive(PyObject* receive, PyObject* sent, PyObject** result) except PYGEN_ERROR:
-    cdef Process process = running
+    cdef Process process = running_process()
     cdef PyObject* asking = (<Receive>receive).process
     if FREE_THREADED and (<Receive>receive).thread != current_thread():
         raise NotInProcess("receive()")
@@ -124,7 +124,7 @@ cdef class SelectiveReceive:
     cdef PySendResult resume(self, PyObject** result) except PYGEN_ERROR:
         cdef Process process = self.process
         process.receive_unawaited = 0
-        if running is not process:
+        if running_process() is not process:
             raise NotInProcess("receive()")
         if not count_await(process):
             return wait_for_mailbox(process, result)

@@ -6,11 +6,10 @@
 
 cdef int step(Process process) except -1:
     """Run the coroutine until it waits or ends. Returns the work done, in messages."""
-    global running
     cdef Scheduler scheduler = process.scheduler
     cdef PyObject* result = NULL                    # yielded, returned or raised
     cdef PySendResult status
-    cdef Process outer = running
+    cdef Process outer = running_process()
     cdef uint8_t outer_stepping = process.stepping
     cdef uint32_t spent
     if process.waiting_for is not None and process.pending_exception is None:
@@ -22,7 +21,7 @@ cdef int step(Process process) except -1:
     if context is not None:
         PyContext_Enter(context)
     set_current_task(scheduler, process)
-    running = process
+    set_running(process)
     process.waiting = 0
     process.stepping = 1
     process.receives_left = scheduler.receives_max
@@ -35,7 +34,7 @@ cdef int step(Process process) except -1:
         if status == PYGEN_ERROR:
             result = zc_take_exception()
     process.stepping = outer_stepping
-    running = outer
+    set_running(outer)
     value = steal(result)
     if scheduler.is_inherited:
         scheduler.call_hook("on_child_back", (value if status == PYGEN_ERROR else None, status == PYGEN_NEXT))

@@ -39,14 +39,13 @@ cdef extern from *:
 
 cdef int serve(Process process) except -1:
     """Handle messages until the share of this process in the turn is used up. Returns the work done, in messages."""
-    global running
     cdef Scheduler scheduler = process.scheduler
     cdef uint32_t count = 0
     cdef PyObject* message
-    cdef Process outer = running
+    cdef Process outer = running_process()
     cdef bint is_timed = scheduler.strain or process.flags & HAS_WORKLOAD
     set_current_task(scheduler, process)
-    running = process
+    set_running(process)
     process.waiting = 0
     process.stepping = 1
     try:
@@ -85,7 +84,7 @@ cdef int serve(Process process) except -1:
         scheduler.report_error(f"{process!r} lost a message", error)
     finally:
         process.stepping = 0
-        running = outer
+        set_running(outer)
     if process.mailbox.used and (process.phase != SERVING or scheduler.strain == STRAINED):
         notice_queue(process)
     wait_or_requeue(process)

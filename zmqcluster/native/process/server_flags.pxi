@@ -111,16 +111,15 @@ cdef int hibernate_process(Process process) except -1:
 
 
 cdef int call_observer(Process process, str direction, object message, object value) except -1:
-    global running
-    cdef Process outer = running
+    cdef Process outer = running_process()
     if is_system_message(process, message):
         return 0
-    running = process                               # not set when an async handler returned
+    set_running(process)                            # not set when an async handler returned
     try:
         process.extras.observer(direction, message, value)
     except Exception as error:                      # as sys:install does with a function that fails
         process.flags &= ~OBSERVED
         process.scheduler.report_error("zmqcluster: an observer failed and was removed", error)
     finally:
-        running = outer
+        set_running(outer)
     return 0

@@ -24,6 +24,7 @@ cdef class Pause:
 
 
 cdef bint is_exempt(Scheduler scheduler, object message) except -1:
+    cdef Process running = running_process()
     if scheduler.is_sending_accepted or (running is not None and running.bits.never_paused):
         return True
     if type(message) is Call:
@@ -32,6 +33,7 @@ cdef bint is_exempt(Scheduler scheduler, object message) except -1:
 
 
 cdef inline bint may_pause(object message) noexcept:
+    cdef Process running = running_process()
     return (running is not None and running.id != 0 and not running.bits.never_paused
             and (type(message) is not Call or (<Call>message).timeout_s < 0))
 
@@ -39,6 +41,7 @@ cdef inline bint may_pause(object message) noexcept:
 cdef bint is_forwarding(object message) except -1:
     """Whether the running process has a full mailbox, and this message will pause it."""
     cdef MailboxBacklog own
+    cdef Process running = running_process()
     if not may_pause(message) or running.pause_count:
         return False
     own = refreshed_backlog(running)
@@ -75,7 +78,8 @@ cdef object refusal_of(Process process, object message):
         if scheduler.backlogs.total.pressure != REFUSING or process.bits.never_paused or not is_large(message) \
                 or (process.waiting and not process.mailbox.used):
             return None
-    if process.exiting or is_exempt(scheduler, message) or (process is not running and is_forwarding(message)):
+    if process.exiting or is_exempt(scheduler, message) \
+            or (process is not running_process() and is_forwarding(message)):
         return None
     if type(message) is Call and is_first_burst(process, backlog):
         return None
@@ -132,7 +136,7 @@ cdef int press_sender(Process process, object message) except -1:
     """Measure the message that the running process has just delivered, and pause it if the mailbox says so."""
     cdef MailboxBacklog backlog = sample_arrival(process)
     cdef Pause pause
-    if backlog is None or not backlog.pressure or process is running or not may_pause(message) \
+    if backlog is None or not backlog.pressure or process is running_process() or not may_pause(message) \
             or is_exempt(process.scheduler, message):
         return 0
     pause = begin_pause(backlog.pressure, subject_of(process))
@@ -169,6 +173,7 @@ cdef inline int deliver_unpaused(Scheduler scheduler, object dest, object messag
 
 cdef Pause begin_pause(uint8_t pressure, str subject):
     """Pause the running process. The caller adds the cause to the result, which is None if there is no new pause."""
+    cdef Process running = running_process()
     cdef Backlogs backlogs = running.scheduler.backlogs
     cdef MailboxBacklog own
     cdef Pause pause
@@ -264,6 +269,7 @@ def pause_self():
     """
     if not is_in_process() or not may_pause(None):
         return None
+    cdef Process running = running_process()
     own = ensure_backlog(running)
     poll_later(running.scheduler.backlogs)          # forgets that backlog if it is empty
     if is_stopping(running, own, clock_ns(running.scheduler)):

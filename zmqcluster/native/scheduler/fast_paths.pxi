@@ -40,7 +40,7 @@ cdef object DEFAULT_TIMEOUT = DEFAULT_TIMEOUT_S
 
 cdef inline PyObject* find_receiver(PyObject* dest) noexcept:
     """The neighbour at ``dest``, if its mailbox has room; NULL for all others."""
-    cdef PyObject* found = find_neighbour(<PyObject*>running.scheduler, dest)
+    cdef PyObject* found = find_neighbour(<PyObject*>(<Process>running_object).scheduler, dest)
     if (found == NULL or (<Process>found).exiting or (<Process>found).exited
             or (<Process>found).mailbox.used == (<Process>found).mailbox.capacity):
         return NULL
@@ -74,6 +74,7 @@ cdef PyObject* fast_send(PyObject* module, PyObject** arguments, Py_ssize_t coun
 
 
 cdef PyObject* fast_receive(PyObject* module, PyObject** arguments, Py_ssize_t count, PyObject* names) except NULL:
+    cdef Process running = running_process()
     if (count or names != NULL or not is_in_process() or running.receive_unawaited
             or running.receive_awaitable is None):
         return zc_slow_receive(module, arguments, count, names)
@@ -90,7 +91,7 @@ cdef PyObject* fast_cast(PyObject* module, PyObject** arguments, Py_ssize_t coun
         return zc_slow_cast(module, arguments, count, names)
     receiver = find_receiver(arguments[0]) if tracer is None else NULL
     if receiver == NULL:
-        cast_to(running.scheduler, <object>arguments[0], <object>arguments[1], None, None)
+        cast_to(running_process().scheduler, <object>arguments[0], <object>arguments[1], None, None)
         return new_none()
     cast = new_cast(<object>arguments[1], None, None)
     Py_INCREF(cast)
@@ -101,8 +102,8 @@ cdef PyObject* fast_call(PyObject* module, PyObject** arguments, Py_ssize_t coun
     cdef Call call
     if count != 2 or names != NULL or arguments[1] == Py_Ellipsis or not is_in_process():
         return zc_slow_call(module, arguments, count, names)
-    call = call_to(running.scheduler, <object>arguments[0], <object>arguments[1], DEFAULT_TIMEOUT, None, None,
-                   HANDLE_CALL)
+    call = call_to((<Process>running_object).scheduler, <object>arguments[0], <object>arguments[1], DEFAULT_TIMEOUT,
+                   None, None, HANDLE_CALL)
     Py_INCREF(call)
     return <PyObject*>call
 

@@ -9,19 +9,21 @@ cdef inline bint is_other_thread(Scheduler scheduler) noexcept:
 
 cdef inline bint is_in_process() noexcept:
     """Whether this code runs in a process."""
-    return running is not None and (<Scheduler><PyObject*>running.scheduler).thread == current_thread()
+    if <Process>running_object is None:
+        return False
+    return (<Scheduler><PyObject*>(<Process>running_object).scheduler).thread == current_thread()
 
 
 cdef inline Process require_running(str what):
     if not is_in_process():
         raise NotInProcess(what)
-    return running
+    return running_process()
 
 
 cdef inline Scheduler require_scheduler(str what):
     """The scheduler of the running process; in a plain task that a process has started, that of its node."""
     if is_in_process():
-        return running.scheduler
+        return running_process().scheduler
     return scheduler_of_context(what)
 
 
@@ -73,6 +75,7 @@ def current_scheduler():
 
 def is_in_init():
     """Whether the running process is a server that has not begun to handle messages."""
+    cdef Process running = running_process()
     if not is_in_process() or running.behaviour is None or running.phase != SLOW_PATH:
         return False
     message = running.current_message
@@ -84,8 +87,7 @@ def call_outside(function):
 
     For the test kit, whose functions run the loop that they are called in.
     """
-    global running
-    cdef Process outer = running
+    cdef Process outer = running_process()
     cdef Scheduler scheduler
     if outer is None:
         return call_outside_task(function)
@@ -93,7 +95,7 @@ def call_outside(function):
     cdef object task = scheduler.current.task
     cdef object context = scheduler.context
     set_current_task(scheduler, None)
-    running = None
+    set_running(None)
     scheduler.context = PyContext_Copy(context)     # the other one is entered, and cannot be entered twice
     scheduler.turn_requested = scheduler.turns_waiting = 0
     try:
@@ -102,7 +104,7 @@ def call_outside(function):
     finally:
         scheduler.turn_requested = 1
         scheduler.context = context
-        running = outer
+        set_running(outer)
         set_current_task(scheduler, task)
 
 
@@ -120,8 +122,7 @@ cdef object call_outside_task(object function):
 
 def reset_after_fork():
     """Forget the running process and all schedulers, in a forked child: they belong to the loop of its parent."""
-    global running
-    running = None
+    set_running(None)
     SCHEDULER.set(None)
     for scheduler in OPEN_SCHEDULERS:
         (<Scheduler>scheduler).is_inherited = 1
@@ -437,11 +438,13 @@ def set_parent(Pid pid not None):
 
 def has_used_turn():
     """Whether the running process has held the event loop for as long as a turn may take."""
+    cdef Process running = running_process()
     return running is not None and is_turn_over(running.scheduler)
 
 
 def is_paused():
     """Whether the running process is paused: it has filled a connection, and runs again when that has room."""
+    cdef Process running = running_process()
     return running is not None and running.pause_count > 0
 
 
@@ -461,7 +464,7 @@ def send_or_pause(dest, message):
             raise
         connection = scheduler.connections.get(busy.node)
         if connection is not None:
-            pause_sender(connection, running)
+            pause_sender(connection, running_process())
         return False
     finally:
         scheduler.sender_waits = False

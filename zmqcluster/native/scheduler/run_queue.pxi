@@ -68,8 +68,7 @@ cdef int drain(Scheduler scheduler) except -1:
 
     A running process can call this, for example by closing its node. Then all others get their turn.
     """
-    global running
-    cdef Process outer = running
+    cdef Process outer = running_process()
     cdef object outer_task = None if outer is None else outer.scheduler.current.task
     scheduler.turns += 1
     scheduler.thread = current_thread()
@@ -77,14 +76,14 @@ cdef int drain(Scheduler scheduler) except -1:
         allow_nested_loops(scheduler)
     if outer is not None:
         set_current_task(outer.scheduler, None)
-        running = None
+        set_running(None)
     try:
         run_ready(scheduler)
     finally:
         set_current_task(scheduler, None)
         zc_clear_stop()
         if outer is not None:
-            running = outer
+            set_running(outer)
             set_current_task(outer.scheduler, outer_task)
         if scheduler.dirty:
             flush_connections(scheduler)

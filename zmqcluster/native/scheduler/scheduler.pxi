@@ -347,7 +347,7 @@ cdef class Scheduler(FrameReceiver):
 
     def exiting_pids(self):
         """Return the processes that are no longer alive, and wait to be unwound. Cost: O(processes that are ready)."""
-        ready = [*ring_list(&self.ready), running]
+        ready = [*ring_list(&self.ready), running_process()]
         return [(<Process>each).pid() for each in ready if isinstance(each, Process) and (<Process>each).exiting]
 
     # --- leases, see lease_guard.pxi
@@ -601,7 +601,7 @@ cdef class Scheduler(FrameReceiver):
 
         An asyncio task may call this. It is not the current task meanwhile, because other tasks may run.
         """
-        caller = asyncio.current_task(self.loop) if running is None else None
+        caller = asyncio.current_task(self.loop) if running_process() is None else None
         if caller is not None:
             asyncio._leave_task(self.loop, caller)
         self.closing = 1

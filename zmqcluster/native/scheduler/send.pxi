@@ -283,7 +283,7 @@ cdef int not_sent(Call call, object error) except -1:
 cdef inline int call_local(Process process, Call call) except -1:
     if process is None or process.exiting:
         return not_sent(call, NoProcessError(call.server))
-    if process is running and not is_receipted(call):
+    if process is running_process() and not is_receipted(call):
         return not_sent(call, CallingSelf(call.server))
     if process.scheduler.copy_messages:
         call.request = copy_message(call.request)
@@ -358,14 +358,13 @@ cdef int cast_remote(Scheduler scheduler, object dest, object request, str metho
 
 def with_this_sender(send):
     """Return a function that calls ``send`` later, in whichever process, as if this one sent: in order with its own."""
-    return partial(send_as, running if is_in_process() else None, send)
+    return partial(send_as, running_process() if is_in_process() else None, send)
 
 
 def send_as(Process sender, send, *arguments):
-    global running
-    cdef Process outer = running
-    running = None if sender is None or sender.exited else sender
+    cdef Process outer = running_process()
+    set_running(None if sender is None or sender.exited else sender)
     try:
         return send(*arguments)
     finally:
-        running = outer
+        set_running(outer)

@@ -21,6 +21,7 @@ cdef object start_process(Scheduler scheduler, object coroutine, bint link, bint
         coroutine.close()
         raise
     process.coroutine = coroutine
+    cdef Process running = running_process()
     process.context = PyContext_CopyCurrent() if running is not None and running.scheduler is scheduler \
         else PyContext_Copy(scheduler.context)
     start_in_own_scope(process)
@@ -50,6 +51,7 @@ cdef object finish_start(Process process, bint link, bint monitor, str name, obj
         process.ensure_extras().label = label
     if name is not None:
         add_name(process, name)
+    cdef Process running = running_process()
     if link:
         link_local(running, running.pid(), process, pid)
     if monitor:
@@ -122,12 +124,11 @@ cdef tuple start_child(Scheduler scheduler, Behaviour behaviour, object server, 
 
 cdef tuple call_init(Process parent, Process process, Pid pid, object register, tuple arguments, dict keywords):
     """Call ``register`` and ``init`` as the new process; return the result and the exception that was raised."""
-    global running
     cdef Scheduler scheduler = process.scheduler
     cdef object current_task = scheduler.current.task
     result, error = None, None
     set_current_task(scheduler, process)
-    running = process
+    set_running(process)
     process.stepping = 1
     if process.context is not None:
         PyContext_Enter(process.context)
@@ -144,7 +145,7 @@ cdef tuple call_init(Process parent, Process process, Pid pid, object register, 
         if process.context is not None:
             PyContext_Exit(process.context)
         process.stepping = 0
-        running = parent
+        set_running(parent)
         set_current_task(scheduler, current_task)
     return result, error
 
