@@ -67,7 +67,6 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     decode,
     encode,
     message,
-    time_left_s,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
 from zmqcluster.support import constants
@@ -130,6 +129,7 @@ NAMES_OF_MODULES = {
     "otp.requests": "Request Requests abcast multi_call send_request",
     "otp.server.callback_arguments": "Alarm Undelivered",
     "otp.server.job_info": "JobInfo",
+    "otp.server.timed_calls": "time_left_s",
     "otp.state_machine": "StateMachine",
     "otp.streams.method": "stream",
     "otp.streams.stream": "Stream",
@@ -182,7 +182,6 @@ __all__ = [  # noqa: PLE0604  # pyright: ignore[reportUnsupportedDunderAll]  the
     "encode",
     "message",
     "telemetry",
-    "time_left_s",
     *errors.__all__,
     *MODULE_OF,
 ]

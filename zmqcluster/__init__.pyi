@@ -41,7 +41,6 @@ from zmqcluster.core import (
     decode,
     encode,
     message,
-    time_left_s,
 )
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.durable.cleanup.forgetting import forget
@@ -96,6 +95,7 @@ from zmqcluster.otp.registry import Registered, Registry, Unregistered
 from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
 from zmqcluster.otp.server.callback_arguments import Alarm, Undelivered
 from zmqcluster.otp.server.job_info import JobInfo
+from zmqcluster.otp.server.timed_calls import time_left_s
 from zmqcluster.otp.shared import Shared, shared
 from zmqcluster.otp.state_machine import StateMachine
 from zmqcluster.otp.streams.method import stream

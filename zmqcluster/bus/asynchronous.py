@@ -423,11 +423,11 @@ class AsyncBus:
 
         require_await("bus.consume(topic, function, queue=...)")
         binding = HandlerBinding("consume", function)
-        function = binding.for_consumer(self.scope, queue, timeout_s)
+        function = binding.for_consumer(self.scope, queue)
         options = ConsumerOptions(
             self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
         )
-        start = binding.starting(prepare_consumer(options))
+        start = binding.starting(prepare_consumer(options, binding.method))
         return MustAwait(self._start_handler(start), "bus.consume(topic, function, queue=...)")
 
     def stored_queue(self, name: str) -> AsyncStoredQueue:

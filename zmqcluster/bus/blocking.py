@@ -553,11 +553,11 @@ class Bus(GuardedBlock):
 
         refuse_await("bus.consume(topic, function, queue=...)")
         binding = HandlerBinding("consume", function)
-        function = binding.for_consumer(self.scope, queue, timeout_s)
+        function = binding.for_consumer(self.scope, queue)
         options = ConsumerOptions(
             self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
         )
-        start = binding.starting(prepare_consumer(options))
+        start = binding.starting(prepare_consumer(options, binding.method))
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 

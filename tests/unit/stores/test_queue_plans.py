@@ -91,7 +91,7 @@ TYPES = {
     "ids": "text[]",
     **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id", "topic"], "text"),
     **dict.fromkeys(["kept_state", "tombstone_scope"], "text"),
-    **dict.fromkeys(["numbers", "running", "held", "tokens"], "bigint[]"),
+    **dict.fromkeys(["numbers", "running", "held", "skipped", "tokens"], "bigint[]"),
 }
 POSTGRES_INDEXES = {  # with their first columns
     "zmqcluster_tasks_pkey": "tasks.queue",

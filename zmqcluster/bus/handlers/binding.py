@@ -24,6 +24,7 @@ from zmqcluster.core import CallMethod, CastMethod, current_scheduler, is_in_ini
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, ServerExited, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["HandlerBinding", "Start"]
@@ -128,13 +129,13 @@ class HandlerBinding:
 
     # --- the function that stands for the handler
 
-    def for_consumer(self, scope: str, queue: str, timeout_s: float | None) -> Callable[..., Any]:
+    def for_consumer(self, scope: str, queue: str) -> Callable[..., Any]:
         method = self.method
         if method is None:
             return self._function
 
-        async def consume(message: Message[Any]) -> None:
-            await method.consume(message, scope, queue, timeout_s)
+        async def consume(message: Message[Any], timed: TimedCall | None = None) -> None:
+            await method.consume(message, scope, queue, timed)
 
         return _named(consume, method)
 

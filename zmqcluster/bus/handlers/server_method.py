@@ -4,6 +4,8 @@
     the method certainly did not start     ──> HandlerNotStarted
     the server exited, or was unreachable  ──> ServerFailure
 
+For ``consume``, two further outcomes cost the message no attempt: HandlerStopped and HandlerLacksRoom.
+
 The server's side is in otp/server/handler_calls.py. A request is an ordinary call, which every release understands.
 For ``on`` and ``serve``, native/bus/call_chain.pxi sends most calls, and passes only those that fail to this module.
 """
@@ -15,9 +17,17 @@ import inspect
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from math import inf
 from typing import Any, cast
 
-from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, RequestExpired, ServerFailure
+from zmqcluster.bus.handlers.ownership import MOVES
+from zmqcluster.bus.handlers.server_errors import (
+    HandlerLacksRoom,
+    HandlerNotStarted,
+    HandlerStopped,
+    RequestExpired,
+    ServerFailure,
+)
 from zmqcluster.bus.message import Message
 from zmqcluster.core import (
     DEFAULT_TIMEOUT_S,
@@ -46,10 +56,20 @@ from zmqcluster.errors import (
     ServerExited,
     UsageError,
 )
-from zmqcluster.exits import is_expected
+from zmqcluster.exits import Crashed, NameConflict, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
-from zmqcluster.otp.server.handler_calls import STORED_KEY, CallNotSent, MethodTarget, packed_gap, packed_message
+from zmqcluster.otp import erpc
+from zmqcluster.otp.server.handler_calls import (
+    NO_ROOM,
+    STORED_KEY,
+    CallNotSent,
+    MethodTarget,
+    TimedCall,
+    packed_gap,
+    packed_message,
+)
+from zmqcluster.otp.server.timed_calls import WITHDRAWN, withdraw_call
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
@@ -58,6 +78,8 @@ CRASH_PAUSE_S = 2.0  # a supervisor allows three restarts in 5 s by default
 CALL_ERRORS = (ClusterError, CallNotSent)
 NOT_SENT = (NoProcessError, NoConnectionError, LinkBusy, MailboxFull, Overloaded, UsageError)
 NOT_TAKEN = (LinkBusy, MailboxFull, NotSaved)
+STOPS = [Shutdown(), Shutdown("terminated"), Shutdown("node stopped"), *MOVES]  # by a supervisor, or by its node
+WITHDRAWAL_S_MAX = 2.0  # for the answer of the server's node
 
 OWN_NODE = (
     "The Bus runs on a node of its own, {}, which does not have this program's servers. Use the Bus inside zc.run, and "
@@ -117,6 +139,11 @@ class ServerMethod:
     def dest(self) -> Any:
         return self._call.dest
 
+    @property
+    def own_timeout_s(self) -> float:
+        """The timeout that the handler has from ``within``, or infinity."""
+        return (self._has_own_timeout and self._call.timeout_s) or inf
+
     def attach(self, scheduler: Scheduler, registering_pid: Pid | None) -> None:
         """Find the pid of ``self``, and choose how to send. Raises ConfigError if ``self`` is not on this node."""
         call = self._call
@@ -124,6 +151,7 @@ class ServerMethod:
         timeout_s = call.timeout_s if self._has_own_timeout else None
         self._call = call._with(dest, call.name, timeout_s, call.once_key)
         self._hidden_call = call._with(dest, self._hidden_name, timeout_s, call.once_key)
+        self._stored_call = self._hidden_call.within(None)  # the consumer keeps the time
         self._plain_call = self._call if self.kind == "call" else self._hidden_call
         self.has_wrong_node = _is_of_bus(scheduler) and not isinstance(dest, Pid | tuple)
         is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
@@ -212,19 +240,59 @@ class ServerMethod:
             async for item in items:
                 yield item
 
-    async def consume(self, message: Message[Any], scope: str, queue: str, timeout_s: float | None) -> None:
+    async def consume(self, message: Message[Any], scope: str, queue: str, timed: TimedCall | None) -> None:
         """Return when the method has handled a stored message, and a durable server has committed the change."""
-        call = self._hidden_call if self._has_own_timeout else self._hidden_call.within(timeout_s)
+        call = self._stored_call
         if self._durable is not None and call.once_key is None and not call.read_only:
             call = call.once(_idempotency_key(scope, queue, message))
+        send: Callable[..., Any] = self._send
+        packed = packed_message(message)
         sent = None
         try:
-            sent = self._send(call, (packed_message(message),))
+            if timed is None:
+                sent = send(call, (packed,))
+            elif self.is_worker:
+                sent = send(call, ((*packed, timed.ticket),), timed)
+            else:
+                sent = send(call, ((*packed, timed.ticket),))
+                timed.on_sent(sent)
             await sent
         except CALL_ERRORS as error:
-            raise self.explained(error, sent)  # noqa: B904 - the result has its cause
+            raise self._uncounted(error) or self.explained(error, sent)  # noqa: B904 - the result has its cause
+
+    async def withdraw(self, timed: TimedCall) -> float | None:
+        """Withdraw a call unless its method has started, and return None. Otherwise return the seconds since the start.
+
+        The result is infinity if the method may have started: its node does not answer, or runs release 0.8.
+        A call that has not been sent yet is for the caller to cancel.
+        """
+        if not all(map(_is_stop, timed.interruptions)):
+            return inf
+        if timed.sent is None:
+            return None
+        place = timed.sent.destination()
+        own_node = current_scheduler().node
+        server, node = place if type(place) is tuple else (place, place.node if type(place) is Pid else own_node)
+        if server is None:
+            return inf
+        if node == own_node:
+            return await withdraw_call(server, timed.ticket)
+        try:
+            return await erpc.call(node, withdraw_call, server, timed.ticket, timeout_s=WITHDRAWAL_S_MAX)
+        except ClusterError:
+            return inf
 
     # --- errors
+
+    def _uncounted(self, error: Exception) -> Exception | None:
+        """Return the exception for a call of ``consume`` that a supervisor, a withdrawal or a full server has ended."""
+        if isinstance(error, LinkBusy) and error.node == WITHDRAWN:
+            return HandlerNotStarted(f"{self.name} has not started, because {error.problem}")
+        if isinstance(error, LinkBusy) and error.node == NO_ROOM:
+            return HandlerLacksRoom(error.problem)
+        if isinstance(error, ServerExited) and isinstance(error.reason, Crashed) and error.reason.kind == NO_ROOM:
+            return HandlerLacksRoom(error.reason.text)
+        return HandlerStopped(f"its server was stopped during {self.name}") if _is_stop(error) else None
 
     def explained(self, error: Exception, sent: object) -> Exception:
         """Return the exception to raise for the error of a call. ``sent`` is None if the sending itself has failed."""
@@ -264,6 +332,10 @@ class ServerMethod:
         if isinstance(cause, NoSuchMethod):
             return ". The server's program must have this method, and zmqcluster 0.8 or later"
         return ""
+
+
+def _is_stop(error: Exception) -> bool:
+    return isinstance(error, ServerExited) and (error.reason in STOPS or isinstance(error.reason, NameConflict))
 
 
 def _is_of_bus(scheduler: Scheduler) -> bool:

@@ -16,6 +16,7 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     consumer.py     runs one consumer's transactions and attempts, and stops it
     attempts.py     calls a consumer's handler
     retries.py      decides between a retry and a dead letter
+    error_text.py   what a failed attempt leaves in the store
     planner.py      decides what each transaction of a consumer does, with the next four files
     fetching.py     alternates between new messages, delayed messages and retries
     poison.py       isolates a message that may be killing its programs

@@ -4,6 +4,13 @@ As with ``on``, a plain function runs in a thread. An async function runs in a t
 plain function returns.
 
 Invariant: an attempt succeeds only if the handler has returned. Whatever else ends it, also SystemExit, is its error.
+
+An attempt that has outlasted ``timeout_s`` is *overdue*. The time of a server's method counts from its start.
+
+    an async function              is cancelled
+    a plain function               runs on
+    a method that has started      runs on
+    a call that has not started    is withdrawn: see otp/server/timed_calls.py
 """
 
 from __future__ import annotations
@@ -16,12 +23,16 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from functools import partial
+from math import inf
 from typing import Any, NamedTuple
 
 from zmqcluster.bus.handlers.runner import HandlerRunner, finished
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.stored_queues.options import ConsumerOptions
 from zmqcluster.core import current_tracer
+from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.stores.queues.records import FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
@@ -31,11 +42,20 @@ CURRENT_ATTEMPT: ContextVar[HandlerAttempt | None] = ContextVar("zmqcluster.atte
 
 
 class ConsumerHandler(NamedTuple):
-    """A consumer's handler, and where it runs. ``on_ended`` gets the error or None, in the attempt's thread or loop."""
+    """A consumer's handler, and where it runs.
+
+    Attributes:
+        method: The server's method for which the function of ``options`` stands, if any.
+        on_ended: Gets the error or None, in the attempt's thread or loop.
+        on_overdue: Gets whether the handler has started, if an overdue attempt cannot be cancelled.
+    """
 
     options: ConsumerOptions
+    method: ServerMethod | None
+    timeout_s: float
     runner: HandlerRunner
     on_ended: Callable[[HandlerAttempt, BaseException | None], None]
+    on_overdue: Callable[[HandlerAttempt, bool], None]
 
 
 class HandlerAttempt:
@@ -43,19 +63,24 @@ class HandlerAttempt:
 
     Attributes:
         is_in_thread: Whether a plain function is running or about to run, which cannot be cancelled.
+        is_ending: Whether ``time_out`` or ``cancel`` has been called.
     """
 
-    __slots__ = ("_fetched", "_handler", "_task", "_thread_id", "began_s", "is_cancelled", "is_in_thread", "lease")
+    __slots__ = (
+        *("_fetched", "_handler", "_task", "_thread_id", "_timed"),
+        *("began_s", "is_cancelled", "is_ending", "is_in_thread", "lease"),
+    )
 
     def __init__(self, handler: ConsumerHandler, fetched: FetchedMessage, began_s: float) -> None:
         self.lease = fetched.lease
         self.began_s = began_s
         self.is_in_thread = not handler.options.is_async
-        self.is_cancelled = False
+        self.is_cancelled = self.is_ending = False
         self._handler = handler
         self._fetched = fetched
         self._task: asyncio.Task[BaseException | None] | None = None
         self._thread_id: int | None = None
+        self._timed: TimedCall | None = None
 
     @property
     def thread_or_task(self) -> int | asyncio.Task[Any] | None:
@@ -70,8 +95,18 @@ class HandlerAttempt:
         self.on_returned(*self.call_in_thread())
 
     def cancel(self) -> None:
-        self.is_cancelled = True
+        self.is_cancelled = self.is_ending = True
         self._on_handler_loop(self._cancel_task)
+
+    def time_out(self) -> None:
+        """Call it once ``timeout_s`` has passed since the fetch."""
+        if self._handler.method is not None:
+            self.is_ending = True
+            self._on_handler_loop(self._watch_method, self._handler.method)
+            return
+        self.cancel()
+        if self.is_in_thread:
+            self._handler.on_overdue(self, True)
 
     def _call(self) -> object:
         options = self._handler.options
@@ -80,11 +115,15 @@ class HandlerAttempt:
         message._set_stored(
             lease.id, lease.failed_count + 1, lease.time_ms / 1000, json.loads(headers) if headers else {}
         )
+        function: Callable[..., object] = options.function
+        if self._handler.method is not None and self._handler.timeout_s < inf:
+            self._timed = TimedCall((f"{lease.holder} {lease.token} {lease.number}", self._handler.timeout_s))
+            function = partial(function, timed=self._timed)
         tracer = current_tracer()
         if tracer is None:
-            return options.function(message)
+            return function(message)
         span = tracer.start_process(lease.topic, options.definition.topics, message.headers, options.definition.name)
-        return span.call(options.function, message)
+        return span.call(function, message)
 
     def _as_current(self, context: Context) -> Context:
         context.run(CURRENT_ATTEMPT.set, self)
@@ -148,6 +187,25 @@ class HandlerAttempt:
         self._task = None
         error = asyncio.CancelledError() if task.cancelled() else task.exception() or task.result()
         self._handler.on_ended(self, error)
+
+    # --- a server's method, on the handler's loop
+
+    def _watch_method(self, method: ServerMethod) -> None:
+        if self._task is not None:
+            runner = self._handler.runner
+            watch = runner.loop.create_task(self._time_out_method(method), context=runner.task_context())
+            self._task.add_done_callback(lambda _: watch.cancel())
+
+    async def _time_out_method(self, method: ServerMethod) -> None:
+        timed = self._timed
+        ran_s = None if timed is None else await method.withdraw(timed)
+        if ran_s is not None and ran_s < self._handler.timeout_s:
+            await asyncio.sleep(self._handler.timeout_s - ran_s)
+        self._handler.on_overdue(self, ran_s is not None)
+        if timed is None or timed.sent is None:  # no server holds the call
+            self.cancel()
+        else:
+            timed.end()
 
 
 def _error_of_result(result: object) -> TypeError | None:

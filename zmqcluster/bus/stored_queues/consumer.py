@@ -23,7 +23,8 @@ from typing import Any
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.callbacks import Running
 from zmqcluster.bus.handlers.runner import HandlerRunner
-from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailure
+from zmqcluster.bus.handlers.server_errors import HandlerLacksRoom, HandlerNotStarted, HandlerStopped, ServerFailure
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity
@@ -36,7 +37,7 @@ from zmqcluster.bus.stored_queues.planner import ExchangePlanner
 from zmqcluster.bus.stored_queues.reclaiming import LeaseReclaimer
 from zmqcluster.bus.stored_queues.retries import RetryPolicy
 from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FetchThrottle
-from zmqcluster.errors import ConfigError
+from zmqcluster.errors import ConfigError, TooManyJobs
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
 from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, HeartbeatResult
@@ -56,6 +57,10 @@ OUTAGE = "%s cannot use its store, and keeps trying. No message is lost: %s"
 RECOVERED = "%s can use its store again"
 NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. A member that starts creates it again"
 STUCK = "%s takes no messages, because all its threads have outlasted timeout_s. If they hang, restart this program"
+SERVER_STUCK = (
+    "%s takes no messages, because all its calls to %s have outlasted timeout_s. If that server hangs, restart it"
+)
+NO_ROOM = "%s: the message %r waits for room, and runs again in %.3g s. No attempt is counted: %s"
 FAILING = (
     f"%s has failed {FAILURES_MIN} different messages in a row. Until one succeeds, it takes at most one retry a "
     "second. If the cause is in this program, such as a broken process pool, restart it"
@@ -67,7 +72,7 @@ UNSAVED = "%s has stopped without reaching its store. The messages that it held 
 
 
 def prepare_consumer(
-    options: ConsumerOptions,
+    options: ConsumerOptions, method: ServerMethod | None
 ) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, StoredQueueConsumer]]:
     """Call this in the caller of ``consume``. The result starts the consumer, on the node's loop."""
     scope, queue, *_ = options.definition
@@ -77,7 +82,7 @@ def prepare_consumer(
         queues = queues_of(attachment).of_node
         await options.store_queue(queues)
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        consumer = StoredQueueConsumer(attachment, queues, options, loop)
+        consumer = StoredQueueConsumer(attachment, queues, options, method, loop)
         await handlers.start(consumer, origin)
         return consumer
 
@@ -92,6 +97,7 @@ class StoredQueueConsumer(BackgroundCalls):
         attachment: BusAttachment,
         queues: NodeQueues,
         options: ConsumerOptions,
+        method: ServerMethod | None,
         loop: asyncio.AbstractEventLoop | None,
     ) -> None:
         self.definition = definition = options.definition
@@ -106,7 +112,10 @@ class StoredQueueConsumer(BackgroundCalls):
         self._options = options
         self._runner = HandlerRunner(loop, options.concurrency)
         self._clock = self._runner.clock
-        self._handler = ConsumerHandler(options, self._runner, self._on_attempt_ended)
+        self._timeout_s = options.timeout_s if method is None else min(options.timeout_s, method.own_timeout_s)
+        self._handler = ConsumerHandler(
+            options, method, self._timeout_s, self._runner, self._on_attempt_ended, self._on_attempt_overdue
+        )
         self._exchanges_in_threads = self._database.can_block and not (options.is_async or self._scheduler.virtual)
         command = queues.store.command(f"--scope={definition.scope}", f"--queue={definition.name}")
         self._retries = RetryPolicy(self._callback.name, options.retries, options.retry_on, command)
@@ -193,7 +202,7 @@ class StoredQueueConsumer(BackgroundCalls):
             with self._lock:
                 self._driver_wakes_s = -inf
                 now_s = self._clock()
-                self._end_overdue_attempts(now_s)
+                self._time_out_attempts(now_s)
                 if self._planner.has_stopped:
                     return None
                 if (exchange := self._planner.next_exchange(now_s, may_send_heartbeat=True)) is not None:
@@ -331,9 +340,9 @@ class StoredQueueConsumer(BackgroundCalls):
 
     def _deadline_s(self, now_s: float) -> float:
         deadline_s = self._planner.deadline_s(now_s)
-        if self._options.timeout_s < inf:
-            began_s = next((each.began_s for each in self._attempts if not each.is_cancelled), inf)
-            deadline_s = min(deadline_s, began_s + self._options.timeout_s)
+        if self._timeout_s < inf:
+            began_s = next((each.began_s for each in self._attempts if not each.is_ending), inf)
+            deadline_s = min(deadline_s, began_s + self._timeout_s)
         return deadline_s
 
     def _warn_of_outage(self, problem: Exception) -> None:
@@ -382,9 +391,14 @@ class StoredQueueConsumer(BackgroundCalls):
 
     def _outcome_of_error(self, attempt: HandlerAttempt, error: BaseException) -> TaskOutcome:
         lease = attempt.lease
-        if self._is_cut_off or lease not in self._planner.running:  # the latter has already failed by its timeout
+        if self._is_cut_off or lease not in self._planner.running:  # the latter has had its outcome at its timeout
             return TaskOutcome(lease, RELEASED)
-        if isinstance(error, HandlerNotStarted):
+        if isinstance(error, HandlerLacksRoom | TooManyJobs):
+            with self._lock:  # a function may pass its other messages to other workers
+                wait_s = self._throttle.on_no_room(self._clock(), holds_back=self._handler.method is not None)
+            self._warn(NO_ROOM, lease.id, wait_s, error)
+            return TaskOutcome(lease, RELEASED, round(wait_s * 1000))
+        if isinstance(error, HandlerNotStarted | HandlerStopped):
             with self._lock:
                 self._throttle.on_not_started(self._clock())
             if self._throttle.not_started_count > NOT_STARTED_QUIET_COUNT:
@@ -394,9 +408,9 @@ class StoredQueueConsumer(BackgroundCalls):
         if not attempt.is_cancelled:
             return self._retries.after_error(lease, error)
         if isinstance(error, asyncio.CancelledError):
-            text = f"the function has not returned within {self._options.timeout_s:g} s, and was cancelled"
+            text = f"the function has not returned within {self._timeout_s:g} s, and was cancelled"
             error = TimeoutError(text).with_traceback(error.__traceback__)
-        return self._retries.after_timeout(lease, error, still_runs=False)
+        return self._retries.after_timeout(lease, error, is_in_thread=False)
 
     def _note_failure(self, attempt: HandlerAttempt, pause_s: float) -> None:
         with self._lock:
@@ -406,22 +420,36 @@ class StoredQueueConsumer(BackgroundCalls):
         if has_begun_failing:
             self._warn(FAILING)
 
-    def _end_overdue_attempts(self, now_s: float) -> None:
+    def _time_out_attempts(self, now_s: float) -> None:
         """In the driver, with the lock."""
-        timeout_s = self._options.timeout_s
-        for attempt in list(self._attempts) if timeout_s < inf else ():
-            if now_s < attempt.began_s + timeout_s:
+        for attempt in list(self._attempts) if self._timeout_s < inf else ():
+            if now_s < attempt.began_s + self._timeout_s:
                 break
-            if attempt.is_cancelled:
-                continue
-            attempt.cancel()
-            if attempt.is_in_thread:
-                self._note_failure(attempt, 0.0)
-                error = TimeoutError(f"the function has not returned within {timeout_s:g} s, and its thread still runs")
-                outcome = self._retries.after_timeout(attempt.lease, error, still_runs=True)
-                self._planner.on_outcome(outcome, now_s, still_runs=True)
+            if not attempt.is_ending:
+                attempt.time_out()
         if self._planner.is_stuck:
-            self._warn(STUCK)
+            if (method := self._handler.method) is None:
+                self._warn(STUCK)
+            else:
+                self._warn(SERVER_STUCK, method.name)
+
+    def _on_attempt_overdue(self, attempt: HandlerAttempt, has_started: bool) -> None:
+        """Its message gets an outcome now, but the attempt keeps its place until it ends."""
+        method = self._handler.method
+        limit = f"within {self._timeout_s:g} s"
+        with self._lock:
+            if attempt not in self._attempts or attempt.lease not in self._planner.running:
+                return
+            if method is not None and not has_started:
+                self._warn(NOT_STARTED, f"{method.name} has not started {limit}, because its server is busy")
+                outcome = TaskOutcome(attempt.lease, RELEASED)
+            else:
+                self._note_failure(attempt, 0.0)
+                subject, runner = ("the function", "its thread") if method is None else (method.name, "it")
+                error = TimeoutError(f"{subject} has not returned {limit}, and {runner} still runs")
+                outcome = self._retries.after_timeout(attempt.lease, error, is_in_thread=method is None)
+            self._planner.on_outcome(outcome, self._clock(), still_runs=True)
+            self._wake_driver_if_needed()
 
     # --- stopping
 

@@ -43,15 +43,16 @@ class ExchangePlanner:
         self._isolation = SuspectIsolation()
         self._unsaved = UnsavedOutcomes()
         self._splitter = ExchangeSplitter()
-        self._overdue: set[TaskLease] = set()  # they have failed by their timeout, but still occupy a thread
+        self._overdue: set[TaskLease] = set()  # they have an outcome, but a thread or a server still holds them
         self._exchange: Exchange | None = None  # the one under way
         self._exchanges_count = 0
         self._heartbeat_s = -inf
         self._is_on_duty = False
+        self._has_returned_overdue = False  # such a message is only for other consumers
 
     @property
     def is_stuck(self) -> bool:
-        """Whether overdue threads occupy all its places."""
+        """Whether overdue attempts occupy all its places."""
         return len(self._overdue) >= self._concurrency
 
     @property
@@ -79,7 +80,7 @@ class ExchangePlanner:
         """Return whether the consumer goes on duty, so that no other consumer has to be woken."""
         is_idle = self._exchange is None and not self._schedule.may_have_new
         self._schedule.on_wake(first_number)
-        accepts = is_idle and self._can_take_anything(now_s)
+        accepts = is_idle and not self._overdue and self._can_take_anything(now_s)
         self._is_on_duty |= accepts
         return accepts
 
@@ -98,8 +99,10 @@ class ExchangePlanner:
     def on_outcome(self, outcome: TaskOutcome, now_s: float, *, still_runs: bool = False) -> None:
         """An overdue or released attempt has a second outcome when it ends. Only a success is saved then."""
         lease = outcome.lease
-        if lease in self.running or outcome.state == ACKNOWLEDGED:
+        if lease in self.running:
             self._unsaved.add(outcome)
+        elif outcome.state == ACKNOWLEDGED:  # as a late acknowledgement at once, or the same exchange could fetch it
+            self._unsaved.add(outcome._replace(is_repeated=True))
         self.running.pop(lease, None)
         if still_runs:
             self._overdue.add(lease)
@@ -168,7 +171,10 @@ class ExchangePlanner:
             lookahead = schedule.lookahead(from_start=has_heartbeat, allows_suspect=allows_suspect)
         self._exchanges_count += 1
         number = self._exchanges_count
-        return Exchange(self._queue, self._holder, number, schedule.is_ordered, outcomes, fetch, lookahead, heartbeat)
+        overdue = sorted(lease.number for lease in self._overdue) if self._overdue else ()
+        return Exchange(
+            self._queue, self._holder, number, schedule.is_ordered, outcomes, fetch, lookahead, heartbeat, overdue
+        )
 
     def _next_fetch(self, now_s: float, fetches_anyway: bool) -> Fetch | None:
         schedule, throttle = self._schedule, self._throttle
@@ -219,6 +225,8 @@ class ExchangePlanner:
                 self._unsaved.defer(outcome, now_s)
             else:
                 self._unsaved.add(outcome._replace(is_repeated=True))
+        if self._overdue and any(outcome.lease in self._overdue for outcome in exchange.outcomes):
+            self._has_returned_overdue = True
         if result.heartbeat is not None:
             self._heartbeat_s = min(self._heartbeat_s, now_s + HEARTBEAT_S)
             if result.heartbeat.is_ordered not in (None, self._schedule.is_ordered):  # an operator has changed it
@@ -239,6 +247,9 @@ class ExchangePlanner:
 
     def wake_up_to_pass_on(self, now_s: float) -> int | None:
         """Call it after each exchange. Return the first message number of a wake-up for another consumer, or None."""
+        if self._has_returned_overdue:
+            self._has_returned_overdue = False
+            return 0
         if not self._is_on_duty:
             return None
         if self._schedule.due_s() > now_s + 2 * HEARTBEAT_S:  # each consumer learns of later work by its heartbeat

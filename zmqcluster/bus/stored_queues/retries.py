@@ -12,15 +12,29 @@ from concurrent.futures import BrokenExecutor
 
 from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.handlers.server_errors import ServerFailure
+from zmqcluster.bus.stored_queues.error_text import storable, traceback_of
 from zmqcluster.errors import (
     CallTimeout,
+    ConnectionFailed,
     DecodeError,
-    LinkBusy,
+    EnqueueError,
+    InboxFull,
+    IndexNotReady,
     MailboxFull,
-    NoConnectionError,
+    NoMember,
     NoProcessError,
+    NoQuorum,
     NotSaved,
+    RemoteBusy,
+    RemoteError,
+    RemoteExit,
     ServerExited,
+    StartFailed,
+    StateTooNew,
+    StateUnreachable,
+    StoreTimeout,
+    TooManyCallbacks,
+    TooManyJobs,
 )
 from zmqcluster.runtime.backoff import RetryOn, backoff_ms, matches_retry_on, retry_after_ms
 from zmqcluster.runtime.wall_clock import wall_clock
@@ -32,19 +46,12 @@ __all__ = ["RetryPolicy"]
 log = logging.getLogger("zmqcluster.bus")
 
 REPEATS_MAX = 3  # the failures of one kind that are logged in a minute
-ERROR_LENGTH_MAX = 8_000
 # These say nothing against the message, because another consumer or a later attempt may not meet them.
-UNREACHED = (
-    ServerFailure,
-    ServerExited,
-    NoProcessError,
-    NoConnectionError,
-    CallTimeout,
-    LinkBusy,
-    MailboxFull,
-    NotSaved,
-)
-ALWAYS_RETRIED = (DecodeError, BrokenExecutor, *UNREACHED)
+UNREACHABLE = (ConnectionFailed, CallTimeout, NoMember, NoProcessError, NoQuorum, StartFailed, StateTooNew)
+INTERRUPTED = (ServerFailure, ServerExited, RemoteExit, NotSaved, BrokenExecutor)
+FULL = (InboxFull, MailboxFull, RemoteBusy, TooManyCallbacks, TooManyJobs)
+OF_STORE = (EnqueueError, IndexNotReady, StateUnreachable, StoreTimeout)
+OUTAGES = (*UNREACHABLE, *INTERRUPTED, *FULL, *OF_STORE)
 
 # Users' alerts match the log texts of stored queues, so those keep the released words "try" and "member".
 RETRIED = "%s: try %d of the message %r has failed, and the next begins in %g s"
@@ -74,15 +81,15 @@ class RetryPolicy:
     def after_error(self, lease: TaskLease, error: BaseException) -> TaskOutcome:
         return self._outcome(lease, error, lease.failed_count < self._retries and self._is_retried(error))
 
-    def after_timeout(self, lease: TaskLease, error: BaseException, *, still_runs: bool) -> TaskOutcome:
+    def after_timeout(self, lease: TaskLease, error: BaseException, *, is_in_thread: bool) -> TaskOutcome:
         """A retry must not start beside a thread that still runs the message."""
-        return self._outcome(lease, error, lease.failed_count < self._retries and not still_runs)
+        return self._outcome(lease, error, lease.failed_count < self._retries and not is_in_thread)
 
     def log_lost_lease(self, outcome: TaskOutcome) -> None:
         self._log(outcome, "lease", None)
 
     def _is_retried(self, error: BaseException) -> bool:
-        if not isinstance(error, Exception) or isinstance(error, ALWAYS_RETRIED):
+        if not isinstance(error, Exception) or isinstance(error, DecodeError) or _is_outage(error):
             return True
         try:
             return matches_retry_on(self._retry_on, error)
@@ -93,12 +100,12 @@ class RetryPolicy:
 
     def _outcome(self, lease: TaskLease, error: BaseException, is_retried: bool) -> TaskOutcome:
         try:
-            trace = "".join(traceback.format_exception(error)).rstrip()
+            trace = traceback_of(error)
         except Exception:  # its ``__getattr__`` raises something other than AttributeError
             plain = RuntimeError(f"the function has raised {type(error).__qualname__}, which cannot be shown")
             return self._outcome(lease, plain.with_traceback(error.__traceback__), is_retried)
         masked = masked_text(trace)
-        outcome = TaskOutcome(lease, FAILED, 0, _storable(masked))
+        outcome = TaskOutcome(lease, FAILED, 0, storable(masked))
         if is_retried:
             asked_ms = retry_after_ms(error, self._clock.unix_ms(), is_unrelated=lambda _: False)
             outcome = outcome._replace(state=PAUSED, backoff_ms=max(backoff_ms(lease.failed_count + 1), asked_ms))
@@ -122,7 +129,10 @@ class RetryPolicy:
         log.log(level, text, *arguments, exc_info=error)
 
 
-def _storable(text: str) -> str:
-    if len(text) > ERROR_LENGTH_MAX:
-        text = f"{text[: ERROR_LENGTH_MAX // 2]}\n...\n{text[-ERROR_LENGTH_MAX // 2 :]}"
-    return text.replace("\0", "\\x00").encode(errors="backslashreplace").decode()
+def _is_outage(error: object) -> bool:
+    """A service may pass on the outage that it has met, and a TaskGroup wraps it."""
+    if isinstance(error, RemoteError):
+        return _is_outage(error.error)
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(_is_outage, error.exceptions))
+    return isinstance(error, OUTAGES)

@@ -2,6 +2,7 @@
 
     every attempt fails           it takes at most one retry a second, and so leaves the retries to healthy consumers
     its server is not running     it fetches nothing for a time that doubles
+    its server has no room        the same, with longer times
     a message crashed its server  its program fetches nothing from that queue for a time
 
 A consumer that fails at once is always free, as with a broken process pool. Without the first rule it would use up the
@@ -12,13 +13,14 @@ from __future__ import annotations
 
 from math import inf
 
-from zmqcluster.runtime.backoff import retry_pause_s
+from zmqcluster.runtime.backoff import backoff_ms, retry_pause_s
 from zmqcluster.stores.queues.records import TaskLease
 
 __all__ = ["FAILURES_MIN", "FetchThrottle", "QueuePause"]
 
 FAILURES_MIN = 20  # of different messages, without a success between them
 RETRY_INTERVAL_S = 1.0
+ROOM_WAIT_S_MAX = 30.0
 
 
 class QueuePause:
@@ -42,6 +44,8 @@ class FetchThrottle:
         self.not_started_count = 0
         self._pause = pause
         self._backoff_until_s = -inf
+        self._room_waits_count = 0
+        self._room_wait_until_s = -inf
         self._failed_messages: set[tuple[str, str]] = set()
         self._last_retry_s = -inf
 
@@ -61,7 +65,7 @@ class FetchThrottle:
         self._last_retry_s = now_s
 
     def on_success(self) -> None:
-        self.not_started_count = 0
+        self.not_started_count = self._room_waits_count = 0
         self._failed_messages.clear()
 
     def on_failure(self, lease: TaskLease, paused_until_s: float) -> None:
@@ -74,3 +78,12 @@ class FetchThrottle:
         if now_s >= self._backoff_until_s:  # the messages of one fetch count once
             self.not_started_count += 1
             self._backoff_until_s = now_s + retry_pause_s(self.not_started_count)
+
+    def on_no_room(self, now_s: float, *, holds_back: bool) -> float:
+        """Return how long the message waits for room, in seconds. With ``holds_back``, all others wait behind it."""
+        if now_s >= self._room_wait_until_s:  # the messages of one fetch count once
+            self._room_waits_count += 1
+            self._room_wait_until_s = now_s + min(backoff_ms(self._room_waits_count + 1) / 1000, ROOM_WAIT_S_MAX)
+        if holds_back:
+            self._backoff_until_s = max(self._backoff_until_s, self._room_wait_until_s)
+        return self._room_wait_until_s - now_s

@@ -14,7 +14,7 @@ and another doubled. The call with the next number is then refused. With any key
 mail/skipped_calls.py.
 
 A Bus adds a key to each stored message that it passes to a method. The method has not asked for that key, so it may
-still return an action or call ``saved()``.
+still return an action or call ``saved()``. If it hits a capacity limit, the message waits for room, as a letter does.
 
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
 in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
@@ -51,12 +51,13 @@ from zmqcluster.durable.once.kept_replies import (
     hash_of_method,
 )
 from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
-from zmqcluster.durable.state.agenda import is_misfit_error
+from zmqcluster.durable.state.agenda import FULL, FullForNow, is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, Refusal, UsageError
+from zmqcluster.errors import CallTimeout, ConfigError, LinkBusy, NoSuchMethod, ProcessExit, Refusal, UsageError
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.otp.server.handler_calls import STORED_KEY, unpacked_arguments, with_reply
+from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.server.handler_calls import NO_ROOM, STORED_KEY, attach_traceback, unpacked_arguments, with_reply
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
@@ -202,11 +203,8 @@ def _run(
     is_letter = state.pause_settling()
     try:
         reply = calls[name](server, *arguments, **keywords)
-    except Refusal as refusal:
-        _keep_refusal(server, call, refusal)
-        raise
-    except TypeError as error:
-        refuse_misfit(server, calls[name], error)
+    except Exception as error:
+        _on_raised(server, call, calls[name], error)
         raise
     if inspect.iscoroutine(reply):
         return _keep_later(server, call, calls[name], reply, is_letter)
@@ -240,13 +238,34 @@ async def _keep_later(
     """As ``_run``, for the coroutine of an async method."""
     try:
         reply = await handler
-    except Refusal as refusal:
-        _keep_refusal(server, call, refusal)
-        raise
-    except TypeError as error:
-        refuse_misfit(server, function, error)
+    except Exception as error:
+        _on_raised(server, call, function, error)
         raise
     return _keep_reply(server._saved, call, reply, is_letter)
+
+
+def _on_raised(server: Any, call: OnceCall, function: Any, error: Exception) -> None:
+    """Handle the exception of a method. It may raise another one in its place."""
+    if call.key.startswith(STORED_KEY):
+        _refuse_if_full(server, error)
+    if isinstance(error, Refusal):
+        _keep_refusal(server, call, error)
+        if call.key.startswith(STORED_KEY):
+            attach_traceback(error)
+    elif isinstance(error, TypeError):
+        refuse_misfit(server, function, error)
+
+
+def _refuse_if_full(server: Any, raised: Exception) -> None:
+    """Tell the consumer if its message has to wait for room. A change is undone, if necessary by a restart."""
+    state: SavedState = server._saved
+    error = raised.error if isinstance(raised, Refusal) else raised
+    if not (isinstance(error, FULL) and isinstance(state.agenda.refusal_of(raised), FullForNow)):
+        return
+    if state.has_changed(server) and not state.fields.roll_back_refusals:
+        raise ProcessExit(TimerFailed(NO_ROOM, str(error)))
+    state.resume_settling()
+    raise Refusal(LinkBusy(NO_ROOM, str(error)))
 
 
 def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:

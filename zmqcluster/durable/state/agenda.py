@@ -63,6 +63,7 @@ from zmqcluster.runtime.backoff import backoff_ms
 from zmqcluster.runtime.process import cancel_timer, send_after
 
 __all__ = [
+    "FULL",
     "SKEW_MS",
     "Agenda",
     "AgendaDue",

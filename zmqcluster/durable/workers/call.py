@@ -105,7 +105,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.native.error_copies import RefusedCopy
 from zmqcluster.otp import erpc
-from zmqcluster.otp.server.handler_calls import CallNotSent, MethodTarget
+from zmqcluster.otp.server.handler_calls import CallNotSent, MethodTarget, TimedCall
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run
@@ -204,20 +204,32 @@ async def call_worker(request: WorkerRequest) -> Any:
                 raise
 
 
-async def _call_for_bus(starter: WorkerStarter, method: BoundCall[..., Any], arguments: tuple[Any, ...]) -> Any:
+async def _call_for_bus(
+    starter: WorkerStarter, method: BoundCall[..., Any], arguments: tuple[Any, ...], timed: TimedCall | None = None
+) -> Any:
     """As ``call_worker``, for a handler of a Bus. Raises CallNotSent if no try has reached the worker.
 
     Such a call often has no timeout, and the method itself may be what ends the worker. So its retries are limited.
     """
     request = request_of(WorkerCall(starter, method), arguments, {})
-    retries = None if request.find_worker() else CallRetries(request)
+    retries = None if timed is None and request.find_worker() else CallRetries(request)
     interrupted_count = 0
     while True:
         try:
-            return await (request if retries is None else await retries.send())
+            if retries is None:
+                return await request
+            sent = await retries.send()
+            if timed is not None:
+                timed.on_sent(sent)
+            return await sent
         except ClusterError as error:
             retries = retries or CallRetries(request)
-            interrupted_count += isinstance(error, ServerExited | NoConnectionError)
+            is_interrupted = isinstance(error, ServerExited | NoConnectionError)
+            interrupted_count += is_interrupted
+            if timed is not None:
+                if timed.is_over:
+                    raise
+                timed.on_failed(error, may_have_run=is_interrupted)
             if interrupted_count < BUS_INTERRUPTIONS_MAX and await retries.may_retry(error):
                 continue
             if retries.was_never_sent and not isinstance(error, LocalProtocolError):

@@ -37,7 +37,7 @@ from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
-from zmqcluster.otp.server.handler_calls import hidden_calls
+from zmqcluster.otp.server.handler_calls import hidden_calls, report_own_exit
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -161,6 +161,7 @@ async def end_with_parent(server: Any, reason: Any) -> None:
 async def end_with_error(server: Any, message: Any, error: BaseException) -> None:
     """Stop a server whose handler raised an exception or called ``exit(reason)``."""
     _raise_if_ending(error)
+    report_own_exit(message, error)
     await _end(server, message, reason_of(error), None)
 
 

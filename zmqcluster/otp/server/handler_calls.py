@@ -9,28 +9,41 @@ Every ``@call`` and ``@cast`` has a hidden call, whose name begins with ``HANDLE
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from types import CoroutineType
 from typing import Any, NamedTuple
 
 from zmqcluster.bus.message import Message
-from zmqcluster.core import HANDLER_PREFIX, BoundCall, Continue, Gap, NoReply, Reply, ServerAction, Stop
+from zmqcluster.core import HANDLER_PREFIX, BoundCall, Call, Continue, Gap, NoReply, Reply, ServerAction, Stop, caller
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ProcessExit, Refusal, ServerExited
+from zmqcluster.exits import Shutdown
+from zmqcluster.otp.server.timed_calls import TIMED_LENGTH, Ticket, begin_timed_call
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
 __all__ = [
+    "NO_ROOM",
     "OWNS_HANDLERS",
     "STORED_KEY",
+    "TRACE_ATTRIBUTE",
     "CallNotSent",
     "MethodTarget",
+    "TimedCall",
+    "attach_traceback",
     "hidden_calls",
     "packed_gap",
     "packed_message",
+    "report_own_exit",
     "unpacked_arguments",
     "with_reply",
 ]
 
 OWNS_HANDLERS = "bus.owned_handlers"  # a server has this ``at_end`` key while it owns a registration
 STORED_KEY = "@stored "  # begins the idempotency key of a stored message
+# A method has found something full. It is the ``node`` of a LinkBusy, or the ``kind`` of the exit that undoes a change.
+NO_ROOM = "no room"
+TRACE_ATTRIBUTE = "_zmqcluster_trace"  # of a declared exception: see ``attach_traceback``
 
 Functions = Mapping[str, Callable[..., Any]]
 
@@ -42,13 +55,44 @@ class MethodTarget(NamedTuple):
         kind: The decorator: "call", "cast" or "stream".
         call: Has the destination, the timeout and the idempotency key.
         call_worker: Only for a worker. It makes a call with a tuple of arguments, and starts the worker if necessary.
+            Its optional third argument is a ``TimedCall``.
     """
 
     kind: str
     server_class: Any
     name: str
     call: BoundCall[..., Any]
-    call_worker: Callable[[BoundCall[..., Any], tuple[Any, ...]], Awaitable[Any]] | None = None
+    call_worker: Callable[..., Awaitable[Any]] | None = None
+
+
+class TimedCall:
+    """The progress of a call for a consumer with ``timeout_s``: see timed_calls.py.
+
+    Attributes:
+        sent: The last call that was sent. None while a worker has to be started first.
+        interruptions: The errors of the earlier calls to a worker, which may have run.
+        is_over: Whether the attempt has ended for the queue, so a failed call to a worker must not be repeated.
+    """
+
+    __slots__ = ("interruptions", "is_over", "sent", "ticket")
+
+    def __init__(self, ticket: Ticket) -> None:
+        self.ticket = ticket
+        self.sent: Call | None = None
+        self.interruptions: list[Exception] = []
+        self.is_over = False
+
+    def on_sent(self, call: Call) -> None:
+        self.sent = call
+
+    def on_failed(self, error: Exception, *, may_have_run: bool) -> None:
+        """A call to a worker has failed, and may be sent again."""
+        if may_have_run and self.sent is not None:
+            self.interruptions.append(error)
+        self.sent = None
+
+    def end(self) -> None:
+        self.is_over = True
 
 
 class CallNotSent(Exception):
@@ -65,12 +109,14 @@ def packed_gap(gap: Lagged) -> tuple[Any, ...]:
 
 
 def unpacked_arguments(arguments: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Return the method's arguments for those of its hidden call."""
+    """Return the method's arguments for those of its hidden call. Call it just before the method."""
     packed = arguments[0]
     if type(packed) is not tuple:
         return arguments
     if packed[0] == "gap":
         return (lagged_of("pubsub", packed[1], packed[2], Gap(*packed[3:6])),)
+    if len(packed) == TIMED_LENGTH:
+        begin_timed_call(packed[-1])
     message = Message(*packed[1:5])
     message._set_stamps(*packed[5:10])
     return (message,)
@@ -87,7 +133,11 @@ def hidden_calls(calls: Functions, casts: Functions) -> dict[str, Callable[..., 
 
 def _hidden_call(function: Callable[..., Any], *, is_cast: bool) -> Callable[..., Any]:
     def handle(server: Any, *arguments: Any) -> Any:
-        result = function(server, *unpacked_arguments(arguments))
+        try:
+            result = function(server, *unpacked_arguments(arguments))
+        except Refusal as refusal:
+            attach_traceback(refusal)
+            raise
         if result is None:
             return None
         return _reply_later(result, is_cast) if type(result) is CoroutineType else _reply_for(result, is_cast)
@@ -98,7 +148,17 @@ def _hidden_call(function: Callable[..., Any], *, is_cast: bool) -> Callable[...
 
 
 async def _reply_later(handling: Coroutine[Any, Any, Any], is_cast: bool) -> Any:
-    return _reply_for(await handling, is_cast)
+    try:
+        return _reply_for(await handling, is_cast)
+    except Refusal as refusal:
+        attach_traceback(refusal)
+        raise
+
+
+def attach_traceback(refusal: Refusal) -> None:
+    """Let a Bus on another node show where the method has raised. It gets the error's attributes, but no frames."""
+    if refusal.is_declared and isinstance(caller().client, str):
+        vars(refusal.error)[TRACE_ATTRIBUTE] = "".join(traceback.format_exception(refusal.error))
 
 
 def _reply_for(result: object, is_cast: bool) -> object:
@@ -107,6 +167,14 @@ def _reply_for(result: object, is_cast: bool) -> object:
         return with_reply(result) if is_cast or isinstance(result, Stop) else result
     is_bad_return = isinstance(result, type) and issubclass(result, ServerAction)  # the server reports this mistake
     return result if is_bad_return else None
+
+
+def report_own_exit(message: object, error: BaseException) -> None:
+    """Tell a Bus that its method has called ``exit(Shutdown())``, which would look like a stop by the supervisor."""
+    if isinstance(error, ProcessExit) and error.reason == Shutdown() and isinstance(message, Call):
+        name = message.request[0] if message.method == "@once" else message.method or ""
+        if name.startswith(HANDLER_PREFIX) and not message.done():
+            message.fail(ServerExited(current_pid(), Shutdown("by its own method")))
 
 
 def with_reply(action: ServerAction) -> ServerAction:

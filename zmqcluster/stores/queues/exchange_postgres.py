@@ -134,7 +134,7 @@ FETCH = f"""
 WITH candidates AS (
     SELECT number, failed_count, is_suspect FROM zmqcluster_tasks
     WHERE queue = :queue AND state = :state AND (due_ms, number) > (:due_ms, :after_number)
-        AND due_ms <= least(:last_due_ms, {NOW_MS}) AND is_suspect <= :allows_suspect
+        AND due_ms <= least(:last_due_ms, {NOW_MS}) AND is_suspect <= :allows_suspect AND number <> ALL(:skipped)
         AND EXISTS (
             SELECT 1 FROM zmqcluster_queues
             WHERE id = :queue AND backfilled >= backfill_end AND is_ordered = :is_ordered
@@ -175,6 +175,7 @@ SELECT {NOW_MS},
 FROM (SELECT 1) AS one LEFT JOIN (
     SELECT due_ms, is_suspect FROM zmqcluster_tasks
     WHERE queue = :queue AND state = 'paused' AND due_ms >= :from_due_ms AND is_suspect <= :allows_suspect
+        AND number <> ALL(:skipped)
     ORDER BY due_ms, number LIMIT 1
 ) AS retry ON true
 """
@@ -250,7 +251,7 @@ def _acknowledge_and_fetch_one(
     if exchange.lookahead is None:
         [[row]] = transact((ACKNOWLEDGE_AND_FETCH_ONE, values))
     else:
-        lookahead = (LOOKAHEAD, values | exchange.lookahead._asdict())
+        lookahead = (LOOKAHEAD, values | exchange.lookahead._asdict() | {"skipped": list(exchange.skipped)})
         [row], [outlook_row] = transact((ACKNOWLEDGE_AND_FETCH_ONE, values), lookahead)
         outlook = Outlook._make(outlook_row)
     is_acknowledged, size_bytes = row[:2]
@@ -294,7 +295,7 @@ def _saving(exchange: Exchange, batch: list[TaskLease], singles: list[TaskOutcom
 
 
 def _renewing_and_fetching(exchange: Exchange) -> Iterator[Statement]:
-    consumer = {"queue": exchange.queue, "holder": exchange.holder}
+    consumer = {"queue": exchange.queue, "holder": exchange.holder, "skipped": list(exchange.skipped)}
     if exchange.heartbeat is not None:
         values = consumer | exchange.heartbeat._asdict() | {"heartbeat": exchange.number}
         for text in (RENEW, RELEASE_UNKNOWN_AND_READ_HEARTBEATS, END_LONG_BACKOFFS, ORDERING, HAS_DUE.postgres):

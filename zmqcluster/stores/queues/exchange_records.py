@@ -89,6 +89,8 @@ class Exchange(NamedTuple):
     Attributes:
         number: Rises with each exchange of that consumer. It is the token of new leases, and the heartbeat's value.
         is_ordered: What the consumer believes. Nothing is fetched if the stored queue differs.
+        skipped: The numbers of the messages that the fetch and the lookahead leave to other consumers, because an
+            overdue attempt of this consumer still holds them.
     """
 
     queue: int
@@ -99,6 +101,7 @@ class Exchange(NamedTuple):
     fetch: Fetch | None = None
     lookahead: QueueLookahead | None = None
     heartbeat: Heartbeat | None = None
+    skipped: Sequence[int] = ()
 
 
 class Outlook(NamedTuple):

@@ -20,7 +20,7 @@ from zmqcluster.stores.queues.exchange_records import (
     Outlook,
     outcome_values,
 )
-from zmqcluster.stores.queues.records import ACKNOWLEDGED, FetchedMessage, TaskLease, TaskOutcome
+from zmqcluster.stores.queues.records import ACKNOWLEDGED, PAUSED, FetchedMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import HAS_DUE
 from zmqcluster.stores.sqlite.statements import filled_up, prepared
 
@@ -96,6 +96,7 @@ SELECT :now_ms,
 FROM (SELECT 1) LEFT JOIN (
     SELECT due_ms, is_suspect FROM zmqcluster_tasks
     WHERE queue = :queue AND state = 'paused' AND due_ms >= :from_due_ms AND is_suspect <= :allows_suspect
+        AND (:skipped = '' OR number NOT IN (SELECT value FROM json_each(:skipped)))
     ORDER BY due_ms, number LIMIT 1
 ) AS retry
 """
@@ -109,7 +110,8 @@ def exchange_on_sqlite(exchange: Exchange, connection: Connection, now_ms: int) 
     fetched, is_full = ([], False) if exchange.fetch is None else _fetch(exchange, exchange.fetch, connection, now_ms)
     outlook = None
     if exchange.lookahead is not None:
-        values = exchange.lookahead._asdict() | {"queue": exchange.queue, "now_ms": now_ms}
+        skipped = json.dumps(exchange.skipped) if exchange.skipped else ""
+        values = exchange.lookahead._asdict() | {"queue": exchange.queue, "now_ms": now_ms, "skipped": skipped}
         [row] = connection.execute(LOOKAHEAD, values)
         outlook = Outlook._make(row)
     return ExchangeResult(fetched, is_full, (), outlook, heartbeat)
@@ -155,14 +157,19 @@ def _fetch(exchange: Exchange, fetch: Fetch, connection: Connection, now_ms: int
     if exchange.is_ordered and connection.execute(BLOCKING_TASK, (queue, state)).fetchall():
         return [], False
     index_range = (queue, state, due_ms, after_number, min(last_due_ms, now_ms), int(fetch.allows_suspect))
-    rows = connection.execute(NEXT_TASKS, (*index_range, queue, int(exchange.is_ordered), fetch.count_max))
+    skipped = exchange.skipped if state == PAUSED else ()  # a new message may have reused such a number
+    rows = connection.execute(
+        NEXT_TASKS, (*index_range, queue, int(exchange.is_ordered), fetch.count_max + len(skipped))
+    )
     fetched = []
     size_bytes = 0
     for number, *details, publisher, headers, value in rows:
+        if number in skipped:
+            continue
         lease = TaskLease(number, holder, token, *details)
         fetched.append(FetchedMessage(lease, publisher, headers, value))
         size_bytes += len(headers) + len(value)
-        if size_bytes >= FETCH_BYTES_MAX:
+        if size_bytes >= FETCH_BYTES_MAX or (skipped and len(fetched) == fetch.count_max):
             rows.close()
             break
     if fetched:

@@ -1,0 +1,45 @@
+"""The text that a failed attempt leaves in the store, for the person who examines a dead letter."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Iterator
+
+from zmqcluster.bus.handlers.server_errors import ServerFailure
+from zmqcluster.errors import RemoteExit, ServerExited
+from zmqcluster.exits import Crashed
+from zmqcluster.otp.server.handler_calls import TRACE_ATTRIBUTE
+
+__all__ = ["storable", "traceback_of"]
+
+ERROR_LENGTH_MAX = 8_000
+CAUSED = "\n\nThe above exception, in another process, was the direct cause of the following exception:\n\n"
+
+
+def traceback_of(error: BaseException) -> str:
+    """Return the traceback, after those of the servers and services in which the error has its origin."""
+    foreign = [trace.rstrip() for each in _with_causes(error) if (trace := _foreign_trace(each))]
+    has_only_our_frames = bool(foreign) and isinstance(error, ServerFailure)
+    own = "".join(traceback.format_exception_only(error) if has_only_our_frames else traceback.format_exception(error))
+    return CAUSED.join([*(each for each in reversed(foreign) if each not in own), own.rstrip()])
+
+
+def _with_causes(error: BaseException | None) -> Iterator[BaseException]:
+    seen = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__ if error.__suppress_context__ else error.__context__
+
+
+def _foreign_trace(error: BaseException) -> str:
+    if isinstance(error, ServerExited | RemoteExit) and isinstance(error.reason, Crashed):
+        return error.reason.trace
+    return str(vars(error).get(TRACE_ATTRIBUTE, ""))  # a RemoteError shows its trace itself
+
+
+def storable(text: str) -> str:
+    """Shorten the text, and escape what a database would refuse."""
+    if len(text) > ERROR_LENGTH_MAX:
+        text = f"{text[: ERROR_LENGTH_MAX // 2]}\n...\n{text[-ERROR_LENGTH_MAX // 2 :]}"
+    return text.replace("\0", "\\x00").encode(errors="backslashreplace").decode()
