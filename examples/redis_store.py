@@ -2,7 +2,7 @@
 
     zc.run(main, store=RedisStore("redis://redis.internal"))
 
-Acknowledged changes are as safe as Redis keeps them: docs/workers/stores.md says what it can lose.
+Acknowledged changes are as safe as Redis keeps them: docs/reference/custom-stores.md says what it can lose.
 """
 
 from collections.abc import AsyncIterator, Iterator

@@ -231,7 +231,7 @@ def figures() -> dict[str, list[float]]:
 
 def test_a_move_has_the_limits_of_its_constants() -> None:
     finish_s, handler_s = (of(f"cluster.supervisor.departures.{name}") for name in ("FINISH_S", "HANDLER_S"))
-    for page in ("reference/limits.md", "workers/worker-rules.md"):
+    for page in ("reference/limits.md", "reference/worker-rules.md"):
         minutes = re.findall(r"(\d+) minutes (?:for its|from the start)", (ROOT / "docs" / page).read_text("utf-8"))
         assert [60 * int(each) for each in minutes] == [finish_s, finish_s + handler_s]
 

@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.support.readme import README, ROOT, run_python
+from tests.support.readme import README, ROOT, anchor_of, run_python
 
 FOLDERS = ("examples", "docs", "benchmarks", "deploy")
 PAGES = sorted([*ROOT.glob("*.md"), *(page for folder in FOLDERS for page in (ROOT / folder).rglob("*.md"))])
@@ -86,9 +86,7 @@ def prose(page: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of the headings, as GitHub and the site spell them."""
-    headings = re.findall(r"^#{1,3} (.*)$", prose(page), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return set(map(anchor_of, re.findall(r"^#{1,3} (.*)$", prose(page), re.MULTILINE)))
 
 
 def broken_links(page: Path) -> list[str]:

@@ -1,4 +1,4 @@
-"""docs/workers/stored-format.md has each ``zc.*`` name that the source stores once, and no other."""
+"""docs/internals/stored-format.md has each ``zc.*`` name that the source stores once, and no other."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def names_in_source() -> set[str]:
 
 
 def test_page_has_each_stored_name_once() -> None:
-    page = (ROOT / "docs/workers/stored-format.md").read_text("utf-8")
+    page = (ROOT / "docs/internals/stored-format.md").read_text("utf-8")
     stored = names_in_source()
     assert "zc.alarms" in stored
     assert Counter(re.findall(f"`{NAME}`", page)) == Counter(stored)

@@ -1,4 +1,4 @@
-"""The example, the page and the reports of docs/workers/indexes.md, on both databases."""
+"""The example, the page and the reports of docs/workers/rows.md#indexes, on both databases."""
 
 import re
 import sqlite3
@@ -7,11 +7,11 @@ from contextlib import closing
 import pytest
 
 from tests.support.postgres_server import new_database, sql
-from tests.support.readme import ROOT, run_python
+from tests.support.readme import manual, run_python
 
 pytestmark = pytest.mark.cluster
 
-GUIDE = (ROOT / "docs/workers/indexes.md").read_text("utf-8")
+GUIDE = manual("workers/rows.md#indexes")
 PROGRAM = """
 import sys
 sys.path.insert(0, sys.argv[1])

@@ -20,7 +20,7 @@ import pytest
 from tests.support.bus.queue_scripts import await_value
 from tests.support.node_process import free_port
 from tests.support.platforms import needs_loopback_network
-from tests.support.readme import ROOT, blocks, shown_output
+from tests.support.readme import ROOT, blocks, manual, shown_output
 
 pytestmark = pytest.mark.cluster
 
@@ -44,8 +44,8 @@ def terminal(program: Path, *arguments: str, pass_fds: tuple[int, ...] = ()) -> 
 
 
 def saved(page: str, *files: Path, hosts: str = "10.0.0.") -> None:
-    """Save the programs of a page as ``files``, with ``hosts`` in place of the addresses in the examples."""
-    programs = re.findall(r"```python program\n(.*?)```", (ROOT / "docs" / page).read_text("utf-8"), re.DOTALL)
+    """Save the programs of a page or section as ``files``, with ``hosts`` in place of the addresses in the examples."""
+    programs = re.findall(r"```python program\n(.*?)```", manual(page), re.DOTALL)
     for file, program in zip(files, programs, strict=True):
         file.write_text(program.replace("10.0.0.", hosts), encoding="utf-8")
 

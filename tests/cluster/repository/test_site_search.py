@@ -16,7 +16,7 @@ from tests.support.web.browser import chromium, expect, open_page
 pytestmark = pytest.mark.cluster
 
 # The whole site builds too slowly for a test, so these are the pages that compete for the queries.
-PAGES = ("tasks", "workers/indexes", "workers/job-repair", "workers/jobs", "workers/rate-limits")
+PAGES = ("tasks", "workers/job-repair", "workers/jobs", "workers/rate-limits", "workers/rows")
 FIRST_RESULTS = {
     "webhook": "Index by task",
     "rate limit": "Index by task",

@@ -1,4 +1,4 @@
-"""``in_child`` of docs/workers/heavy-work.md, with a function that leaks or exits, and a node that stops or dies."""
+"""``in_child`` of docs/workers/jobs.md, with a function that leaks or exits, and a node that stops or dies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import textwrap
 
 import pytest
 
-from tests.support.node_process import ROOT
+from tests.support.readme import manual
 
 pytestmark = pytest.mark.cluster
 
@@ -56,7 +56,7 @@ if __name__ == "__main__":
     ids=["leaks", "gets signals", "loses its node", "exits"],
 )
 def test_the_function_runs_and_leaves_no_process(work, words, tmp_path):
-    guide = (ROOT / "docs/workers/heavy-work.md").read_text()
+    guide = manual("workers/jobs.md#cpu-bound-work-and-child-processes")
     (recipe,) = re.findall(r"```python pytest\n(.*?)def count_primes", guide, re.DOTALL)
     recipe = re.sub(r"import (pytest|zmqcluster).*", "", recipe)  # they only slow the children's start
     program = tmp_path / "program.py"

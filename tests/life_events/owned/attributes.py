@@ -1,4 +1,4 @@
-"""Attributes, which a plain call changes: docs/workers/durable-state.md, "Guarantees". Seen: the caller's answer."""
+"""Attributes, which a plain call changes: docs/workers/workers.md. Seen: the caller's answer."""
 
 import asyncio
 

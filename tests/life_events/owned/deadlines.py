@@ -1,4 +1,4 @@
-"""``forget_after_s`` changes no promise of a worker with an alarm, and then deletes it: docs/workers/retention.md."""
+"""``forget_after_s`` changes no promise of a worker with an alarm, and then deletes it: docs/workers/workers.md."""
 
 import zmqcluster as zc
 from tests.life_events.life import KEY, LATE_S

@@ -1,4 +1,4 @@
-"""Replies of ``once`` that expire at about the time of the event: docs/workers/retention.md, "Expiry".
+"""Replies of ``once`` that expire at about the time of the event: docs/reference/worker-rules.md#expiry.
 
 The promises are those of other replies. In the end the old ones are gone, and the last ones still answer.
 """

@@ -1,4 +1,4 @@
-"""Index entries, which commit with the attributes: docs/workers/indexes.md. Seen: the caller's answer.
+"""Index entries, which commit with the attributes: docs/workers/rows.md#indexes. Seen: the caller's answer.
 
 Whoever has a reply finds its change, and in the end the worker has one entry, for the items that it has saved.
 """

@@ -81,7 +81,7 @@ class TestPostgresStore(SqlContract, ServerStoreContract):
 
 
 class TestRedisStore(RedisContract):
-    """The example of docs/workers/stores.md."""
+    """The example of docs/reference/custom-stores.md."""
 
 
 @pytest.mark.parametrize("contract", [TestSqliteStore(), TestPostgresStore()], ids=["sqlite", "postgres"])

@@ -76,7 +76,7 @@ class Database:
 
 
 class PlantedStore:
-    """A store by the rules of docs/workers/stores.md, but for ``bug``."""
+    """A store by the rules of docs/reference/custom-stores.md, but for ``bug``."""
 
     def __init__(self, database: Database, bug: str) -> None:
         self.database, self.rows, self.bug = database, database.rows, bug

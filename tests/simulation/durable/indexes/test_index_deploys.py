@@ -1,4 +1,4 @@
-"""An index is complete, or ``find`` raises: docs/workers/indexes.md, "Adding, changing and removing an index"."""
+"""An index is complete, or ``find`` raises: docs/workers/rows.md#indexes, "Adding, changing and removing an index"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``forget_after_s`` in a simulated cluster: docs/workers/retention.md."""
+"""``forget_after_s`` in a simulated cluster: docs/workers/workers.md#retention."""
 
 from __future__ import annotations
 

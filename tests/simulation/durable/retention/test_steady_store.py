@@ -1,4 +1,4 @@
-"""Retention over long times, on one node in virtual time: docs/workers/retention.md."""
+"""Retention over long times, on one node in virtual time: docs/workers/workers.md#retention."""
 
 from __future__ import annotations
 
