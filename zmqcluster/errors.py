@@ -158,7 +158,7 @@ class NotInProcess(UsageError):
     """{0.user} needs {0.place}.
 
     Functions such as ``self`` and ``receive`` work only in a process. ``send`` and calls need a node on this event
-    loop: use ``zc.run``, or make your web server a client, as in docs/workers/web.md.
+    loop: use ``zc.run``, or make your web server a client, as in docs/integrations/web.md.
     """
 
     FIELDS: tuple[str, ...] = ("what",)
@@ -184,7 +184,8 @@ class NotInProcess(UsageError):
             return (
                 "a node: start main with zc.run, not asyncio.run; give a test the fixture node; where a loop runs"
                 " already, as in a web server, use zc.client or zc.running. In synchronous code, pass the function and"
-                " its arguments to a client, as in cluster.run(bus.broadcast, topic, message): see docs/workers/web.md"
+                " its arguments to a client, as in cluster.run(bus.broadcast, topic, message):"
+                " see docs/integrations/web.md"
             )
         place = "a process: the function that zc.run runs, or one that is spawned; a Task is none"
         if self.what == "receive()":

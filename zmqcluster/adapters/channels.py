@@ -90,7 +90,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     ``zmqcluster[channels]``.
 
     It implements the channel layer specification, with the extensions ``groups`` and ``flush``. The arguments come from
-    ``CONFIG`` in the settings. See docs/bus/channels.md.
+    ``CONFIG`` in the settings. See docs/integrations/channels.md.
 
     Example::
 

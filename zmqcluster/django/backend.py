@@ -56,7 +56,7 @@ class TaskBackend(BaseTaskBackend):
     them.
 
     Name ``"zmqcluster.django.TaskBackend"`` as the ``BACKEND`` in the ``TASKS`` setting. The backend supports deferred
-    tasks, async tasks, priorities and results. docs/workers/django.md describes its options.
+    tasks, async tasks, priorities and results. docs/integrations/django.md describes its options.
     """
 
     supports_defer = True

@@ -1,4 +1,4 @@
-"""An operator's day in the project of docs/workers/django.md: the admin in Chromium, the commands, and runnode."""
+"""An operator's day in the project of docs/integrations/django.md: the admin in Chromium, the commands, and runnode."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_operator_finds_retries_and_cancels(tmp_path: Path, capfd: pytest.Captur
         await_rows(page, "SUCCESSFUL", 3)
         await_rows(page, "FAILED", 2)
 
-        manual = (ROOT / "docs/workers/django.md").read_text(encoding="utf-8").partition("## Commands")[2]
+        manual = (ROOT / "docs/integrations/django.md").read_text(encoding="utf-8").partition("## Commands")[2]
         commands = re.findall(r"^\$ python manage.py (?!zmqcluster dashboard)([^#\n]+)", manual, re.MULTILINE)
         assert "shop.tasks.welcome" in project.shell(COMMANDS.format(commands=commands))
         await_rows(page, "SUCCESSFUL", 4)

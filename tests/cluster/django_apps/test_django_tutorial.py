@@ -1,4 +1,4 @@
-"""docs/workers/django.md, followed in a fresh project with real processes."""
+"""docs/integrations/django.md, followed in a fresh project with real processes."""
 
 from __future__ import annotations
 

@@ -162,7 +162,7 @@ def test_watchdog_program_prints_the_stack_of_a_blocked_loop(tmp_path: Path, cap
 
 
 def test_web_program_keeps_its_total_after_a_kill(tmp_path: Path) -> None:
-    saved("servers/asyncio.md", tmp_path / "web.py")
+    saved("integrations/web.md#a-node-inside-your-program", tmp_path / "web.py")
     (tmp_path / "serve.py").write_text("import uvicorn\nuvicorn.main()\n", encoding="utf-8")
     for total in (10, 20):
         with (
@@ -175,7 +175,7 @@ def test_web_program_keeps_its_total_after_a_kill(tmp_path: Path) -> None:
 
 
 def test_web_client_calls_the_workers_of_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    saved("workers/web.md", tmp_path / "shop.py")
+    saved("integrations/web.md#calling-workers-through-a-client", tmp_path / "shop.py")
     monkeypatch.setenv("ZMQCLUSTER_STORE", "shop.db")
     (tmp_path / "serve.py").write_text("import uvicorn\nuvicorn.main()\n", encoding="utf-8")
     (tmp_path / "command.py").write_text("from zmqcluster.__main__ import main\nmain()\n", encoding="utf-8")

@@ -1,4 +1,4 @@
-"""The blocks of docs/workers/browser.md on real uvicorn and gunicorn, and in a real browser behind a proxy."""
+"""The blocks of docs/integrations/browser.md on real uvicorn and gunicorn, and in a real browser behind a proxy."""
 
 from __future__ import annotations
 

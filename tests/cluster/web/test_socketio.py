@@ -1,4 +1,4 @@
-"""The programs of docs/bus/socketio.md, in real servers with two workers."""
+"""The programs of docs/integrations/socketio.md, in real servers with two workers."""
 
 import asyncio
 import os

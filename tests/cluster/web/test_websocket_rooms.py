@@ -1,4 +1,4 @@
-"""The recipe for WebSocket rooms of docs/bus/web-servers.md, in two real servers."""
+"""The recipe for WebSocket rooms of docs/integrations/browser.md, in two real servers."""
 
 from contextlib import ExitStack
 

@@ -1,4 +1,4 @@
-"""A fresh Django project with the files of docs/workers/django.md, and its processes."""
+"""A fresh Django project with the files of docs/integrations/django.md, and its processes."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ class Project:
 
 @contextmanager
 def tutorial_project(folder: Path) -> Iterator[Project]:
-    page = (ROOT / "docs/workers/django.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")
     with closing(Project(folder)) as project:
         project.run("-m", "django", "startproject", "shop", ".")
         (folder / "shop/urls.py").unlink()

@@ -18,12 +18,7 @@ from tests.support.readme import ROOT
 
 __all__ = ["FOLLOW", "GUIDE", "WITHIN_S", "Site"]
 
-PAGES = (
-    "docs/workers/browser.md",
-    "docs/bus/web-servers.md",
-    "docs/bus/socketio.md",
-    "docs/reference/event-streams.md",
-)
+PAGES = ("docs/integrations/browser.md", "docs/integrations/socketio.md", "docs/reference/event-streams.md")
 GUIDE = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 (FOLLOW,) = re.findall(r"```javascript\n(.*?)```", GUIDE, re.DOTALL)
 WITHIN_S = 40  # on a busy machine

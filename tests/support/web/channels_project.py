@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.support.readme import ROOT
 
-MANUAL = (ROOT / "docs/bus/channels.md").read_text(encoding="utf-8")
+MANUAL = (ROOT / "docs/integrations/channels.md").read_text(encoding="utf-8")
 ONE_HOST, SEVERAL_HOSTS = re.findall(r"```python program\n(.*?)```", MANUAL, re.DOTALL)
 
 
