@@ -1,4 +1,4 @@
-"""The page "Security in detail" promises what is tested, and its numbers are those of the code."""
+"""The page of security promises lists what is tested, and its numbers are those of the code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-TEXT = (ROOT / "docs/reference/security-rules.md").read_text(encoding="utf-8")
+TEXT = (ROOT / "docs/internals/security-promises.md").read_text(encoding="utf-8")
 TESTS = re.findall(r"`([\w/]+\.py)::(\w+)`", TEXT)
 LIMITS = re.findall(r"^\| [^|]+ \| ([\d,]+)[^|]* \| `([\w.]+)\.(\w+)` \|$", TEXT, re.MULTILINE)
 PROMISES = TEXT.partition("## Promises")[2].partition("\n## ")[0]

@@ -57,7 +57,7 @@ def is_connected(peer: str) -> bool:
 
 
 def node_state(name: str) -> NodeState:
-    """Return the state of a node, according to this node's failure detector. See docs/operation/failure-detection.md.
+    """Return the state of a node, according to this node's failure detector. See docs/operation/nodes.md.
 
     Args:
         name: The name of the other node.

@@ -117,7 +117,7 @@ class Node:
             four more than the cores, and at most 32. If it is given, the node replaces the default executor of an event
             loop that the program has made.
         timing: heartbeat intervals and timeouts; by default ``Timing.lan()``. Use the same on all nodes.
-        topologies: find other nodes and keep this node connected to them: see docs/operation/discovery.md.
+        topologies: find other nodes and keep this node connected to them: see docs/operation/nodes.md#discovery.
         services: async functions that run as processes from the start of a node with a name, to answer other nodes.
             Unless it is given, ``zc.run`` starts the inspector; ``()`` turns that off.
         transport: replaces the sockets, for example in a simulation.

@@ -20,7 +20,7 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.05, 5.0
 DROPPED = (
     "this database has had a store, but its table {table} has been dropped, so workers would start without their data. "
     "Restore a backup of the database. To accept the loss instead, run the SQL command '{command}'. Alembic's "
-    "autogenerate drops tables that have no model: see docs/workers/postgresql.md"
+    "autogenerate drops tables that have no model: see docs/operation/postgresql.md"
 )
 NO_TABLES = "has no tables of zmqcluster: name the store that the program uses"
 WAITING = "%r: its migration waits, and is retried; commits continue: %s"

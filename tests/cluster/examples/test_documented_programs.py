@@ -120,7 +120,7 @@ def test_member_of_a_stored_queue_gets_what_an_ended_script_has_submitted(tmp_pa
 
 def test_greeter_and_greet_programs(tmp_path: Path) -> None:
     greeter, greet = tmp_path / "greeter.py", tmp_path / "greet.py"
-    saved("operation/nodes.md", greeter, greet)
+    saved("operation/nodes.md#connecting-two-nodes", greeter, greet)
     with terminal(greeter), terminal(greet) as caller:
         assert caller.communicate(timeout=30)[0] == "hello world\n"
 
@@ -129,7 +129,7 @@ def test_greeter_and_greet_programs(tmp_path: Path) -> None:
 def test_program_for_several_machines_then_all_nodes_are_connected(tmp_path: Path) -> None:
     hosts = f"127.{os.getpid() % 250 + 1}.{os.getpid() // 250 % 250}."
     shop = tmp_path / "shop.py"
-    saved("operation/discovery.md", shop, hosts=hosts)
+    saved("operation/nodes.md#discovery", shop, hosts=hosts)
     nodes = [f"shop@{hosts}{number}" for number in (5, 6, 7)]
     with terminal(shop, nodes[0]) as a, terminal(shop, nodes[1]), terminal(shop, nodes[2]):
         assert a.stdout is not None
@@ -149,7 +149,7 @@ def test_application_program_shuts_down_gracefully_on_ctrl_c(tmp_path: Path) -> 
 
 
 def test_watchdog_program_prints_the_stack_of_a_blocked_loop(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    saved("operation/failure-detection.md", tmp_path / "orders.py")
+    saved("reference/node-rules.md#restarting-a-hung-node", tmp_path / "orders.py")
     text = (tmp_path / "orders.py").read_text(encoding="utf-8")
     hangs = "await asyncio.sleep(0.1)\n    __import__('threading').Event().wait()"
     # Not 2 s, when the node's own watchdog reports: faulthandler can crash on the frames of a thread that is running.

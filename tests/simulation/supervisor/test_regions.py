@@ -10,7 +10,8 @@ from types import ModuleType
 import pytest
 
 import zmqcluster as zc
-from tests.conformance.test_docs import ROOT, blocks
+from tests.conformance.test_docs import blocks
+from tests.support.readme import manual
 from zmqcluster.testing import Simulation
 from zmqcluster.testing.seeded_faults import SeededFaults
 
@@ -22,7 +23,7 @@ CUSTOMERS = ["eu:ada", "eu:bob", "eu:eve", "us:joe", "ap:kim"]
 @pytest.fixture(scope="module")
 def guide():
     module = sys.modules["regions_guide"] = ModuleType("regions_guide")
-    for block in blocks((ROOT / "docs/operation/regions.md").read_text()):
+    for block in blocks(manual("operation/scaling.md#regions")):
         exec(block.code.replace("regional-accounts", "tested-regional-accounts"), vars(module))
     yield module
     del sys.modules["regions_guide"]

@@ -1,4 +1,4 @@
-"""Alembic's autogenerate in the database of a store, with the setups of docs/workers/postgresql.md."""
+"""Alembic's autogenerate in the database of a store, with the setups of docs/operation/postgresql.md."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Change, Key
 
-PAGE = Path(__file__).parents[3] / "docs/workers/postgresql.md"
+PAGE = Path(__file__).parents[3] / "docs/operation/postgresql.md"
 KEY = Key("accounts", "ada")
 
 

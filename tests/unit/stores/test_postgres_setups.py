@@ -18,7 +18,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.store import Change, Key
 
-PAGE = Path(__file__).parents[3] / "docs/workers/postgresql.md"
+PAGE = Path(__file__).parents[3] / "docs/operation/postgresql.md"
 KEY = Key("spenden", "jürgen")
 COMMIT_SETTING = """
 CREATE TABLE seen (setting text);

@@ -21,7 +21,7 @@ from zmqcluster.stores.postgres import PostgresStore
 from zmqcluster.stores.row_store import RowChange, RowWrites
 from zmqcluster.stores.store import Key
 
-GUIDE = Path(__file__).parents[3] / "docs/workers/postgresql.md"
+GUIDE = Path(__file__).parents[3] / "docs/reference/operation-rules.md"
 NAME, AMOUNT = "é" * 300, "12345678901234567890.123456789010"
 COLUMNS = rb'{"amount": %b, "note": "\u0000 \\u0000 \\\u0000"}' % AMOUNT.encode()
 KINDS = "SELECT kind FROM zmqcluster_index ORDER BY kind"

@@ -39,7 +39,7 @@ class NodeDown:
 
     Attributes:
         node: The name of the node.
-        reason: Why the connection ended, such as ``"left"``. docs/operation/nodes.md lists the reasons.
+        reason: Why the connection ended, such as ``"left"``. docs/reference/node-rules.md lists the reasons.
         node_type: ``"visible"`` or ``"hidden"``.
     """
 

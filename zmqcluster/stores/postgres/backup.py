@@ -261,6 +261,6 @@ def _transaction(url: PostgresUrl, isolation: str, tables: Sequence[str] = ()) -
     except psycopg.errors.InsufficientPrivilege as error:
         if error.diag.source_function == row_security.SOURCE:
             raise ConfigError(f"{url}: {error.diag.message_primary}. {row_security.HIDDEN_ROWS}") from error
-        raise ConfigError(f"{url}: {error}. The role needs the grants of docs/workers/postgresql.md") from error
+        raise ConfigError(f"{url}: {error}. The role needs the grants of docs/operation/postgresql.md") from error
     except psycopg.Error as error:
         raise ConfigError(f"{url}: {error}") from error

@@ -11,7 +11,7 @@ __all__ = ["ALLOW_OPEN_POLICIES", "HIDDEN_ROWS", "SOURCE"]
 SOURCE = "check_enable_rls"  # the function of the server that raises the error; its text depends on the locale
 HIDDEN_ROWS = (
     "Rows may be hidden from this role. Use the owner of the tables, a role with BYPASSRLS, or a policy USING (true): "
-    "see docs/workers/postgresql.md"
+    "see docs/reference/operation-rules.md#row-level-security"
 )
 # For each command that the role may run, a permissive policy is true and no restrictive one can be false.
 ALLOW_OPEN_POLICIES = """

@@ -40,7 +40,7 @@ ORDER BY name DESC
 """)
 ACCEPT_LOSS = "DROP FUNCTION zmqcluster_index_rows CASCADE"
 ADVICE = (
-    "'python -m zmqcluster upgrade --sql' prints the SQL for a role that may; see docs/workers/postgresql.md, and "
+    "'python -m zmqcluster upgrade --sql' prints the SQL for a role that may; see docs/operation/postgresql.md, and "
     "check search_path"
 )
 
@@ -82,7 +82,7 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> bool:
     [(found,)], [(has_rows,)], _ = await connection.transact(PRESENT_FORMAT, HAS_ROWS, check)
     _check_format(found)
     if found == FORMAT and not has_rows:  # the replies of ``once`` are in them
-        advice = "Grant it the rights of docs/workers/postgresql.md"
+        advice = "Grant it the rights of docs/operation/postgresql.md"
         raise Rejected(f"its tables for rows and mail are missing, or this role has no rights on them. {advice}", "")
     return bool(has_rows)
 

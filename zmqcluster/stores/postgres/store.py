@@ -6,7 +6,7 @@ A primary may show a commit that its synchronous standby lacks: the wait was can
 waits for the standby (``REPLICATED``), and a retry writes its state again or reads it, so neither returns what a
 failover can undo.
 
-Needs the extra ``zmqcluster[postgres]``. See docs/workers/postgresql.md.
+Needs the extra ``zmqcluster[postgres]``. See docs/operation/postgresql.md.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ While the store is connected, its pin replaces those locks (see pin.py). So the 
 deleted before it connects, which happens when all other processes have closed the file. The child would then write to
 the new log by the old index.
 
-Limit: a transaction that was open at the fork is not detected. docs/operation/nodes.md describes its effects.
+Limit: a transaction that was open at the fork is not detected. docs/reference/node-rules.md has its effects.
 """
 
 from __future__ import annotations
