@@ -261,7 +261,7 @@ class CommitTooLarge(StateNotEncodable):
 class DecodeError(RemoteProtocolError, ValueError):
     """Malformed value at byte {0.offset}: {0.problem}.{0.advice}
 
-    The class of a message or state may also be unknown, or have changed incompatibly: see docs/servers/messages.md.
+    The class of a message or state may also be unknown, or have changed incompatibly: see docs/bus/types.md.
     """
 
     FIELDS = ("offset", "problem")

@@ -71,7 +71,7 @@ def test_patient_supervisor_doubles_the_delay_of_each_restart() -> None:
 
 
 def test_watcher_of_a_group_sees_a_node_leave_and_return(capsys: pytest.CaptureFixture[str]) -> None:
-    guide = load_guide("groups")
+    guide = load_guide("pubsub")
 
     async def member() -> None:
         guide.processors.join("US-East")

@@ -137,13 +137,13 @@ def test_program_for_several_machines_then_all_nodes_are_connected(tmp_path: Pat
 
 
 def test_application_program_shuts_down_gracefully_on_ctrl_c(tmp_path: Path) -> None:
-    saved("servers/application.md", tmp_path / "finance.py")
+    saved("servers/supervisor.md#applications", tmp_path / "finance.py")
     with terminal(tmp_path / "finance.py") as program:
         assert program.stdout is not None
         first = program.stdout.readline()
         program.send_signal(signal.SIGINT)
         output = first + program.communicate(timeout=30)[0]
-    shown = (ROOT / "docs/servers/application.md").read_text("utf-8").partition("Ctrl-C after the first line:")[2]
+    shown = manual("servers/supervisor.md#applications").partition("Ctrl-C after the first line:")[2]
     assert shown.startswith(f"\n\n```text\n{output}```\n")
     assert program.returncode == 0
 

@@ -1,4 +1,4 @@
-"""A stream ends with its instance, and is never restarted: docs/servers/streams.md, "How a stream ends".
+"""A stream ends with its instance, and is never restarted: docs/servers/gen-server.md#streams, "How a stream ends".
 
 It is open from the start. Seen: the items that its reader gets, and how the loop ends.
 """
