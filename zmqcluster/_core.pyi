@@ -609,6 +609,7 @@ class BroadcastLink:
     totals: Totals
     gaps: dict[int | None, Any]
     conflation: Conflation
+    gives_credit: bool
     def send(self, head: bytes, message: Delivery, sender: int, before: bytes = b"") -> None: ...
     def send_unless_full(self, scope: str, key: object, head: bytes, message: Delivery, sender: int) -> bool: ...
     def send_all(self, broadcasts: list[Held]) -> None: ...
@@ -1144,6 +1145,7 @@ class Delivery:
     time_ns: int
     routed_s: float
     is_retained: bool
+    is_protected: bool
     def __init__(
         self,
         topic: str,
@@ -1154,6 +1156,7 @@ class Delivery:
         number: int = 0,
         time_ns: int = 0,
         routed_s: float = 0.0,
+        is_protected: bool = False,
     ) -> None: ...
 
 @final
@@ -1206,8 +1209,18 @@ class BasePublisher:
     def __init__(
         self, lifetime: Any, host: Any, allocate: Callable[[int], LongPayload | None], await_checks: BaseAwaitChecks
     ) -> None: ...
-    def publish(self, topic: str, value: object, retain: bool, headers: object) -> None: ...
-    def prepare(self, topic: str, value: object, retain: bool, headers: object) -> Coroutine[Any, Any, None]: ...
+    def publish(
+        self, topic: str, value: object, retain: bool, headers: object, wait: bool, timeout_s: float | None
+    ) -> None: ...
+    def prepare(
+        self, topic: str, value: object, retain: bool, headers: object, wait: bool, timeout_s: float | None
+    ) -> Coroutine[Any, Any, None]: ...
+    @abstractmethod
+    def checked_wait(self, wait: object, timeout_s: object) -> float: ...
+    @abstractmethod
+    def wait_for_room(self, message: Delivery, timeout_s: float) -> None: ...
+    @abstractmethod
+    async def await_room(self, message: Delivery, timeout_s: float) -> None: ...
     @abstractmethod
     def checked(self, topic: object, retain: object) -> str: ...
     @staticmethod
@@ -1230,6 +1243,8 @@ def allocate_slot(memory: Any, size_bytes: int) -> LongPayload | None: ...
 
 class BaseOutbox:
     is_empty: bool
+    is_refusing: bool
+    gates: dict[str, Gate]
     turns: Turns
     has_published: bool
     before_flush: Callable[[], object] | None
@@ -1237,6 +1252,8 @@ class BaseOutbox:
     def __init__(self, count_max: int, bytes_max: int, reserve_count_max: int, reserve_bytes_max: int) -> None: ...
     def open(self, routes: Routes, has_own_thread: bool) -> None: ...
     def route_at_once(self, message: Delivery) -> bool: ...
+    def offer_booked(self, message: Delivery) -> bool: ...
+    def route_booking(self, booking: Booking) -> None: ...
     def put(
         self, function: Callable[..., object], arguments: tuple[object, ...] = (), confirm: bool = False
     ) -> concurrent.futures.Future[None] | None: ...
@@ -1325,6 +1342,47 @@ class BaseAddressing:
     def with_room(self, members: list[Any], sender: int) -> list[Any]: ...
     @abstractmethod
     def defers_first(self, scope: str, queues: Iterable[str]) -> bool: ...
+    @abstractmethod
+    def assign_first_broadcasts(self) -> None: ...
+
+CREDIT_WINDOW_BYTES: Final[int]
+
+class BaseWindow:
+    member: Any
+    queue: str | None
+    sent_count: int
+    sent_bytes: int
+    freed_count: int
+    freed_bytes: int
+    has_room: bool
+    def __init__(self, count_max: int) -> None: ...
+
+class BaseWindows:
+    version: int
+    def invalidate(self) -> None: ...
+    def set_freed(self, window: BaseWindow, freed_count: int, freed_bytes: int) -> None: ...
+    @abstractmethod
+    def on_stale_booking(
+        self, message: Delivery, gate: Gate, chosen: list[Any], queues: Collection[str] | None
+    ) -> None: ...
+
+@final
+class Gate:
+    version: int
+    windows: tuple[Any, ...]
+    groups: tuple[tuple[Any, ...], ...]
+    def __init__(
+        self,
+        table: BaseWindows,
+        windows: Iterable[BaseWindow],
+        groups: Iterable[Iterable[BaseWindow]],
+        links: Iterable[BroadcastLink],
+    ) -> None: ...
+    def book(self, message: Delivery) -> Booking | None: ...
+
+@final
+class Booking:
+    def cancel(self) -> None: ...
 
 @final
 class Held:
@@ -1370,7 +1428,22 @@ class BacklogSink(Sink):
     def add(self, delivery: Delivery) -> None: ...
     def forget_publisher(self, publisher: str) -> bool: ...
 
+@final
+class Account:
+    held_count: int
+    held_bytes: int
+    freed_count: int
+    freed_bytes: int
+    due_count: int
+    due_bytes: int
+    is_due: bool
+    def set_sent(self, sent_count: int, sent_bytes: int) -> None: ...
+
 class BaseBacklog:
+    protects: bool
+    is_credit_due: bool
+    count_max: int
+    accounts: dict[str, Account]
     topic: str
     queue: str | None
     error: Exception | None

@@ -9,6 +9,7 @@
     endpoint.py       one open Bus, as its node sees it; scope.py has all Buses of one scope there
 
     publisher.py      the caller of ``publish``; headers.py checks and encodes its headers
+    waiting_calls.py  the calls of ``publish(wait=True)`` that have to wait
     retained.py       the retained values of a publisher
     payloads.py       decodes a value without a type, and values.py one with a type
 

@@ -164,7 +164,14 @@ class AsyncBus:
 
     @mark_async
     def publish(
-        self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
+        self,
+        topic: str,
+        value: object,
+        headers: Mapping[str, str] | None = None,
+        retain: bool = False,
+        *,
+        wait: bool = False,
+        timeout_s: float | None = None,
     ) -> Coroutine[Any, Any, None]:
         """Send a message to the subscribers of a topic.
 
@@ -174,7 +181,7 @@ class AsyncBus:
 
         See ``Bus.publish``.
         """
-        return self._publisher.prepare(topic, value, retain, headers)
+        return self._publisher.prepare(topic, value, retain, headers, wait, timeout_s)
 
     def unretain(self, topic: str) -> Done:
         """Drop a retained value, so that later subscribers no longer receive it.

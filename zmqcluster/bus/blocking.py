@@ -165,12 +165,20 @@ class Bus(GuardedBlock):
             self._lifetime.finish_close(attachment, may_raise=may_raise)
 
     def publish(
-        self, topic: str, value: object, headers: Mapping[str, str] | None = None, retain: bool = False
+        self,
+        topic: str,
+        value: object,
+        headers: Mapping[str, str] | None = None,
+        retain: bool = False,
+        *,
+        wait: bool = False,
+        timeout_s: float | None = None,
     ) -> None:
         """Send a message to the subscribers of a topic.
 
-        The topic need not have subscribers, and nothing is written to disk; use ``enqueue`` for messages that must
-        survive a crash. The call does not wait for delivery, but it does wait while the outgoing buffers are full.
+        Nothing is written to disk; use ``enqueue`` for messages that must survive a crash. By default the topic need
+        not have subscribers, the call waits only while the outgoing buffers are full, and a subscriber that falls
+        behind loses messages. With ``wait=True``, the subscribers slow the publisher down instead.
 
         In a logging handler or on the node's event loop, ``Bus.publish`` never blocks. There it drops the messages that
         exceed a reserve buffer, and subscribers are notified of the gap.
@@ -185,14 +193,20 @@ class Bus(GuardedBlock):
             headers: Optional strings that subscribers find in ``message.headers``, at most 16 KiB in total.
             retain: If True, also deliver the value to later subscribers, until another retained value replaces it,
                 ``unretain`` is called, or this bus closes. Defaults to False.
+            wait: If True, wait until the topic has a subscription, and until every ordinary subscription and one
+                consumer of each queue group have room. The message is then never dropped for lack of room. The call
+                does not wait until the message is handled. Defaults to False.
+            timeout_s: With ``wait=True``, the maximum time to wait, in seconds. The default, None, means no limit.
         Raises:
-            ConfigError: The topic or the headers are invalid. Nothing was sent.
+            ConfigError: An argument is invalid, or ``timeout_s`` is given without ``wait=True``. Nothing was sent.
             EncodeError: The value cannot be encoded. Nothing was sent.
             FrameTooLarge: The encoded value is too large. Nothing was sent.
-            UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB.
+            TimeoutError: There was no subscription or no room within ``timeout_s``. Nothing was sent.
+            NoConnectionError: The bus is closing, and has waited 10 seconds for a subscription. Nothing was sent.
+            UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB. With ``wait=True``: the
+                caller must not block, or is a handler that would wait for its own subscription. Nothing was sent.
         """
-        # The options are not keyword-only, because each such default would add 1.5 % to the cost of a message.
-        self._publisher.publish(topic, value, retain, headers)
+        self._publisher.publish(topic, value, retain, headers, wait, timeout_s)
 
     def unretain(self, topic: str) -> None:
         """Drop a retained value, so that later subscribers no longer receive it.
@@ -272,7 +286,8 @@ class Bus(GuardedBlock):
                 subscription receives every message.
             on_lagged: A function that is called with a ``Lagged`` when reading reaches a gap. By default a warning is
                 logged.
-            backlog_max: Maximum number of unread messages, beyond which the oldest are dropped. Defaults to 250,000.
+            backlog_max: Maximum number of unread messages, beyond which the oldest are dropped. A publisher that passes
+                ``wait=True`` waits instead, when the subscription holds this many of its messages. Defaults to 250,000.
             replay_s: Maximum age, in seconds, of missed messages that are replayed after an outage. Older messages are
                 reported as a gap. Defaults to 10. This is not an expiry time: a message that waits in a connection or
                 in the backlog still arrives, however late.

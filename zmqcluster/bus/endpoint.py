@@ -81,9 +81,9 @@ class Endpoint:
         """In any thread: whether another Bus of its scope is open on this node."""
         return len(self._shared.endpoints) > 1
 
-    def publish_retained(self, message: Delivery) -> None:
+    def publish_retained(self, message: Delivery, route: Callable[[Delivery], None] | None = None) -> None:
         """Raises as ``topics.publish``, or UsageError if too much is retained. Then nobody has got it."""
-        self._shared.retainer.publish(message, self)
+        self._shared.retainer.publish(message, self, route)
         self.has_state = True
 
     def unretain(self, topic: str) -> None:

@@ -25,8 +25,17 @@ Unsent = dict[str | None, int]  # numbers of messages, by topic. None stands for
 
 
 class Outbox(BaseOutbox):
+    """Its attributes are what waiting_calls.py remembers of one Bus, on the node's loop.
+
+    Attributes:
+        required_queues: the queue groups that have had a message with ``wait=True``, each with its topics and patterns.
+        unsubscribed_s: by topic, since when the closing Bus has waited for a subscriber.
+    """
+
     def __init__(self) -> None:
         super().__init__(OUTBOX_MAX, OUTBOX_BYTES_MAX, RESERVE_MAX, RESERVE_BYTES_MAX)
+        self.required_queues: dict[str, set[tuple[str, bool]]] = {}
+        self.unsubscribed_s: dict[str, float] = {}
         self._failures = RateLimit()
 
     def call_before_flush(self, function: Callable[[], None] | None) -> None:

@@ -2,7 +2,7 @@
 
 A blocking ``publish`` waits for the start, and while the outbox is full. Some callers would wait forever: one on the
 node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use the reserve of the
-outbox instead.
+outbox instead, and cannot publish with ``wait=True``.
 """
 
 from __future__ import annotations
@@ -13,19 +13,24 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from types import FrameType
+from typing import TYPE_CHECKING
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
-from zmqcluster.bus.checks import check_flag, checked_topic
+from zmqcluster.bus.checks import check_flag, checked_timeout, checked_topic
 from zmqcluster.bus.headers import checked_headers, encode_headers
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.outbox import Unsent
 from zmqcluster.bus.payloads import allocate_shared
 from zmqcluster.core import BasePublisher, Delivery
-from zmqcluster.errors import ClusterError, NoConnectionError, UsageError
+from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.introspection import variable_in
+from zmqcluster.support.forks import fork_lock
 from zmqcluster.support.frozen import frozen
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.waiting_calls import WaitingCall
 
 __all__ = ["BusPublisher", "publish_or_drop"]
 
@@ -35,6 +40,7 @@ DROPPED = (
     "Bus(%r) has dropped %d messages, which are a gap: its outbox was full, and a handler of logging or code on the "
     "node's event loop cannot wait"
 )
+IN_LOGGING = "a handler of logging must not block, so it cannot publish with wait=True. The message was not sent"
 
 # These call a handler under a lock. Other modules of Loguru do not count: ``@logger.catch`` wraps whole programs.
 LOGGING_MODULES = frozenset({"logging", "logging.handlers", "loguru._handler"})
@@ -95,6 +101,13 @@ class BusPublisher(BasePublisher):
         check_flag(retain, "retain")
         return checked_topic(topic)
 
+    def checked_wait(self, wait: object, timeout_s: object) -> float:
+        """Return the timeout of a call that has one, or that waits. Raises ConfigError."""
+        check_flag(wait, "wait")
+        if not wait:
+            raise ConfigError("timeout_s limits the wait for subscribers, so it needs wait=True")
+        return checked_timeout(timeout_s)
+
     def may_trace(self) -> bool:
         """A record of the log gets no span, because the export of that span may log the next record."""
         return current_log_call() is None
@@ -143,6 +156,32 @@ class BusPublisher(BasePublisher):
         has_waited = not is_routed and await _enqueue_from_task(attachment, message)
         if not has_waited and outbox.turns.is_over():
             await outbox.turns.pass_on()
+
+    def wait_for_room(self, message: Delivery, timeout_s: float) -> None:
+        """``publish_slow_path`` with ``wait=True``."""
+        if current_log_call() is not None:
+            raise UsageError(IN_LOGGING)
+        attachment = self._lifetime.attachment()
+        try:
+            _waiting_call(attachment, message, timeout_s).block()
+        except (UsageError, NoConnectionError):
+            HOST.end_daemon_thread()
+            raise
+
+    async def await_room(self, message: Delivery, timeout_s: float) -> None:
+        """``wait_for_room`` for a task."""
+        attachment = await self._lifetime.async_attachment()
+        if not attachment.outbox.offer_booked(message):
+            await _waiting_call(attachment, message, timeout_s).wait()
+        elif attachment.outbox.turns.is_over():
+            await attachment.outbox.turns.pass_on()
+
+
+def _waiting_call(attachment: BusAttachment, message: Delivery, timeout_s: float) -> WaitingCall:
+    with fork_lock:  # a child would wait forever for an import that is half done
+        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need it
+
+    return WaitingCall(attachment, message, timeout_s)
 
 
 def _enqueue(attachment: BusAttachment, message: Delivery) -> None:

@@ -98,13 +98,14 @@ class Retainer(RetainedValues):
         self._topics = topics
         self._on_first_use = on_first_use
 
-    def publish(self, message: Delivery, owner: object) -> None:
+    def publish(self, message: Delivery, owner: object, route: Callable[[Delivery], None] | None = None) -> None:
+        """``route`` sends a message that has booked its places, in place of ``topics.publish``."""
         self.check_room(message.topic, message.payload)
         if not self.is_used:
             self.is_used = True
             self._topics.addressing.tell_all(Retaining(self._topics.scope))
             self._on_first_use()
-        self._topics.publish(message)
+        (route or self._topics.publish)(message)
         self.put(message, running_sender(), owner)
 
     def answer(self, link: Link, wanted: RetainedWanted) -> None:

@@ -52,6 +52,8 @@ class OpenSubscriptions:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
         if self._is_closed:  # this call was still queued when the close began
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot subscribe to {backlog.topic!r}")
+        is_of_tool = self._program is None or backlog.merged_into is not None  # the gateway merges its subscriptions
+        backlog.protects = not (is_of_tool or backlog.latest)
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
             receiver = TopicReceiver(self._topics, backlog, self._retainer)
@@ -75,7 +77,12 @@ class OpenSubscriptions:
         self, backlog: Backlog, ack_state: AckState = AckState.HANDLED, limit_s: float | None = None
     ) -> None:
         """End a subscription. The member of a queue hands over what is unread, even if this is cancelled."""
-        self.unsubscribe_nowait(backlog, ack_state, limit_s)
+        receiver = self._receivers.get(backlog)
+        try:
+            if isinstance(receiver, TopicReceiver) and backlog.callback is not None and not backlog.is_closed:
+                await receiver.close_windows()  # a handler finishes what a waiting publisher has sent to it
+        finally:
+            self.unsubscribe_nowait(backlog, ack_state, limit_s)
         if backlog in self._drains:
             await asyncio.wait([self._drains[backlog]])
 

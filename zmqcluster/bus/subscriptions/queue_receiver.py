@@ -74,15 +74,7 @@ class QueueReceiver(Receiver):
         links = self._addressing.links.values()
         return [each for each in links if scope in each.account.received or _runs_visibly(each, scope)]
 
-    def _mark(self, link: Link, *, behind_queues: bool) -> asyncio.Future[None]:
-        reached = self._scheduler.loop.create_future()
-        link.marks.send(partial(reached.set_result, None), behind_queues=behind_queues)
-        return reached
-
     # --- outstanding work
-
-    def on_reader_ready(self) -> None:
-        self._tell_soon()
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         super().on_dropped(dropped)
@@ -95,19 +87,8 @@ class QueueReceiver(Receiver):
         self._dropped.clear()
         self._tell_soon()
 
-    def _tell_soon(self) -> None:
-        """``is_telling`` is set while ``_tell_publishers`` is scheduled."""
-        if self.is_telling:
-            return
-        try:
-            self.is_telling = True
-            self._call_on_loop(self._tell_publishers)
-        except BaseException:  # such as Ctrl-C: the next read tries again
-            self.is_telling = False
-            raise
-
     def _tell_publishers(self) -> None:
-        self.is_telling = False
+        super()._tell_publishers()
         with self.backlog.lock:
             handled = self._handled
             self._handled = Counter()
@@ -135,6 +116,7 @@ class QueueReceiver(Receiver):
         read = self._read
         lock = read.lock  # a reader may still finish its message
         self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue, shared_lock=lock)
+        self.backlog.protects = read.protects
         with lock:
             self._unread.extend(read.take_all())
             if read.callback is None:

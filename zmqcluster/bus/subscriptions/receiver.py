@@ -2,6 +2,7 @@
 
 Subscriptions with the same filters hold the same messages, so only the longest of their backlogs counts. Above the
 budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
+Messages that were published with ``wait=True`` are outside the budget: the windows of their publishers bound them.
 The node's newest huge message counts in no backlog, or its readers would seem to be the slowest.
 
 The core puts each message into the backlog: see native/bus/sinks.pxi.
@@ -9,14 +10,17 @@ The core puts each message into the backlog: see native/bus/sinks.pxi.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.broadcasts.protocol.notices import Filter
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import OPEN, Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.totals import OF_SUBSCRIPTIONS, totals_of
 from zmqcluster.support.node_local import NodeKey
@@ -31,7 +35,8 @@ REFERENCE_BYTES = 8  # what a shared message costs each backlog
 class Receiver(BacklogSink):
     """Base class: it fills a backlog. ``number`` addresses it among those of its node.
 
-    It is a ``ReplayTarget`` of runtime/broadcasts/replay/recovery.py.
+    It is a ``ReplayTarget`` of runtime/broadcasts/replay/recovery.py. If its backlog ``protects`` the messages of
+    waiting publishers, it is also a ``Creditor`` of runtime/broadcasts/credit.py.
     """
 
     backlog: Backlog
@@ -41,7 +46,8 @@ class Receiver(BacklogSink):
         self._addressing = addressing_of(self._scheduler)
         self._topics = topics
         self._budget = _budget_of(self._scheduler)
-        self._counts = backlog.counts  # a member that leaves its queue gets another backlog
+        self.counted_backlog = backlog  # a member that leaves its queue gets another ``backlog``
+        self._counts = backlog.counts
         filters = tuple(Filter(each.text, each.is_pattern, backlog.latest) for each in backlog.filters)
         super().__init__(backlog, self._budget, filters)
         self.number = next(self._addressing.subscription_numbers)
@@ -56,9 +62,13 @@ class Receiver(BacklogSink):
         totals_of(self._scheduler, OF_SUBSCRIPTIONS).add(self._counts, *self.backlog.labels)
         self.backlog.observe(self)
         self._budget.receivers[self] = None
+        if self.counted_backlog.protects:  # before the publishers learn of its filters
+            self._addressing.credits.add(self)
         self._topics.add_sink(self)
 
     def detach(self) -> None:
+        if self.counted_backlog.protects:
+            self._addressing.credits.remove(self)
         del self._topics.addressed[self.number]
         totals_of(self._scheduler, OF_SUBSCRIPTIONS).end(self._counts)
         del self._budget.receivers[self]
@@ -70,6 +80,15 @@ class Receiver(BacklogSink):
         if program != self.program:
             self.program = program
             self._addressing.on_attendance_changed(self.scope)
+
+    def window_state_for(self, node: str) -> str:
+        """Return what a waiting publisher on ``node`` is told of this subscription."""
+        return OPEN
+
+    def _mark(self, link: Link, *, behind_queues: bool) -> asyncio.Future[None]:
+        reached = self._scheduler.loop.create_future()
+        link.marks.send(partial(reached.set_result, None), behind_queues=behind_queues)
+        return reached
 
     def _begin_recovery(self) -> None:
         if self._topics.driver is not None:
@@ -119,13 +138,31 @@ class Receiver(BacklogSink):
     # --- in the reader's thread: see native/bus/backlog.pxi
 
     def on_reader_ready(self) -> None:
-        """For a member of a queue: a reader has handled a message."""
+        """Credit is due, or the member of a queue has handled a message."""
+        self._tell_soon()
 
     def on_rejected(self, delivery: Delivery) -> None:
         """For subclasses."""
 
     def on_gap_read(self) -> None:
         """For subclasses."""
+
+    def _tell_soon(self) -> None:
+        """``is_telling`` is set while ``_tell_publishers`` is scheduled."""
+        if self.is_telling:
+            return
+        try:
+            self.is_telling = True
+            self._call_on_loop(self._tell_publishers)
+        except BaseException:  # such as Ctrl-C: the next read tries again
+            self.is_telling = False
+            raise
+
+    def _tell_publishers(self) -> None:
+        """On the loop."""
+        self.is_telling = False
+        if self.counted_backlog.is_credit_due:
+            self._addressing.credits.send_due(self)
 
     def _call_on_loop(self, callback: Callable[[], None]) -> None:
         with suppress(RuntimeError):  # the loop is closed, and the node gone

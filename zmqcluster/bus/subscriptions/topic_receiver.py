@@ -11,6 +11,8 @@ gap. native/bus/last_messages.pxi decides that.
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from functools import partial
 from math import inf
 from weakref import WeakSet
@@ -20,12 +22,18 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
+from zmqcluster.runtime.barrier import Barrier
+from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
-from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, JOINING, OPEN, RetainedWanted
 from zmqcluster.runtime.broadcasts.replay.recoveries import replay_own_past
 
 __all__ = ["TopicReceiver"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+UNCONFIRMED = "the handler of %r stops, and may miss the last messages of %s, which has not answered in time"
 
 ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
 
@@ -37,6 +45,7 @@ class TopicReceiver(Receiver):
         super().__init__(topics, backlog)
         self._own = own
         self._takes_only_own = False
+        self._own_window_state = self._window_state = JOINING  # for this node, and for the others
         self._asked_s = -inf
         self._has_asked = False
         # These are guarded by the lock of the backlog.
@@ -59,8 +68,34 @@ class TopicReceiver(Receiver):
             self.backlog.remember()
         self._begin_recovery()
         self._ask_all()
+        if self._window_state == JOINING:
+            self._set_window_states(own=OPEN, others=OPEN)
+
+    def window_state_for(self, node: str) -> str:
+        return self._own_window_state if node == self._scheduler.node else self._window_state
+
+    def _set_window_states(self, *, own: str, others: str) -> None:
+        self._own_window_state = own
+        self._window_state = others
+        if self.backlog.protects:
+            self._addressing.credits.on_state_changed(self)
+
+    async def close_windows(self, *, keeps_own: bool = False) -> None:
+        """Make the waiting publishers wait again, and return when what they have sent until then has arrived."""
+        was_open = self._window_state == OPEN and self.backlog.protects
+        self._set_window_states(own=OPEN if keeps_own else CLOSED, others=CLOSED)
+        links = self._addressing.links
+        publishers = [links[node] for node in self._addressing.credits.publishers_in(self.scope) if node in links]
+        if not was_open or not publishers:
+            return
+        marks = {link.node: self._mark(link, behind_queues=True) for link in publishers}
+        with Barrier({node: asyncio.shield(mark) for node, mark in marks.items()}) as barrier:
+            await barrier.wait(CONFIRMATION_S_MAX)
+        if late := [node for node, mark in marks.items() if not mark.done()]:
+            log.warning(UNCONFIRMED, self.backlog.topic, ", ".join(late))
 
     async def refuse_other_nodes(self) -> None:
+        await self.close_windows(keeps_own=True)
         self._takes_only_own = True
         self.is_in_effect = False
 

@@ -6,12 +6,45 @@
 # An item of the ring is a Delivery or a Gap. With ``latest``, a topic stands in place of its newest Delivery.
 # The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
 #
+# A *protected* message was published with ``wait=True``. It is never dropped, and counts towards no bound here, because
+# its publisher keeps to a window: see windows.pxi. An Account counts those messages for the credit that frees the
+# window. When later messages are dropped, the protected ones before them move to the ring ``spared``, which is read
+# first. A gap then follows in ``items``, so that ring is empty only if the whole backlog is.
+#
 # Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.
 # Rule: the usual ``take`` runs no interpreted code under the lock. A signal handler could run there, and close the Bus.
 
 cdef enum:
     BACKLOG_ENTRY_BYTES = 120           # the memory of a message, without its payload
     UNREAD_COUNT = 3                    # so many arrivals without a ``take`` make a backlog unread
+
+
+@cython.final
+cdef class Account:
+    """The protected messages of one publisher in one backlog, whose lock guards the counts.
+
+    A message is freed when a reader takes it, or in a queue group when it is acknowledged. Credit is due when the
+    freed messages or bytes reach ``due_count`` or ``due_bytes``.
+    """
+    cdef readonly int64_t held_count, held_bytes
+    cdef readonly int64_t freed_count, freed_bytes
+    cdef public int64_t due_count, due_bytes
+
+    def __cinit__(self):
+        self.due_count = self.due_bytes = sys.maxsize
+
+    @property
+    def is_due(self):
+        return is_credit_due(self)
+
+    def set_sent(self, int64_t sent_count, int64_t sent_bytes):
+        """The publisher has sent so much in all. Whatever is not held of that is free, even if it never arrived."""
+        self.freed_count = sent_count - self.held_count
+        self.freed_bytes = sent_bytes - self.held_bytes
+
+
+cdef inline bint is_credit_due(Account account) noexcept:
+    return account.freed_count >= account.due_count or account.freed_bytes >= account.due_bytes
 
 
 cdef class BaseBacklog:
@@ -22,24 +55,29 @@ cdef class BaseBacklog:
         lock: hold it to combine several calls.
         last_messages: None until ``remember`` is called, which ``latest`` does.
         dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
+        protects: whether it keeps protected messages. Set it before the first one.
+        is_credit_due: set when an account has become due. Whoever sends the credit clears it.
         rejected_count: the messages that a reader has found invalid.
     """
     cdef readonly object topic, queue, error
     cdef readonly bint is_pattern, latest, is_closed
-    cdef readonly size_t size_bytes
+    cdef public bint protects, is_credit_due
+    cdef readonly size_t count_max
+    cdef readonly dict accounts         # by publisher
     cdef readonly uint64_t put_count, dropped_count, missed_count, rejected_count
     cdef readonly ReentrantLock lock
     cdef readonly LastMessages last_messages
-    cdef Ring items
+    cdef Ring items, spared
+    cdef size_t droppable_bytes, protected_bytes
     cdef dict newest                    # with ``latest``: by topic
     cdef Delivery huge                  # the newest huge message, while it waits
     cdef size_t messages_count
     cdef size_t live_count              # retained values do not count, or one subscription could never get them all
-    cdef size_t count_max, bytes_max
+    cdef size_t bytes_max
     cdef uint64_t arrivals_count        # through its sink, since the last ``take``
     cdef double unread_s                # when that has reached UNREAD_COUNT, on the node's clock
     cdef list wakes
-    cdef Ring unacked                   # for a queue, the publishers of the messages that readers are handling
+    cdef Ring unacked                   # for a queue, the messages that readers are handling
     cdef Totals finished                # by publisher, the messages that were handled; None without any
     cdef BacklogSink observer
 
@@ -55,16 +93,22 @@ cdef class BaseBacklog:
         self.last_messages = LastMessages() if latest else None
         self.newest = {}
         self.wakes = []
+        self.accounts = {}
 
     def __dealloc__(self):
         ring_clear(&self.items)
+        ring_clear(&self.spared)
         ring_clear(&self.unacked)
 
     def __len__(self):
-        return self.items.used
+        return self.items.used + self.spared.used
 
     def __bool__(self):
         return True
+
+    @property
+    def size_bytes(self):
+        return self.droppable_bytes + self.protected_bytes
 
     @property
     def has_unacked(self):
@@ -138,7 +182,7 @@ cdef class BaseBacklog:
             wake_readers(self)
 
     def bytes_without(self, size_t huge_id):
-        """Return its size, without its newest huge message if that has this ``id``."""
+        """Return the size of what it may drop, without its newest huge message if that has this ``id``."""
         with self.lock:
             return bytes_without(self, huge_id)
 
@@ -156,11 +200,19 @@ cdef class BaseBacklog:
 
     def take_all(self):
         with self.lock:
-            return [pop_oldest(self) for _ in range(self.items.used)]
+            items = [pop_oldest(self) for _ in range(len(self))]
+            for item in items:
+                if type(item) is Delivery and is_protected_in(self, <Delivery>item):
+                    free_protected(self, <Delivery>item)
+            return items
 
 
 cdef inline size_t backlog_bytes_of(Delivery delivery) noexcept:
     return BACKLOG_ENTRY_BYTES + delivery.size_bytes
+
+
+cdef inline bint is_protected_in(BaseBacklog backlog, Delivery delivery) noexcept:
+    return delivery.is_protected and backlog.protects
 
 
 # --- taking. These lock the backlog themselves
@@ -168,6 +220,13 @@ cdef inline size_t backlog_bytes_of(Delivery delivery) noexcept:
 cdef object take_item(BaseBacklog backlog, object wake):
     if backlog.queue is not None:
         ask_for_next(backlog)
+    item = take_oldest(backlog, wake)
+    if backlog.is_credit_due:
+        tell_observer(backlog)
+    return item
+
+
+cdef inline object take_oldest(BaseBacklog backlog, object wake):
     backlog.lock.acquire()
     try:
         if backlog.items.used == 0:
@@ -183,7 +242,9 @@ cdef object take_item(BaseBacklog backlog, object wake):
                 backlog.observer.on_gap_read()
             return item
         if backlog.queue is not None:
-            ring_push(&backlog.unacked, (<Delivery>item).publisher)
+            ring_push(&backlog.unacked, item)
+        elif is_protected_in(backlog, <Delivery>item):
+            free_protected(backlog, <Delivery>item)
         if backlog.last_messages is not None:
             note_taken(backlog.last_messages, <Delivery>item)
         return item
@@ -206,15 +267,24 @@ cdef int ask_for_next(BaseBacklog backlog) except -1:
     return 0
 
 
+cdef int tell_observer(BaseBacklog backlog) except -1:
+    cdef BacklogSink observer
+    with backlog.lock:
+        observer = backlog.observer
+    if observer is not None and not observer.is_telling:
+        observer.on_reader_ready()
+    return 0
+
+
 cdef int put_back_unacked(BaseBacklog backlog, Delivery delivery) except -1:
     """Undo the last ``take`` of a queue group's only reader, unless that message has been reported as a gap."""
     with backlog.lock:
         if backlog.unacked.used:
             steal(ring_pop(&backlog.unacked))
+            while backlog.spared.used:
+                ring_push_front(&backlog.items, steal(ring_take(&backlog.spared, backlog.spared.used - 1)))
             ring_push_front(&backlog.items, delivery)
-            backlog.size_bytes += backlog_bytes_of(delivery)
-            backlog.messages_count += 1
-            backlog.live_count += not delivery.is_retained
+            add_to_counts(backlog, delivery)
     return 0
 
 
@@ -231,11 +301,35 @@ cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
 # --- the callers of these hold the lock
 
 cdef inline bint finish_unacked(BaseBacklog backlog) except -1:
+    cdef Delivery delivery
     if backlog.unacked.used:
         if backlog.finished is None:
             backlog.finished = Totals.__new__(Totals)
-        backlog.finished.add_one(<str>steal(ring_pop(&backlog.unacked)))
+        delivery = <Delivery>steal(ring_pop(&backlog.unacked))
+        backlog.finished.add_one(delivery.publisher)
+        if is_protected_in(backlog, delivery):
+            free_protected(backlog, delivery)
     return backlog.finished is not None
+
+
+cdef int hold_protected(BaseBacklog backlog, Delivery delivery) except -1:
+    cdef Account account = <Account>backlog.accounts.get(delivery.publisher)
+    if account is None:
+        account = backlog.accounts[delivery.publisher] = Account.__new__(Account)
+    account.held_count += 1
+    account.held_bytes += backlog_bytes_of(delivery)
+    return 0
+
+
+cdef int free_protected(BaseBacklog backlog, Delivery delivery) except -1:
+    cdef Account account = <Account>backlog.accounts[delivery.publisher]
+    account.held_count -= 1
+    account.held_bytes -= backlog_bytes_of(delivery)
+    account.freed_count += 1
+    account.freed_bytes += backlog_bytes_of(delivery)
+    if is_credit_due(account):
+        backlog.is_credit_due = True
+    return 0
 
 
 cdef int note_gap_read(BaseBacklog backlog) except -1:
@@ -260,32 +354,39 @@ cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
         backlog.newest[delivery.topic] = delivery
     else:
         ring_push(&backlog.items, delivery)
-    backlog.size_bytes += backlog_bytes_of(delivery)
-    if backlog_bytes_of(delivery) > HUGE_BROADCAST_BYTES:
+    add_to_counts(backlog, delivery)
+    if is_protected_in(backlog, delivery):
+        hold_protected(backlog, delivery)
+    elif backlog_bytes_of(delivery) > HUGE_BROADCAST_BYTES:
         backlog.huge = delivery
     if backlog.last_messages is not None:
         note_arrived(backlog.last_messages, delivery, backlog.put_count)
     backlog.put_count += 1
-    backlog.messages_count += 1
-    backlog.live_count += not delivery.is_retained
     if backlog.wakes:
         wake_readers(backlog)
-    if backlog.live_count > backlog.count_max or backlog.size_bytes > backlog.bytes_max:
+    if backlog.live_count > backlog.count_max or backlog.droppable_bytes > backlog.bytes_max:
         return shrink_backlog(backlog, backlog.bytes_max, <size_t><PyObject*>backlog.huge) or None
     return None
 
 
 cdef inline size_t bytes_without(BaseBacklog backlog, size_t huge_id) noexcept:
     if backlog.huge is None or <size_t><PyObject*>backlog.huge != huge_id:
-        return backlog.size_bytes
-    return backlog.size_bytes - backlog_bytes_of(backlog.huge)
+        return backlog.droppable_bytes
+    return backlog.droppable_bytes - backlog_bytes_of(backlog.huge)
 
 
 cdef list shrink_backlog(BaseBacklog backlog, size_t bytes_max, size_t huge_id):
     cdef list dropped = []
     cdef Gap gap = None
     while backlog.live_count > backlog.count_max or bytes_without(backlog, huge_id) > bytes_max:
-        item = pop_oldest(backlog)
+        item = <object>ring_at(&backlog.items, 0)
+        if type(item) is Delivery and is_protected_in(backlog, <Delivery>item):
+            if gap is not None:
+                ring_push(&backlog.spared, gap)
+                gap = None
+            ring_push(&backlog.spared, steal(ring_pop(&backlog.items)))
+            continue
+        item = pop_from(backlog, &backlog.items)
         if type(item) is Delivery:
             dropped.append(item)
             item = new_gap(1, "slow", (<Delivery>item).publisher)
@@ -297,7 +398,11 @@ cdef list shrink_backlog(BaseBacklog backlog, size_t bytes_max, size_t huge_id):
 
 
 cdef inline object pop_oldest(BaseBacklog backlog):
-    item = steal(ring_pop(&backlog.items))
+    return pop_from(backlog, &backlog.spared if backlog.spared.used else &backlog.items)
+
+
+cdef inline object pop_from(BaseBacklog backlog, Ring* ring):
+    item = steal(ring_pop(ring))
     if type(item) is str:
         item = backlog.newest.pop(item)
     if type(item) is Delivery:
@@ -305,9 +410,21 @@ cdef inline object pop_oldest(BaseBacklog backlog):
     return item
 
 
+cdef inline void add_to_counts(BaseBacklog backlog, Delivery delivery) noexcept:
+    backlog.messages_count += 1
+    if is_protected_in(backlog, delivery):
+        backlog.protected_bytes += backlog_bytes_of(delivery)
+        return
+    backlog.droppable_bytes += backlog_bytes_of(delivery)
+    backlog.live_count += not delivery.is_retained
+
+
 cdef inline void subtract_from_backlog(BaseBacklog backlog, Delivery delivery) noexcept:
-    backlog.size_bytes -= backlog_bytes_of(delivery)
     backlog.messages_count -= 1
+    if is_protected_in(backlog, delivery):
+        backlog.protected_bytes -= backlog_bytes_of(delivery)
+        return
+    backlog.droppable_bytes -= backlog_bytes_of(delivery)
     backlog.live_count -= not delivery.is_retained
     if delivery is backlog.huge:
         backlog.huge = None

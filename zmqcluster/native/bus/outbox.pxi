@@ -2,10 +2,11 @@
 #
 #    publish, request, subscribe ──> ring ──one wake-up for a batch──> the loop runs them in order
 #
-# An item is a Delivery, which the loop routes, or a Step. One that raises LinkBusy stays first, and is retried when
-# a link may have room. The queue is bounded because a caller who finds it full gets a future, and waits for it. A
-# caller who cannot wait uses a reserve. Beyond that its messages are dropped, until the loop has reached the step that
-# reports the gap.
+# An item is a Step, or a Delivery or a Booking, which the loop routes. One that raises LinkBusy stays first, and is
+# retried when a link may have room.
+#
+# The queue is bounded because a caller who finds it full gets a future, and waits for it. A caller who cannot wait uses
+# a reserve. Beyond that its messages are dropped, until the loop has reached the step that reports the gap.
 #
 # Rule: a caller runs no interpreted code under the lock. A signal handler could run there, and wait for the loop.
 
@@ -15,8 +16,12 @@ cdef enum:
     GAP_TOPICS_MAX = 1_000              # the dropped messages to further topics are counted under None
     WAKER_YIELDS_MAX = 16
 
+cdef enum Pushed:
+    REFUSED_BY_OUTBOX = 0
+    NEEDS_NO_WAKE = 1
+    NEEDS_WAKE = 2
 
-@cython.final
+
 cdef class Step:
     """The loop calls ``function(*arguments)``, and settles ``future`` if the caller waits."""
     cdef object function
@@ -59,10 +64,12 @@ cdef class BaseOutbox:
     cdef size_t bytes_max, reserve_bytes_max
     cdef bint is_scheduled
     cdef bint is_waking
+    cdef bint is_flushing
     cdef bint has_first_waited          # for a busy link
     cdef bint is_retired
     cdef unsigned int forks_count       # of the process that made it
     cdef readonly bint has_published    # it was given a message
+    cdef readonly dict gates            # by topic, for the callers that need not wait: see windows.pxi
     cdef public object before_flush     # None, or a function that finishes what callers did before they added items
 
     cdef bint is_open                   # the fields below are set by ``open``
@@ -78,6 +85,7 @@ cdef class BaseOutbox:
     def __init__(self, uint32_t count_max, size_t bytes_max, uint32_t reserve_count_max, size_t reserve_bytes_max):
         self.lock = ReentrantLock()
         self.dropped = {}
+        self.gates = {}
         self.forks_count = forks_count
         self.count_max = count_max
         self.bytes_max = bytes_max
@@ -87,6 +95,10 @@ cdef class BaseOutbox:
 
     def __dealloc__(self):
         ring_clear(&self.items)
+
+    @property
+    def is_refusing(self):
+        return self.refusal is not None
 
     @property
     def is_empty(self):
@@ -112,6 +124,16 @@ cdef class BaseOutbox:
         if not self.is_open or running_loop() is not self.scheduler.loop:
             return False
         return route_at_once(self, message, clock_s(self.scheduler), False)
+
+    def offer_booked(self, Delivery message not None):
+        """Return whether a message with ``wait=True`` has room everywhere, and is on its way."""
+        return is_usable(self) and offer_waiting_message(self, message, clock_s(self.scheduler))
+
+    def route_booking(self, Booking booking not None):
+        """On the loop, outside a process."""
+        self.has_published = True
+        booking.message.time_ns = wall_clock_ns()
+        route_booking(self.routes, booking, clock_s(self.scheduler))
 
     cpdef put(self, function, tuple arguments=(), bint confirm=False):
         """Add a step. If it returns a future, the caller must wait for it, or cancel it to withdraw the step."""
@@ -183,12 +205,24 @@ cdef class BaseOutbox:
                 self.settle((<Step>item).future, shallow_copy(error))
             elif message_in(item) is not None:
                 count_unsent(unsent, message_in(item).topic)
+            if type(item) is Booking:
+                cancel_booking(<Booking>item)
         return unsent
 
     # --- on the loop
 
     cpdef bint flush(self) except -1:
-        """Run the items that wait now. Return False if a link is busy.
+        """Run the items that wait now, unless one of them is the caller. Return False if a link is busy."""
+        if self.is_flushing:
+            return True
+        self.is_flushing = True
+        try:
+            return self.run_items()
+        finally:
+            self.is_flushing = False
+
+    cdef bint run_items(self) except -1:
+        """Return False if a link is busy.
 
         Consecutive messages share one reading of the clock. It is read again when the links change, or the ledger
         would take a message that a lost node has missed for one from before that loss.
@@ -213,6 +247,11 @@ cdef class BaseOutbox:
                         now_s = clock_s(self.scheduler)
                         version = links_version_of(self.scheduler)
                     publish_message(self.routes, <Delivery>item, now_s)
+                elif type(item) is Booking:
+                    if now_s < 0 or version != links_version_of(self.scheduler):
+                        now_s = clock_s(self.scheduler)
+                        version = links_version_of(self.scheduler)
+                    route_booking(self.routes, <Booking>item, now_s)
                 elif not is_withdrawn(item):
                     now_s = -1
                     (<Step>item).function(*(<Step>item).arguments)
@@ -321,11 +360,18 @@ cdef inline bint offer_message(BaseOutbox outbox, Delivery message) except -1:
 
 cdef bint append_item(BaseOutbox outbox, object item) except -1:
     """Return False if the outbox refuses it."""
+    cdef Pushed pushed = push_item(outbox, item)
+    if pushed == NEEDS_WAKE:
+        schedule_run(outbox)
+    return pushed != REFUSED_BY_OUTBOX
+
+
+cdef inline Pushed push_item(BaseOutbox outbox, object item) except? REFUSED_BY_OUTBOX:
     cdef bint is_scheduled
     outbox.lock.acquire()
     try:
         if outbox.refusal is not None:
-            return False
+            return REFUSED_BY_OUTBOX
         ring_push(&outbox.items, item)
         outbox.size_bytes += bytes_of_item(item)
         if type(item) is Delivery or (<Step>item).message is not None:
@@ -333,9 +379,7 @@ cdef bint append_item(BaseOutbox outbox, object item) except -1:
         is_scheduled = outbox.is_scheduled
     finally:
         outbox.lock.release()
-    if not is_scheduled:
-        schedule_run(outbox)
-    return True
+    return NEEDS_NO_WAKE if is_scheduled else NEEDS_WAKE
 
 
 cdef int schedule_run(BaseOutbox outbox) except -1:

@@ -1,6 +1,7 @@
 # The caller's side of ``publish``: it checks and encodes in its own thread, and gives the message to the outbox.
 #
-# bus/publisher.py takes over if the Bus is not open, if its outbox is full, or if the value is retained.
+# bus/publisher.py takes over if the Bus is not open, if its outbox is full, or if the value is retained. With
+# ``wait=True`` it also does so if the caller has to wait for a subscription.
 
 cdef enum:
     VALID_TOPICS_MAX = 4096             # then the cache is emptied
@@ -28,9 +29,12 @@ cdef class BasePublisher:
         self.await_checks = await_checks
         self.last_outbox = [None]
 
-    def publish(self, topic, value, retain, headers):
+    def publish(self, topic, value, retain, headers, wait, timeout_s):
         """The body of ``Bus.publish``."""
         refuse_await(self.await_checks, "bus.publish(topic, value)")
+        if wait is not False or timeout_s is not None:
+            publish_waiting(self, topic, value, retain, headers, checked_wait(self, wait, timeout_s))
+            return
         if headers is None and tracer is None:
             submit_message(self, encode_message(self, topic, value, retain, None))
             return
@@ -42,9 +46,11 @@ cdef class BasePublisher:
             raise
         end_span(span, None)
 
-    def prepare(self, topic, value, retain, headers):
+    def prepare(self, topic, value, retain, headers, wait, timeout_s):
         """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
         require_await(self.await_checks, "bus.publish(topic, value)")
+        if wait is not False or timeout_s is not None:
+            return prepare_waiting(self, topic, value, retain, headers, checked_wait(self, wait, timeout_s))
         if headers is None and tracer is None:
             message = encode_message(self, topic, value, retain, None)
         else:
@@ -61,6 +67,10 @@ cdef inline int submit_message(BasePublisher publisher, Delivery message) except
         return 0
     if not offer_plain_message(current_outbox(publisher), message):
         publisher.publish_slow_path(message)
+    return check_exit(publisher)
+
+
+cdef inline int check_exit(BasePublisher publisher) except -1:
     if publisher.host.has_exited:
         publisher.last_outbox[0] = None
         publisher.on_published_after_exit()
@@ -149,6 +159,84 @@ cdef object await_slow_path(QuickCoroutine call):
 
 cdef object begin_next_turn(QuickCoroutine call):
     (<Turns>call.argument).begin()
+
+
+# --- with ``wait=True``
+
+cdef inline object checked_wait(BasePublisher publisher, object wait, object timeout_s):
+    """Return the timeout, which is infinite for None. Raises ConfigError."""
+    if wait is True and timeout_s is None:
+        return FOREVER
+    if wait is True and type(timeout_s) in (float, int) and 0 <= timeout_s < SLEEP_S_MAX:
+        return timeout_s
+    return publisher.checked_wait(wait, timeout_s)
+
+
+cdef int publish_waiting(BasePublisher publisher, object topic, object value, object retain, object headers,
+                         object timeout_s) except -1:
+    if headers is None and tracer is None:
+        return submit_waiting(publisher, encode_message(publisher, topic, value, retain, None), timeout_s)
+    message, span = encode_with_headers(publisher, topic, value, retain, headers)
+    try:
+        submit_waiting(publisher, message, timeout_s)
+    except BaseException as error:
+        end_span(span, error)
+        raise
+    end_span(span, None)
+    return 0
+
+
+cdef inline int submit_waiting(BasePublisher publisher, Delivery message, object timeout_s) except -1:
+    cdef BaseOutbox outbox = <BaseOutbox>shared_item(publisher.last_outbox, 0)
+    message.time_ns = wall_clock_ns()
+    if is_usable(outbox) and not message.is_retained and is_other_thread(outbox.scheduler):
+        if offer_booked(outbox, message):
+            return 0
+    publisher.wait_for_room(message, timeout_s)
+    current_outbox(publisher)
+    return check_exit(publisher)
+
+
+cdef object prepare_waiting(BasePublisher publisher, object topic, object value, object retain, object headers,
+                            object timeout_s):
+    span = None
+    if headers is None and tracer is None:
+        message = encode_message(publisher, topic, value, retain, None)
+    else:
+        message, span = encode_with_headers(publisher, topic, value, retain, headers)
+    if span is not None:
+        return quick_coroutine("AsyncBus.publish", publish_waiting_in_span, publisher, ((message, timeout_s), span))
+    return quick_coroutine("AsyncBus.publish", publish_prepared_waiting, publisher, (message, timeout_s))
+
+
+cdef object publish_waiting_in_span(QuickCoroutine call):
+    argument, span = call.argument
+    call.rest = span.end_after(quick_coroutine(call.name, publish_prepared_waiting, call.owner, argument))
+
+
+cdef object publish_prepared_waiting(QuickCoroutine call):
+    cdef BaseOutbox outbox = <BaseOutbox>shared_item((<BasePublisher>call.owner).last_outbox, 0)
+    cdef double now_s
+    message, timeout_s = <tuple>call.argument
+    if not is_usable(outbox):
+        outbox = current_outbox(<BasePublisher>call.owner)
+    if is_usable(outbox):
+        now_s = clock_s(outbox.scheduler)
+        if offer_waiting_message(outbox, <Delivery>message, now_s):
+            if outbox.turns.is_over_at(now_s):
+                call.argument = outbox.turns
+                call.next_step = begin_next_turn
+            return None
+    call.rest = call.owner.await_room(message, timeout_s)
+
+
+cdef inline bint offer_waiting_message(BaseOutbox outbox, Delivery message, double now_s) except -1:
+    if message.is_retained:
+        return False
+    message.time_ns = wall_clock_ns()
+    if is_other_thread(outbox.scheduler):
+        return offer_booked(outbox, message)
+    return route_booked_at_once(outbox, message, now_s)
 
 
 def allocate_slot(memory, size_bytes):

@@ -41,7 +41,7 @@ cdef BaseMember pick_member(BaseQueueTable choice, list members):
 
 
 cdef class BaseAddressing:
-    """A subclass defines ``check_room``, ``with_room`` and ``defers_first``."""
+    """A subclass defines ``check_room``, ``with_room``, ``defers_first`` and ``assign_first_broadcasts``."""
     cdef Scheduler scheduler
     cdef readonly BaseQueueTable table
     cdef readonly dict links            # by node
@@ -54,7 +54,7 @@ cdef class BaseAddressing:
 
     def assign(self, str scope not None, list members not None, Delivery message not None, uint64_t sender):
         """Send a message to one of the members of a queue."""
-        assign_to_member(self, scope, Route(message.topic), members, message, sender)
+        assign_to_member(self, scope, Route(message.topic), members, message, sender, message.is_protected)
 
 
 cdef inline bint has_waiting_broadcasts(Scheduler scheduler) noexcept:
@@ -86,31 +86,50 @@ cdef int check_room_of_queues(Routes routes, Route route) except -1:
 cdef int assign_to_queues(Routes routes, Route route, Delivery message) except -1:
     """Give each queue the broadcast that the running code has just made."""
     cdef BaseAddressing addressing = routes.addressing
-    cdef Publisher publisher = routes.scheduler.publisher
     cdef dict queues = route.queues
     if addressing.has_unassigned and addressing.defers_first(routes.scope, queues):
         return 0
+    note_assigned(routes, queues)
+    for members in queues.values():
+        assign_to_member(addressing, routes.scope, route, <list>members, message, running_id(), False)
+    return 0
+
+
+cdef inline int note_assigned(Routes routes, dict queues) except -1:
+    """These queues get the newest broadcast now, and must not get it again among the first broadcasts."""
+    cdef Publisher publisher = routes.scheduler.publisher
     if publisher is not None and keeps_first(publisher.histories, routes.scope):
         publisher.histories.assigned_queues[publisher.histories.last_number] = queues
-    for members in queues.values():
-        assign_to_member(addressing, routes.scope, route, <list>members, message, running_id())
     return 0
 
 
 cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, list members, Delivery message,
-                          uint64_t sender) except -1:
-    cdef bint is_sent = True
+                          uint64_t sender, bint is_protected) except -1:
     cdef list preferred = members
     if may_have_full_member(addressing, members):
         preferred = addressing.with_room(members, sender) or members
     cdef BaseMember member = pick_member(addressing.table, preferred)
+    if send_to_member(addressing, scope, route, member, message, sender, is_protected):
+        return 0
+    members = [each for each in members if each is not member]
+    return assign_to_member(addressing, scope, route, members, message, sender, is_protected) if members else 0
+
+
+cdef inline bint send_to_member(BaseAddressing addressing, str scope, Route route, BaseMember member, Delivery message,
+                                uint64_t sender, bint is_protected) except -1:
+    """Send a message that counts as outstanding. Return False if an earlier send has ended the member's session."""
+    cdef bint is_sent = True
     cdef BroadcastLink link = addressing.links.get(member.node)
-    if link is None and member.node != addressing.scheduler.node:       # an earlier send has ended its session
-        members = [each for each in members if each is not member]
-        return assign_to_member(addressing, scope, route, members, message, sender) if members else 0
+    if link is None and member.node != addressing.scheduler.node:
+        return False
     if link is not None:
         link.totals.add_one(scope)
-        is_sent = send_unless_full(link, scope, None, addressed_head(scope, route, member.address), message, sender)
+        if is_protected and link.gives_credit:
+            send_protected(link, protected_head(scope, route, member.address), message, sender)
+        elif is_protected:
+            send_protected(link, addressed_head(scope, route, member.address), message, sender)
+        else:
+            is_sent = send_unless_full(link, scope, None, addressed_head(scope, route, member.address), message, sender)
         if not is_sent:
             addressing.scheduler.call_hook("on_overload", ("broadcast_dropped", member.node, 1))
         pause_if_ahead(link.connection, running_id())
@@ -119,4 +138,4 @@ cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, lis
         deliver_to_address(<Routes?>addressing.scheduler.routes[scope], member.address, message)
     if (not is_sent or is_gap(message)) and member.outstanding_count > 0:
         member.outstanding_count -= 1
-    return 0
+    return True

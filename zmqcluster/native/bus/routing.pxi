@@ -74,12 +74,17 @@ cdef int send_numbered(Publisher publisher, Routes routes, Route route, Delivery
 
 cdef int send_addressed_copies(Routes routes, Route route, Delivery message) except -1:
     """Send a broadcast of the running code to the nodes that want only the latest, and to each queue."""
+    send_to_latest_links(routes, route, message)
+    if route.queues:
+        assign_to_queues(routes, route, message)
+    return 0
+
+
+cdef inline int send_to_latest_links(Routes routes, Route route, Delivery message) except -1:
     cdef BroadcastLink link
     for link in route.latest_links:
         head = addressed_head(routes.scope, route, ALL_LATEST)
         send_latest(link, new_held(routes.scope, head, message, running_id()))
-    if route.queues:
-        assign_to_queues(routes, route, message)
     return 0
 
 

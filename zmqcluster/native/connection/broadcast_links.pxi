@@ -6,7 +6,8 @@
 #
 #    uptime    only of a first broadcast: see runtime/broadcasts/greeting.py
 #    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message
-#    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice
+#    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice.
+#              That of a protected message has an address or None, and then True: see bus/windows.pxi
 #    payload   the value, after its headers if it has any: see bus/headers.pxi
 #
 # The classes here hold the state that this needs. Their subclasses in runtime/broadcasts decide all that is rare: full
@@ -37,6 +38,7 @@ cdef class BroadcastLink:
     cdef public Totals totals           # the broadcasts that were meant for the node
     cdef public dict gaps               # by publisher, the dropped broadcasts that are not reported yet
     cdef public Conflation conflation
+    cdef public bint gives_credit       # the node tells a waiting publisher of its subscriptions, and of their room
 
     def send(self, bytes head not None, Delivery message not None, uint64_t sender, bytes before not None=b""):
         """Send a broadcast, whether or not the link is full. The caller counts it."""
@@ -227,6 +229,15 @@ cdef bytes addressed_head(str scope, Route route, object address):
     return <bytes>head
 
 
+cdef bytes protected_head(str scope, Route route, object address):
+    if route.protected_heads is None:
+        route.protected_heads = {}
+    head = route.protected_heads.get(address)
+    if head is None:
+        head = route.protected_heads[address] = encode((scope, topic_of(route), None, address, True))
+    return <bytes>head
+
+
 cdef inline Content plain_content(const char* head, size_t head_bytes, LongPayload payload) noexcept:
     cdef Content content
     content.stamp_bytes = content.payload_bytes = 0
@@ -286,6 +297,17 @@ cdef bint send_unless_full(BroadcastLink link, str scope, object key, bytes head
     if not publisher.is_reviewing and (link.connection.broadcast_bytes or link.gaps):
         publisher.review_soon()
     return not is_dropped
+
+
+cdef int send_protected(BroadcastLink link, bytes head, Delivery message, uint64_t sender) except -1:
+    """Send what is counted in ``totals``, even if the link is full."""
+    cdef Publisher publisher = link.connection.scheduler.publisher
+    cdef Content content = content_of(head, message)
+    if link.gaps:                       # the report of each gap keeps its place
+        link.close_gaps(at_once=True)
+    if send_to_link(link, sender, &content) and not publisher.is_reviewing:
+        publisher.review_soon()
+    return 0
 
 
 cdef inline bint send_to_link(BroadcastLink link, uint64_t sender, Content* content) except -1:

@@ -29,6 +29,7 @@ cdef class Head:
     cdef str scope
     cdef object key, skipped
     cdef object address                 # or None
+    cdef uint8_t is_protected
     cdef Routes routes                  # these two are valid while the route is in the cache of a scope of topics
     cdef Route route
 
@@ -87,9 +88,9 @@ cdef inline int deliver_arrival(PeerConnection connection, BroadcastSource sourc
     if now_s >= source.next_listening_s:
         source.on_heard(now_s)
     if head.address is not None:
-        return receive_addressed(head, arriving_delivery(connection, route, stamp, cursor))
+        return receive_addressed(head, arriving_delivery(connection, head, route, stamp, cursor))
     if route.sinks:
-        deliver_to_sinks(route, arriving_delivery(connection, route, stamp, cursor))
+        deliver_to_sinks(route, arriving_delivery(connection, head, route, stamp, cursor))
     return decode_for_processes(source, head, receivers, head_at, cursor) if receivers else 0
 
 
@@ -111,8 +112,10 @@ cdef int receive_addressed(Head head, Delivery delivery) except -1:
     return deliver_to_address(head.routes, head.address, delivery)
 
 
-cdef inline Delivery arriving_delivery(PeerConnection connection, Route route, const char* stamp, Cursor* cursor):
+cdef inline Delivery arriving_delivery(PeerConnection connection, Head head, Route route, const char* stamp,
+                                       Cursor* cursor):
     cdef Delivery delivery = new_delivery(topic_of(route), payload_to_keep(connection, cursor), connection.node)
+    delivery.is_protected = head.is_protected
     if stamp != NULL:
         delivery.number = load64(stamp + 1)
         delivery.time_ns = load64(stamp + 9)
@@ -189,6 +192,7 @@ cdef object decode_new_head(BroadcastSource source, Cursor* cursor, Py_ssize_t s
         if type(head.key) is not str:
             raise TypeError(f"the topic of an addressed broadcast is {type(head.key).__name__}")
         head.address = fields[3]
+    head.is_protected = len(<tuple>fields) > 4 and fields[4] is True
     if slot >= 0 and type(head.key) is str:
         head.content = head_at[:cursor.at - head_at]
         source.heads[slot] = head

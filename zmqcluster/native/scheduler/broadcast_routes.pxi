@@ -23,6 +23,7 @@ cdef class Route:
     cdef bint is_cached                 # the cache of its scope has it, so whoever holds it need not look it up
     cdef bytes head                     # of its broadcasts that skip nobody; None until the first one
     cdef dict addressed_heads           # by address, those of its addressed broadcasts; None until the first one
+    cdef dict protected_heads           # the same for protected messages, whose address may be None
     cdef tuple receivers                # None while they are stale
     cdef readonly tuple sinks           # stale with the receivers
     cdef readonly tuple latest_links    # stale with the links
@@ -214,7 +215,7 @@ cdef inline Route fresh_route(Routes routes, object key):
     if routes.addressing is not None and route.queues_version != routes.addressing.table.version:
         route.queues = routes.addressing.table.queues_of(routes.scope, topic_of(route)) or None
         route.queues_version = routes.addressing.table.version
-        route.addressed_heads = None
+        route.addressed_heads = route.protected_heads = None
     receivers_of(routes, route)
     return route
 

@@ -12,6 +12,7 @@
     interest.py                   tells the peers what this node wants, and follows what they want
     addressing.py                 broadcasts for one subscription: those of a queue, and retained values
     attendance.py                 asks the peers which programs and subscriptions they have
+    windows.py                    the room that subscriptions have for a waiting publisher; credit.py frees it
     base64_senders.py             the peers whose texts for bytes are Base64
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   the graceful shutdown: waits for receivers, says goodbye, and reports losses

@@ -24,16 +24,22 @@ from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.network.discovery.local_nodes import announce_subscription
 from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.runtime.broadcasts.credit import Credits
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
     LEAVING,
     LEFT,
+    Credit,
+    CreditWanted,
     Filter,
     Handled,
+    Notice,
     QueueMember,
     RetainedWanted,
     Retaining,
+    WindowState,
+    WindowsWanted,
 )
 from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
@@ -43,6 +49,7 @@ from zmqcluster.support.node_local import NodeKey
 
 if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries
+    from zmqcluster.runtime.broadcasts.windows import Windows
 
 __all__ = ["ADDRESSING", "AddressedScope", "Addressing", "addressing_of"]
 
@@ -91,6 +98,8 @@ class Addressing(BaseAddressing):
         self.addressees: dict[str, AddressedScope] = {}  # by scope
         self.subscription_numbers = count(1)
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
+        self.windows: Windows | None = None  # until this node publishes with ``wait=True``
+        self.credits = Credits(self._tell_publisher)
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
@@ -162,12 +171,22 @@ class Addressing(BaseAddressing):
         elif publisher in self.links:
             self.links[publisher].notify(Handled(subscription, handled_count))
 
+    def _tell_publisher(self, publisher: str, notice: WindowState | Credit) -> None:
+        if publisher in self.links:
+            self.links[publisher].notify(notice)
+        elif publisher == self._scheduler.node and self.windows is not None:
+            self.windows.on_notice(publisher, notice)
+
     # --- what its peers tell it
 
-    def on_notice(self, link: Link, notice: QueueMember | Handled | Retaining | RetainedWanted) -> None:
+    def on_notice(self, link: Link, notice: Notice) -> None:
         match notice:
             case Handled(subscription, handled_count):
                 self.table.on_handled(link.node, subscription, handled_count)
+            case WindowState() | Credit() if self.windows is not None:
+                self.windows.on_notice(link.node, notice)
+            case WindowsWanted() | CreditWanted():
+                self.credits.on_notice(link.node, notice)
             case QueueMember():
                 self._on_member(link, notice)
             case Retaining(scope):
@@ -182,13 +201,15 @@ class Addressing(BaseAddressing):
         since_s = inf if notice.age_ms is None else link.up_s - notice.age_ms / 1000
         self._update_member(link.node, notice, since_s)
         if has_lost_work:  # it could not hand that over, or this node was blocked and has assigned it too late
-            self._report_lost_work(link.node, notice)
+            self.report_lost_work(link.node, notice)
         if notice.state == JOINED and since_s < inf:
             self._catch_up(self.table.member(link.node, notice.subscription), since_s)
 
     def _update_member(self, node: str, notice: QueueMember, since_s: float) -> None:
         if notice.state == LEAVING:
             self.assign_first_broadcasts()  # while it can still hand them over
+        if self.windows is not None:
+            self.windows.on_member_changing(node, notice)
         was_covered = self.table.is_covered(notice)
         self.table.on_notice(node, notice, since_s)
         if notice.state == JOINED and not was_covered:
@@ -224,18 +245,21 @@ class Addressing(BaseAddressing):
     def on_down(self, node: str, reason: str, *, is_leaving: bool) -> None:
         """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
         members = self.table.remove_node(node)
+        self.credits.on_down(node)
+        if self.windows is not None:
+            self.windows.on_down(node)
         for member in members:
             if member.notice.state == JOINED:
                 self._losses.on_member_gone(member.notice, self._now_s())
             is_owed_work = member.has_unfinished_work or self.has_unassigned
             if is_owed_work and not is_leaving:  # the other members may not have lost that node
-                self._report_lost_work(node, member.notice)
+                self.report_lost_work(node, member.notice)
         cause = "unreachable" if reason in SILENT_REASONS else "lost"  # whether it has died is not known yet
         for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in members}):
             if scope in self.addressees:
                 self.addressees[scope].on_member_lost(queue, cause)
 
-    def _report_lost_work(self, node: str, member: QueueMember) -> None:
+    def report_lost_work(self, node: str, member: QueueMember) -> None:
         if not self.tell_queue_of_gap(member.scope, member.queue):
             log.warning("messages of the queue %r may be lost with %s, and no member is left", member.queue, node)
 
@@ -270,11 +294,13 @@ class Addressing(BaseAddressing):
         if not members:
             self._losses.on_unreported_gap(scope, queue, self._now_s())
             return False
-        self.check_room(members)
+        if not message.is_protected:
+            self.check_room(members)
         if self._publishing is not None:
             self._publishing.use_scope(scope)
             self._publishing.handed_over_s[scope] = self._now_s()
-        self.assign(scope, members, Delivery(message.topic, message.payload), running_sender())
+        passed_on = Delivery(message.topic, message.payload, is_protected=message.is_protected)
+        self.assign(scope, members, passed_on, running_sender())
         return True
 
     def tell_queue_of_gap(self, scope: str, queue: str, *, is_publisher: bool = True) -> bool:

@@ -321,6 +321,8 @@ class BroadcastDriver:
                 self.addressing.start_inquiries().on_notice(link, notice)
             case _:
                 self.addressing.on_notice(link, notice)
+        if self.addressing.windows is not None and isinstance(notice, ATTENDANCE_NOTICES):
+            self.addressing.windows.on_change()
         inquiries = self.addressing.inquiries
         if inquiries is not None and (isinstance(notice, ATTENDANCE_NOTICES) or link.marks.is_overdue != was_overdue):
             inquiries.on_peer_changed(link)

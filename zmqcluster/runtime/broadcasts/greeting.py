@@ -40,7 +40,7 @@ def release_if_heard(link: Link) -> None:
 def _notice_if_unwanted(interest: PeerInterest, head: object) -> bytes | None:
     """The notice is counted as the broadcast was, and is a gap for a subscriber that has begun meanwhile."""
     match head:
-        case (str(scope), str(key), _):  # an addressed broadcast has a fourth field
+        case (str(scope), str(key), _) | (str(scope), str(key), _, None, _):  # an address would be the fourth field
             topic = str.__str__(key)
             if not interest.wants(scope, topic) and not interest.wants_latest(scope, topic):
                 return encode(Dropped(scope, key, 1))  # the member of an enum has subscribers of its own

@@ -12,10 +12,11 @@ from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.support.frozen import frozen
 
 __all__ = [
-    "ALL_TOPICS", "ATTENDEES_MAX", "EVERYTHING", "FIRST_USE", "JOINED", "LEAVING", "LEFT", "LISTED", "NOTHING",
-    "Attendance", "ClientEnded", "Confirmed", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled",
-    "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
-    "Retaining", "Total", "is_well_formed",
+    "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "JOINED", "JOINING", "LEAVING", "LEFT",
+    "LISTED", "NOTHING", "OPEN", "Attendance", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "Departed",
+    "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry", "Interest", "Listening", "Mark", "MarkReached",
+    "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Total", "WindowState", "WindowsWanted",
+    "is_well_formed",
 ]
 
 
@@ -38,6 +39,11 @@ ALL_TOPICS = Filter(">", is_pattern=True)
 JOINED = "joined"
 LEAVING = "leaving"
 LEFT = "left"
+
+# The states of a window. While it is joining, its subscription would miss a message.
+JOINING = "joining"
+OPEN = "open"
+CLOSED = "closed"
 
 # The extents of an interest: see own_interest.py.
 NOTHING = "nothing"
@@ -226,9 +232,52 @@ class Attendance:
     programs: tuple[tuple[str, int], ...]
 
 
+@message(tag="broadcast.windows_wanted")
+@frozen
+class WindowsWanted:
+    """Asks for a WindowState of each subscription in ``scope`` that makes publishers wait: now, and at each change."""
+
+    scope: str
+
+
+@message(tag="broadcast.window")
+@frozen
+class WindowState:
+    """A subscription holds at most ``count_max`` protected messages of the receiver. ``filters`` add to earlier ones."""
+
+    scope: str
+    subscription: int
+    filters: tuple[PlainFilter, ...]
+    count_max: int
+    state: str
+
+
+@message(tag="broadcast.credit_wanted")
+@frozen
+class CreditWanted:
+    """The sender waits for room. This notice follows all that it has sent to the subscription in this session."""
+
+    scope: str
+    subscription: int
+    sent_count: int
+    sent_bytes: int
+
+
+@message(tag="broadcast.credit")
+@frozen
+class Credit:
+    """A subscription has freed so much of what it was sent in this session. Older messages make that negative."""
+
+    scope: str
+    subscription: int
+    freed_count: int
+    freed_bytes: int
+
+
 Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
+    | WindowsWanted | WindowState | CreditWanted | Credit
 )
 
 
@@ -257,6 +306,14 @@ def is_well_formed(notice: object) -> bool:
             return True
         case Attendance(str(), str() | None, tuple(programs)):
             return all(map(_is_attendee, programs))
+        case WindowsWanted(str()):
+            return True
+        case WindowState(str(), int(), tuple(filters), count_max, str(state)):
+            return state in (JOINING, OPEN, CLOSED) and _is_count(count_max) and all(map(_is_filter, filters))
+        case CreditWanted(str(), int(), count, size_bytes):
+            return _is_count(count) and _is_count(size_bytes)
+        case Credit(str(), int(), int(count), int(size_bytes)):
+            return _is_count(abs(count)) and _is_count(abs(size_bytes))
     return False
 
 

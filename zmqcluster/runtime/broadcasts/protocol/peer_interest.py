@@ -107,6 +107,10 @@ class PeerInterest:
         wanted = self._scopes.get(scope)
         return 0 if wanted is None else wanted.complete.count(topic) + wanted.latest.count(topic)
 
+    def has_listed(self, scope: str, topic: str) -> bool:
+        """Return whether the peer has listed a filter for all broadcasts to ``topic``."""
+        return scope in self._scopes and self._scopes[scope].complete.matches(topic)
+
     def wants(self, scope: str, topic: str) -> bool:
         return self.wanted_since_s(scope, topic) < inf
 

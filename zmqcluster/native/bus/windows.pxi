@@ -1,0 +1,297 @@
+# Flow control for ``publish(wait=True)``: the publisher's side. runtime/broadcasts/windows.py decides who has a window.
+#
+#    any thread     publish ──> Gate of the topic ──books a place in each Window──> Booking ──> outbox
+#    node's loop    outbox ──> route_booking ──> links and sinks, which never drop the message for lack of room
+#
+# A *window* is the room that one subscription has for this node's *protected* messages. The subscription frees that
+# room with credit: see backlog.pxi. A caller that cannot book a place waits in bus/waiting_publisher.py, outside the
+# outbox, so it delays nobody else.
+#
+# Invariant: a booking is made and put into the outbox under one lock. So when the loop has called ``invalidate`` and
+# flushed the outboxes, no booking of an older gate is left.
+
+cdef enum:
+    WINDOW_BYTES = 8 * 1024 * 1024      # the last message may exceed it
+
+CREDIT_WINDOW_BYTES = WINDOW_BYTES
+
+
+cdef class BaseWindow:
+    """All counts are totals since the window was opened. The lock of its table guards those that callers read."""
+    cdef public BaseMember member       # None for an ordinary subscription
+    cdef public str queue
+    cdef int64_t count_max
+    cdef int64_t booked_count, booked_bytes
+    cdef readonly int64_t sent_count, sent_bytes
+    cdef readonly int64_t freed_count, freed_bytes
+    cdef int64_t last_turn
+
+    def __init__(self, int64_t count_max):
+        self.count_max = count_max
+
+    @property
+    def has_room(self):
+        return has_room(self)
+
+
+cdef class BaseWindows:
+    """The base of the table of a node's windows. A subclass defines ``on_stale_booking``."""
+    cdef ReentrantLock lock
+    cdef readonly int64_t version       # a gate of another version is stale
+    cdef int64_t turn
+
+    def __cinit__(self, *_):
+        self.lock = ReentrantLock()
+
+    def invalidate(self):
+        with self.lock:
+            self.version += 1
+
+    def set_freed(self, BaseWindow window not None, int64_t freed_count, int64_t freed_bytes):
+        with self.lock:
+            window.freed_count = freed_count
+            window.freed_bytes = freed_bytes
+
+
+@cython.final
+cdef class Gate:
+    """The windows that a message to one topic needs: all of ``windows``, and one of each tuple in ``groups``."""
+    cdef BaseWindows table
+    cdef readonly int64_t version
+    cdef readonly tuple windows
+    cdef readonly tuple groups
+    cdef frozenset links                # to the nodes of ``windows``
+
+    def __init__(self, BaseWindows table not None, windows, groups, links):
+        self.table = table
+        self.version = table.version
+        self.windows = tuple([<BaseWindow?>window for window in windows])
+        self.groups = tuple([tuple([<BaseWindow?>window for window in group]) for group in groups])
+        self.links = frozenset(links)
+
+    def book(self, Delivery message not None):
+        """Return a Booking, which the caller must route or cancel, or None if there is no room."""
+        cdef Booking booking = new_booking(self, message)
+        with self.table.lock:
+            return booking if book(booking) else None
+
+
+@cython.final
+cdef class Booking(Step):
+    """A message that has a place in the windows of its gate."""
+    cdef Gate gate
+    cdef list chosen                    # a window of each group; None without groups
+    cdef bint is_settled                # it was routed or cancelled
+
+    def cancel(self):
+        cancel_booking(self)
+
+
+cdef inline Booking new_booking(Gate gate, Delivery message):
+    cdef Booking booking = Booking.__new__(Booking)
+    booking.gate = gate
+    booking.message = message
+    if gate.groups:
+        booking.chosen = list(gate.groups)      # ``book`` allocates nothing under the lock
+    return booking
+
+
+cdef inline bint has_room(BaseWindow window) noexcept:
+    return (window.booked_count - window.freed_count < window.count_max
+            and window.booked_bytes - window.freed_bytes < WINDOW_BYTES)
+
+
+cdef bint book(Booking booking) except -1:
+    """Take a place in all windows or in none. The caller holds the lock."""
+    cdef Gate gate = booking.gate
+    cdef Py_ssize_t index
+    if gate.version != gate.table.version:
+        return False
+    for window in gate.windows:
+        if not has_room(<BaseWindow>window):
+            return False
+    for index in range(len(gate.groups)):
+        window = least_busy_window(<tuple>gate.groups[index])
+        if window is None:
+            return False
+        booking.chosen[index] = window
+    return add_to_booked(booking, 1) == 0
+
+
+cdef BaseWindow least_busy_window(tuple group):
+    """Of the windows that have room, return the one with the least outstanding work. Equal ones take turns."""
+    cdef BaseWindow best = None, window
+    cdef int64_t count, best_count = 0
+    for each in group:
+        window = <BaseWindow>each
+        if has_room(window):
+            count = window.member.outstanding_count + window.booked_count - window.sent_count
+            if best is None or count < best_count or (count == best_count and window.last_turn < best.last_turn):
+                best = window
+                best_count = count
+    return best
+
+
+cdef int add_to_booked(Booking booking, int64_t count) except -1:
+    cdef int64_t size_bytes = count * <int64_t>backlog_bytes_of(booking.message)
+    for window in booking.gate.windows:
+        (<BaseWindow>window).booked_count += count
+        (<BaseWindow>window).booked_bytes += size_bytes
+    if booking.chosen is not None:
+        booking.gate.table.turn += 1
+        for window in booking.chosen:
+            (<BaseWindow>window).booked_count += count
+            (<BaseWindow>window).booked_bytes += size_bytes
+            (<BaseWindow>window).last_turn = booking.gate.table.turn
+    return 0
+
+
+cdef int cancel_booking(Booking booking) except -1:
+    """Give its places back, unless it was routed."""
+    if booking.is_settled:
+        return 0
+    booking.is_settled = True
+    with booking.gate.table.lock:
+        return add_to_booked(booking, -1)
+
+
+# --- callers
+
+cdef bint offer_booked(BaseOutbox outbox, Delivery message) except -1:
+    """Return whether the outbox has taken a message for which all subscriptions have room."""
+    cdef Gate gate = <Gate>outbox.gates.get(message.topic)
+    if gate is None or exceeds(outbox, message, outbox.count_max, outbox.bytes_max):
+        return False
+    cdef Booking booking = new_booking(gate, message)
+    cdef Pushed pushed = REFUSED_BY_OUTBOX
+    gate.table.lock.acquire()
+    try:
+        if book(booking):
+            pushed = push_item(outbox, booking)
+            if pushed == REFUSED_BY_OUTBOX:
+                add_to_booked(booking, -1)
+    finally:
+        gate.table.lock.release()
+    if pushed == NEEDS_WAKE:
+        schedule_run(outbox)
+    return pushed != REFUSED_BY_OUTBOX
+
+
+cdef bint route_booked_at_once(BaseOutbox outbox, Delivery message, double now_s) except -1:
+    """``offer_booked`` in the thread of the running loop, where the message skips the outbox."""
+    cdef Gate gate = <Gate>outbox.gates.get(message.topic)
+    if gate is None or outbox.is_in_context or not is_clear_for_task(outbox):
+        return False
+    cdef Booking booking = new_booking(gate, message)
+    gate.table.lock.acquire()
+    try:
+        if not book(booking):
+            return False
+    finally:
+        gate.table.lock.release()
+    PyContext_Enter(outbox.context)
+    outbox.is_in_context = True
+    try:
+        route_booking(outbox.routes, booking, now_s)
+    finally:
+        outbox.is_in_context = False
+        PyContext_Exit(outbox.context)
+    return True
+
+
+# --- on the loop
+
+cdef int route_booking(Routes routes, Booking booking, double now_s) except -1:
+    """``publish_on_route`` for a booked message. It never raises LinkBusy: the windows bound what waits in a link.
+
+    Raises FrameTooLarge, and then nobody gets the message.
+    """
+    cdef Delivery message = booking.message
+    cdef Publisher publisher = routes.scheduler.publisher
+    if routes.addressing.has_unassigned:        # earlier messages must not follow this one
+        routes.addressing.assign_first_broadcasts()
+    cdef Route route = fresh_route(routes, message.topic)
+    cdef size_t envelope_bytes = PyBytes_GET_SIZE(head_of(routes.scope, route)) + message.size_bytes + OVERHEAD_BYTES
+    if envelope_bytes > MESSAGE_BYTES_MAX:
+        cancel_booking(booking)
+        raise FrameTooLarge(envelope_bytes, MESSAGE_BYTES_MAX)
+    message.publisher = routes.scheduler.node
+    message.is_retained = False
+    message.is_protected = booking.is_settled = True
+    count_as_sent(booking)
+    if publisher is not None:
+        publisher.published_s = now_s
+        send_booked(publisher, routes, route, booking)
+        note_published(publisher, routes, route, message.size_bytes, len(route.receivers) > 0)
+    else:
+        stamp_message(routes.histories, message, now_s)
+        record_message(routes.histories, routes.history, message, 0)
+    if route.latest_links:
+        send_to_latest_links(routes, route, message)
+    if route.queues:
+        assign_booked(routes, route, booking)
+    if route.sinks:
+        deliver_to_sinks(route, message)
+    if route.receivers:
+        deliver_to_mailboxes(routes, route, message)
+    if booking.gate.version != booking.gate.table.version:
+        booking.gate.table.on_stale_booking(message, booking.gate, booking.chosen or [], route.queues)
+    return 0
+
+
+cdef inline int count_as_sent(Booking booking) except -1:
+    cdef int64_t size_bytes = backlog_bytes_of(booking.message)
+    for window in booking.gate.windows:
+        (<BaseWindow>window).sent_count += 1
+        (<BaseWindow>window).sent_bytes += size_bytes
+    if booking.chosen is not None:
+        for window in booking.chosen:
+            (<BaseWindow>window).sent_count += 1
+            (<BaseWindow>window).sent_bytes += size_bytes
+    return 0
+
+
+cdef int send_booked(Publisher publisher, Routes routes, Route route, Booking booking) except -1:
+    """``send_numbered``. A node without a window makes nobody wait, so its link drops the message if it is full."""
+    cdef Delivery message = booking.message
+    cdef bytes head = head_of(routes.scope, route)
+    cdef BroadcastLink link
+    stamp_message(publisher.histories, message, publisher.published_s)
+    for each in route.links:
+        link = <BroadcastLink>each
+        link.totals.add_one(routes.scope)
+        own_head = protected_head(routes.scope, route, None) if link.gives_credit else head
+        if link in booking.gate.links:
+            send_protected(link, own_head, message, running_id())
+        elif not send_unless_full(link, routes.scope, route.key, own_head, message, running_id()):
+            publisher.scheduler.call_hook("on_overload", ("broadcast_dropped", link.connection.node, 1))
+    return record_message(publisher.histories, routes.history, message, PyBytes_GET_SIZE(head))
+
+
+cdef int assign_booked(Routes routes, Route route, Booking booking) except -1:
+    """Give the message to the chosen member of each queue group, or to another one if that member has left."""
+    cdef BaseWindow window
+    cdef bint is_current = booking.gate.version == booking.gate.table.version
+    note_assigned(routes, route.queues)
+    for queue, members in route.queues.items():
+        window = chosen_in(booking, <str>queue)
+        if window is None or not (is_current or window.member in members) or not is_reachable(routes, window.member):
+            assign_to_member(routes.addressing, routes.scope, route, <list>members, booking.message, running_id(),
+                             window is not None)
+        else:
+            window.member.outstanding_count += 1
+            send_to_member(routes.addressing, routes.scope, route, window.member, booking.message, running_id(), True)
+    return 0
+
+
+cdef inline BaseWindow chosen_in(Booking booking, str queue):
+    if booking.chosen is not None:
+        for window in booking.chosen:
+            if (<BaseWindow>window).queue == queue:
+                return <BaseWindow>window
+    return None
+
+
+cdef inline bint is_reachable(Routes routes, BaseMember member) except -1:
+    """An earlier send may have ended the session."""
+    return member.node in routes.addressing.links or member.node == routes.scheduler.node

@@ -1,0 +1,162 @@
+"""``Credits``: tells the waiting publishers of this node's subscriptions, and of the room that their readers free.
+
+windows.py is the publisher's side, and has the protocol. The core counts the messages: see native/bus/backlog.pxi.
+Only a node that has asked is told anything, so a program without waiting publishers sends none of these notices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container
+from typing import Protocol
+
+from zmqcluster.core import CREDIT_WINDOW_BYTES, Account, BaseBacklog
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    CLOSED,
+    JOINING,
+    Credit,
+    CreditWanted,
+    Filter,
+    WindowState,
+    WindowsWanted,
+)
+from zmqcluster.support.shown_text import encodable
+
+__all__ = ["Credits"]
+
+COUNT_SHARE = 4  # credit is due when a quarter of ``backlog_max`` is free
+DUE_BYTES = CREDIT_WINDOW_BYTES // 8
+NOTICE_FILTERS_MAX = 50  # a notice must be short, or later envelopes would pass it
+FILTER_LENGTH_MAX = 512  # a longer filter matches no topic
+
+
+class Creditor(Protocol):
+    """A subscription that makes publishers wait: see bus/subscriptions/receiver.py."""
+
+    scope: str
+    number: int
+    filters: tuple[Filter, ...]
+    is_member: bool
+
+    @property
+    def counted_backlog(self) -> BaseBacklog: ...
+
+    @property
+    def holds(self) -> Container[str]: ...
+
+    def window_state_for(self, node: str) -> str: ...
+
+
+class Credits:
+    """The subscriptions of one node that give credit. ``send`` takes a node, which may be this one, and a notice."""
+
+    def __init__(self, send: Callable[[str, WindowState | Credit], None]) -> None:
+        self._send = send
+        self._creditors: dict[str, dict[int, Creditor]] = {}  # by scope and number
+        self._publishers: dict[str, dict[str, None]] = {}  # by scope, the nodes that have asked in their session
+
+    def publishers_in(self, scope: str) -> list[str]:
+        return list(self._publishers.get(scope, ()))
+
+    # --- subscriptions
+
+    def add(self, creditor: Creditor) -> None:
+        self._creditors.setdefault(creditor.scope, {})[creditor.number] = creditor
+        for node in self.publishers_in(creditor.scope):
+            self._introduce(node, creditor)
+
+    def on_state_changed(self, creditor: Creditor) -> None:
+        for node in self.publishers_in(creditor.scope):
+            self._send(node, _state_of(creditor, (), creditor.window_state_for(node)))
+
+    def remove(self, creditor: Creditor) -> None:
+        del self._creditors[creditor.scope][creditor.number]
+        if not self._creditors[creditor.scope]:
+            del self._creditors[creditor.scope]
+        for node in self.publishers_in(creditor.scope):
+            self._send(node, _state_of(creditor, (), CLOSED))
+
+    def send_due(self, creditor: Creditor) -> None:
+        """A reader has freed room."""
+        backlog = creditor.counted_backlog
+        with backlog.lock:
+            backlog.is_credit_due = False
+            due = [node for node, account in backlog.accounts.items() if account.is_due]
+        for node in due:
+            self._send_credit(node, creditor)
+
+    # --- publishers
+
+    def on_notice(self, node: str, notice: WindowsWanted | CreditWanted) -> None:
+        creditors = self._creditors.get(notice.scope, {})
+        if isinstance(notice, WindowsWanted):
+            self._publishers.setdefault(notice.scope, {})[node] = None
+            for creditor in list(creditors.values()):
+                self._introduce(node, creditor)
+        elif notice.subscription in creditors:
+            self._answer(node, creditors[notice.subscription], notice)
+
+    def on_down(self, node: str) -> None:
+        """The account of a node stays while the backlog holds messages of it, which count in its next session too."""
+        for scope, publishers in list(self._publishers.items()):
+            publishers.pop(node, None)
+            if not publishers:
+                del self._publishers[scope]
+        for scope, creditors in self._creditors.items():
+            publishers = self._publishers.get(scope, {})
+            for creditor in creditors.values():
+                backlog = creditor.counted_backlog
+                with backlog.lock:
+                    for each, account in list(backlog.accounts.items()):
+                        if account.held_count == 0 and each not in publishers:
+                            del backlog.accounts[each]
+
+    def _introduce(self, node: str, creditor: Creditor) -> None:
+        """The publisher finds the topics of a queue group's member in its table of members."""
+        state = creditor.window_state_for(node)
+        if state == CLOSED:
+            return
+        filters = () if creditor.is_member else tuple(filter(_may_match, creditor.filters))
+        while len(filters) > NOTICE_FILTERS_MAX:
+            self._send(node, _state_of(creditor, filters[:NOTICE_FILTERS_MAX], JOINING))
+            filters = filters[NOTICE_FILTERS_MAX:]
+        self._send(node, _state_of(creditor, filters, state))
+        backlog = creditor.counted_backlog
+        with backlog.lock:
+            account = backlog.accounts.setdefault(node, Account())
+            account.set_sent(0, 0)
+        self._send_credit(node, creditor)
+
+    def _answer(self, node: str, creditor: Creditor, wanted: CreditWanted) -> None:
+        """All that the publisher has sent has arrived. Whatever the backlog does not hold of that is free."""
+        backlog = creditor.counted_backlog
+        with backlog.lock:
+            account = backlog.accounts.setdefault(node, Account())
+            is_exact = node not in creditor.holds  # otherwise some messages wait for a replay, outside the backlog
+            if is_exact:
+                account.set_sent(wanted.sent_count, wanted.sent_bytes)
+            is_full = account.held_count >= backlog.count_max or account.held_bytes >= CREDIT_WINDOW_BYTES
+            if is_exact and is_full:
+                account.due_count = account.freed_count + 1
+                return
+        self._send_credit(node, creditor)
+
+    def _send_credit(self, node: str, creditor: Creditor) -> None:
+        backlog = creditor.counted_backlog
+        with backlog.lock:
+            account = backlog.accounts.get(node)
+            if account is None:  # an earlier notice has found the connection broken
+                return
+            account.due_count = account.freed_count + max(1, backlog.count_max // COUNT_SHARE)
+            account.due_bytes = account.freed_bytes + DUE_BYTES
+            credit = Credit(creditor.scope, creditor.number, account.freed_count, account.freed_bytes)
+        if node in self._publishers.get(creditor.scope, ()):
+            self._send(node, credit)
+
+
+def _state_of(creditor: Creditor, filters: tuple[Filter, ...], state: str) -> WindowState:
+    plain = tuple(each.plain for each in filters)
+    return WindowState(creditor.scope, creditor.number, plain, creditor.counted_backlog.count_max, state)
+
+
+def _may_match(wanted: Filter) -> bool:
+    return len(wanted.text) <= FILTER_LENGTH_MAX and encodable(wanted.text) == wanted.text

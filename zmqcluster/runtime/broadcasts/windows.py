@@ -1,0 +1,341 @@
+"""``Windows``: the subscriptions that a waiting publisher knows, and the room that each has for its messages.
+
+    publisher                                   subscriber
+    first needs a peer in a scope ──WindowsWanted──>
+                                  <──WindowState─── for each subscription, and after each change
+    sends protected messages      ─────────────────>
+                                  <──Credit──────── when the reader has freed a part of the window
+    has to wait                   ──CreditWanted───>  credit at once, or as soon as one message is freed
+
+credit.py is the subscriber's side, and native/bus/windows.pxi has what each message needs. The subscriptions of this
+node take part in the same way, without a link. A node imports this module at its first ``publish(wait=True)``.
+
+A peer of release 0.8 gives no credit. Its attendance says whether it subscribes. Its windows bound only what waits in
+the link, and a mark frees them.
+
+Invariant: credit is a total, and ``CreditWanted`` follows the messages that it counts. So a message that never reaches
+a backlog cannot occupy its window forever.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable, Collection, Iterable
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, NamedTuple
+from weakref import WeakKeyDictionary
+
+from zmqcluster.core import BaseOutbox, BaseWindow, BaseWindows, Delivery, Gate, Scheduler, running_sender
+from zmqcluster.network.node_identity import program_name
+from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX, Question
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    CLOSED,
+    LEFT,
+    OPEN,
+    Credit,
+    CreditWanted,
+    PlainFilter,
+    QueueMember,
+    WindowState,
+    WindowsWanted,
+)
+from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
+from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
+
+if TYPE_CHECKING:
+    from zmqcluster.runtime.broadcasts.addressing import Addressing
+
+__all__ = ["Obstacle", "Window", "Windows"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+ASK_S = 0.05  # between two questions to one subscription, so that credit still comes in bulk
+QUESTIONS_MAX = 256  # topics whose attendance is followed for peers of 0.8. For further ones, the interest decides
+WARNED_MAX = 1_000
+ORDINARY = 0  # in place of a subscription's number: all of a peer of 0.8 that are in no queue group
+
+NO_CREDIT = (
+    "%s runs a release of zmqcluster before 0.9, so publish(wait=True) cannot wait for its subscriptions. They drop "
+    "messages if they fall behind"
+)
+ENDED_BEFORE = "the subscriptions to %r have ended before a message with wait=True was sent to them"
+
+
+class Window(BaseWindow):
+    """The room of one subscription. Without ``gives_credit``, it is the room in the link to a peer of 0.8."""
+
+    def __init__(self, node: str, scope: str, subscription: int, count_max: int, *, gives_credit: bool = True) -> None:
+        super().__init__(count_max)
+        self.node = node
+        self.scope = scope
+        self.subscription = subscription
+        self.gives_credit = gives_credit
+        self.state = OPEN
+        self.filters: list[PlainFilter] = []
+        self.asked_count: int | None = None  # its ``sent_count`` at the question that has no answer yet
+        self.asked_s = -inf
+        self.has_reported_loss = False
+
+
+class Obstacle(NamedTuple):
+    """Why a topic has no gate. If it ``is_brief``, it usually lasts only for a round trip."""
+
+    awaited: str
+    is_brief: bool = False
+
+
+class NodeWindows:
+    """The windows of one node in one scope."""
+
+    def __init__(self, asked_s: float) -> None:
+        self.asked_s = asked_s
+        self.has_answered = False
+        self.by_number: dict[int, Window] = {}
+        self._by_filter: dict[tuple[str, bool], dict[Window, None]] = {}
+        self._patterns = PatternIndex()
+
+    def add_filters(self, window: Window, filters: Iterable[PlainFilter]) -> None:
+        for text, is_pattern, _ in filters:
+            window.filters.append((text, is_pattern, False))
+            self._by_filter.setdefault((text, is_pattern), {})[window] = None
+            if is_pattern:
+                self._patterns.add(text)
+
+    def remove(self, window: Window) -> None:
+        window.state = CLOSED
+        del self.by_number[window.subscription]
+        for text, is_pattern, _ in set(window.filters):
+            del self._by_filter[text, is_pattern][window]
+            if not self._by_filter[text, is_pattern]:
+                del self._by_filter[text, is_pattern]
+                if is_pattern:
+                    self._patterns.remove(text)
+
+    def matching(self, topic: str) -> list[Window]:
+        """Return the windows of the ordinary subscriptions to a topic."""
+        keys = [(topic, False), *((pattern, True) for pattern in self._patterns.matching(topic))]
+        return list({window: None for key in keys for window in self._by_filter.get(key, ())})
+
+
+class Windows(BaseWindows):
+    """The windows of all subscriptions that this node has asked for. ``on_room`` is called when a wait may be over.
+
+    Attributes:
+        outboxes: those that may hold bookings.
+    """
+
+    def __init__(self, scheduler: Scheduler, addressing: Addressing, on_room: Callable[[], None]) -> None:
+        self.outboxes: WeakKeyDictionary[BaseOutbox, None] = WeakKeyDictionary()
+        self._node = scheduler.node
+        self._now_s = scheduler.loop.time
+        self._addressing = addressing
+        self._links = addressing.links
+        self._on_room = on_room
+        self._by_node: dict[str, dict[str, NodeWindows]] = {}  # and then by scope
+        self._questions: set[Question] = set()
+        self._warned: set[str] = set()
+
+    # --- gates
+
+    def gate_for(self, scope: str, topic: str, required_queues: Collection[str]) -> Gate | Obstacle:
+        """Return the windows that a message needs now. This asks the nodes whose windows are not known yet."""
+        queues = self._addressing.table.queues_of(scope, topic)
+        member_nodes = {member.node for members in queues.values() for member in members}
+        windows = self._own_windows(scope).matching(topic)
+        unanswered: list[Obstacle] = []
+        for link in list(self._links.values()):
+            if not link.is_hidden and (link.node in member_nodes or link.interest.wants(scope, topic)):
+                found = self._windows_on(link, scope, topic)
+                if isinstance(found, Obstacle):
+                    unanswered.append(found)
+                else:
+                    windows += found
+        if unanswered:
+            return unanswered[0]
+        for window in windows:
+            if window.state != OPEN or not self._reaches(window, topic):
+                return Obstacle(f"{program_name(window.node)} to finish subscribing", is_brief=True)
+        groups = {queue: self._group_of(members) for queue, members in queues.items()}
+        for queue in sorted({*required_queues, *groups}):
+            if not groups.get(queue) and (queue in required_queues or any(map(self._is_unanswered, queues[queue]))):
+                return Obstacle(f"a consumer of the queue group {queue!r}")
+        if not windows and not any(groups.values()):
+            return Obstacle("a first subscriber")
+        links = [self._links[window.node] for window in windows if window.node in self._links]
+        return Gate(self, windows, filter(None, groups.values()), links)
+
+    def _own_windows(self, scope: str) -> NodeWindows:
+        known = self._known(self._node, scope)
+        if known is None:
+            known = self._add_known(self._node, scope)
+            known.has_answered = True
+            self._addressing.credits.on_notice(self._node, WindowsWanted(scope))
+        return known
+
+    def _windows_on(self, link: Link, scope: str, topic: str) -> list[Window] | Obstacle:
+        """Return the ordinary subscriptions of a peer. A silent one is awaited for long only if it has listed one."""
+        known = self._known(link.node, scope)
+        if known is None:
+            known = self._add_known(link.node, scope)
+            if link.gives_credit:
+                link.notify(WindowsWanted(scope))
+                link.marks.send(partial(self._on_answered, known))
+            else:
+                known.has_answered = True
+        if link.gives_credit and known.has_answered:
+            return known.matching(topic)
+        if not link.gives_credit and (windows := self._ordinary_of_0_8(link, known, scope, topic)) is not None:
+            return windows
+        if link.interest.has_listed(scope, topic) or self._now_s() < known.asked_s + ANSWER_S_MAX:
+            return Obstacle(f"{program_name(link.node)} to answer", is_brief=True)
+        return []
+
+    def _ordinary_of_0_8(self, link: Link, known: NodeWindows, scope: str, topic: str) -> list[Window] | None:
+        """Return None until the peer has answered. Its interest begins before a subscription, and outlasts it."""
+        if not link.interest.wants(scope, topic):
+            return []
+        inquiries = self._addressing.start_inquiries()
+        question = Question(scope, topic)
+        if question not in self._questions and len(self._questions) < QUESTIONS_MAX:
+            inquiries.follow(question, self.on_change)
+            self._questions.add(question)
+        if question in self._questions:
+            count = inquiries.count_on(link, question)
+            if count is None:
+                return None
+            queues = self._addressing.table.queues_of(scope, topic).values()
+            has_subscription = count > sum(member.node == link.node for members in queues for member in members)
+        else:
+            has_subscription = link.interest.has_listed(scope, topic)
+        return [self._window_of_0_8(known, link.node, scope, ORDINARY)] if has_subscription else []
+
+    def _window_of_0_8(self, known: NodeWindows, node: str, scope: str, subscription: int) -> Window:
+        if subscription not in known.by_number:
+            known.by_number[subscription] = Window(node, scope, subscription, sys.maxsize, gives_credit=False)
+            program = program_name(node)
+            if program not in self._warned and len(self._warned) < WARNED_MAX:
+                self._warned.add(program)
+                log.warning(NO_CREDIT, program)
+        return known.by_number[subscription]
+
+    def _group_of(self, members: list[QueueTableMember]) -> list[Window]:
+        """Return the windows of a queue group. A tool has none."""
+        group = []
+        for member in members:
+            known = self._known(member.node, member.notice.scope)
+            link = self._links.get(member.node)
+            if known is not None and link is not None and not link.gives_credit:
+                self._window_of_0_8(known, member.node, member.notice.scope, member.address)
+            if known is not None and (window := known.by_number.get(member.address)) is not None:
+                window.member = member
+                window.queue = member.notice.queue
+                group.append(window)
+        return group
+
+    def _is_unanswered(self, member: QueueTableMember) -> bool:
+        known = self._known(member.node, member.notice.scope)
+        return known is not None and not known.has_answered
+
+    def _reaches(self, window: Window, topic: str) -> bool:
+        link = self._links.get(window.node)
+        return window.node == self._node or (link is not None and link.interest.wants(window.scope, topic))
+
+    def _known(self, node: str, scope: str) -> NodeWindows | None:
+        return self._by_node.get(node, {}).get(scope)
+
+    def _add_known(self, node: str, scope: str) -> NodeWindows:
+        known = self._by_node.setdefault(node, {})[scope] = NodeWindows(self._now_s())
+        return known
+
+    # --- credit
+
+    def ask_for_credit(self, window: Window, *, at_once: bool) -> None:
+        """A caller waits for this window."""
+        is_too_soon = window.gives_credit and not at_once and self._now_s() < window.asked_s + ASK_S
+        if window.asked_count == window.sent_count or is_too_soon:
+            return
+        window.asked_count = window.sent_count
+        window.asked_s = self._now_s()
+        wanted = CreditWanted(window.scope, window.subscription, window.sent_count, window.sent_bytes)
+        link = self._links.get(window.node)
+        if window.node == self._node:
+            self._addressing.credits.on_notice(self._node, wanted)
+        elif link is not None and window.gives_credit:
+            link.notify(wanted, BUS_SENDER)
+        elif link is not None:
+            link.marks.send(partial(self._free, window, wanted.sent_count, wanted.sent_bytes), after=BUS_SENDER)
+
+    def _free(self, window: Window, freed_count: int, freed_bytes: int) -> None:
+        window.asked_count = None
+        self.set_freed(window, freed_count, freed_bytes)
+        self._on_room()
+
+    # --- events
+
+    def on_notice(self, node: str, notice: WindowState | Credit) -> None:
+        known = self._known(node, notice.scope)
+        if known is None:
+            return
+        window = known.by_number.get(notice.subscription)
+        if isinstance(notice, Credit):
+            if window is not None:
+                self._free(window, notice.freed_count, notice.freed_bytes)
+            return
+        self.send_bookings()
+        if notice.state == CLOSED:
+            if window is not None and window.state != CLOSED:
+                known.remove(window)
+            return
+        if window is None:
+            window = Window(node, notice.scope, notice.subscription, notice.count_max)
+            known.by_number[notice.subscription] = window
+        window.state = notice.state
+        known.add_filters(window, notice.filters)
+
+    def _on_answered(self, known: NodeWindows) -> None:
+        known.has_answered = True
+        self.on_change()
+
+    def on_change(self) -> None:
+        """The subscriptions to some topic may have changed."""
+        self.invalidate()
+        self._on_room()
+
+    def send_bookings(self) -> None:
+        """A subscription is about to begin or end. First route the messages that were booked before that."""
+        self.on_change()
+        if running_sender() == BUS_SENDER:  # the messages of a process would take their own queue in a link
+            for outbox in list(self.outboxes):
+                outbox.flush()
+
+    def on_member_changing(self, node: str, member: QueueMember) -> None:
+        """The table of members is about to get this notice."""
+        known = self._known(node, member.scope)
+        if member.state != LEFT:
+            self.send_bookings()
+        elif known is not None and member.subscription in known.by_number:  # a peer of 0.8 sends no WindowState
+            known.remove(known.by_number[member.subscription])
+            self.on_change()
+
+    def on_down(self, node: str) -> None:
+        for known in self._by_node.pop(node, {}).values():
+            for window in known.by_number.values():
+                window.state = CLOSED
+        self.on_change()
+
+    def on_stale_booking(
+        self, message: Delivery, gate: Gate, chosen: list[Window], queues: Collection[str] | None
+    ) -> None:
+        """The core has routed a message whose subscriptions changed while it was in the outbox."""
+        for window in chosen:
+            if window.queue not in (queues or ()) and not window.has_reported_loss:
+                window.has_reported_loss = True
+                self._addressing.report_lost_work(window.node, window.member.notice)
+        is_lost = not chosen and all(window.state == CLOSED for window in gate.windows)
+        if is_lost and not gate.windows[0].has_reported_loss:
+            gate.windows[0].has_reported_loss = True
+            log.warning(ENDED_BEFORE, message.topic)
