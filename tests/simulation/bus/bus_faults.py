@@ -10,7 +10,7 @@ also shared by a queue, which has lasting members on two nodes, and changing one
 
 The subscriptions of the Buses have the checks of tests/support/bus/delivery_checks.py, and the listeners of the PubSubs
 those of broadcast_faults.py. No request may run twice. bus_features.py adds several topics, headers, handlers, streams,
-cancelled requests and watchers to this load.
+cancelled requests, watchers and waiting publishers to this load.
 
 With each third seed the programs are *quiet*: most of them are Buses of one host, and all rest for minutes before each
 fault, so that they no longer watch each other. In a rest no session may end, and no warning be logged. Their nodes

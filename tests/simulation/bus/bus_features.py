@@ -5,6 +5,7 @@
     handlers   ``bus.on`` in place of a loop, with a function that is slow and raises, and a backlog at its stop
     services   streams, and requests that are given up: see tests/support/bus/service_load.py
     presence   ``watch_programs`` and ``subscribers``: see tests/support/bus/presence_load.py
+    waiting    ``publish(wait=True)``: see bus_waiting.py
 
 They have a random generator of their own, so they take no draw from the faults. Without any, a run is unchanged.
 """
@@ -20,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import zmqcluster as zc
 from tests.simulation.bus.broadcast_faults import PATTERN, TOPICS
+from tests.simulation.bus.bus_waiting import Waiting
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Life, Subscription
 from tests.support.bus.presence_checks import check_presence
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Features", "draw_features"]
 
-FEATURES = ("topics", "headers", "handlers", "services", "presence")
+FEATURES = ("topics", "headers", "handlers", "services", "presence", "waiting")
 CALLERS_COUNT = 2  # of each program
 HELD_S = 1.5  # longer than a message takes to arrive
 
@@ -46,6 +48,7 @@ class Features:
         self.campaign = campaign
         self.names = names
         self.chance = random.Random(f"features {seed}")
+        self.waiting = Waiting(campaign, seed)
 
     def draw_topics(self, first: str) -> list[str]:
         further_count = self.chance.choice((0, 1, 1, 2)) if "topics" in self.names else 0
@@ -74,12 +77,16 @@ class Features:
             observer = Observer(TOPICS, self.chance, note, self.campaign.now_s)
             spawn(self.keep_watching, observer, self.chance.choice(((inf,), (0.01, 4, 15))))
             spawn(self.keep_counting, observer)
+        if "waiting" in self.names:
+            zc.spawn(self.campaign.until_closed, partial(self.waiting.run, life, has_worker=serves))
 
     def check(self, checks: Checks) -> None:
         if "services" in self.names:
             check_services(checks)
         if "presence" in self.names:
             check_presence(checks)
+        if "waiting" in self.names:
+            self.waiting.check()
 
     async def last_for(self, duration_s: float) -> None:
         """What exists at the end of the changes stays."""

@@ -1,0 +1,457 @@
+"""``publish(wait=True)`` between simulated nodes: when it waits, and what the subscriptions then get."""
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.bus_world import SCOPE, BusWorld, pair, world  # noqa: F401
+from tests.support.bus.quiet_simulation import QuietSimulation
+from zmqcluster.bus.subscriptions import receiver
+from zmqcluster.runtime.broadcasts import link
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
+
+MIB = 2**20
+LAYOUTS = {
+    "one_host": {"nodes": "abc", "hosts": [["a", "b", "c"]]},
+    "three_hosts": {"nodes": "abc"},
+    "relay": {"nodes": "c", "clients": ["a", "b"]},
+}
+
+in_each_layout = pytest.mark.parametrize("trio", LAYOUTS, indirect=True)
+here_and_there = pytest.mark.parametrize("name", ["a", "b"], ids=["same_node", "other_node"])
+
+
+@contextmanager
+def world_of(nodes, **options):
+    with QuietSimulation(1, list(nodes), of_buses="abc", timing=zc.Timing.lan(), **options) as cluster:
+        world = BusWorld(cluster)  # noqa: F811
+        for name in "cba":
+            world.start(name)
+        world.meet()
+        yield world
+
+
+@pytest.fixture
+def trio(request):
+    with world_of(**LAYOUTS[getattr(request, "param", "three_hosts")]) as world:  # noqa: F811
+        yield world
+
+
+class Producer:
+    """A task that publishes ``values`` with ``wait=True``."""
+
+    def __init__(self, world, values, *, name="a", topic="t", **options):  # noqa: F811
+        self.world = world
+        self.sent = []
+        running = self._run(name, topic, values, options)
+        self.task = world.cluster.at(name, lambda: world.cluster.loop.create_task(running))
+
+    async def _run(self, name, topic, values, options):
+        for value in values:
+            await self.world.buses[name].publish(topic, value, wait=True, **options)
+            self.sent.append(value)
+
+    def count_after(self, duration_ms=500):
+        self.world.cluster.run_ms(duration_ms)
+        if self.task.done():
+            self.task.result()
+        return len(self.sent)
+
+
+def take(reader, count=1):
+    return [reader.world.run(reader.name, reader.subscription.get, 1).value for _ in range(count)]
+
+
+def leave(reader):
+    reader.world.run(reader.name, reader.subscription.__aexit__)
+
+
+def handle(world, name, got, *, work_s=0.0, topic="t", **options):  # noqa: F811
+    async def on_message(message):
+        await asyncio.sleep(work_s)
+        got.append(message.value)
+
+    return world.run(name, world.buses[name].on, topic, on_message, on_lagged=got.append, **options)
+
+
+# --- whom it waits for
+
+
+@in_each_layout
+@here_and_there
+@pytest.mark.parametrize("queue", [None, "workers"])
+def test_it_waits_for_a_subscription_and_then_for_room(trio, name, queue):
+    producer = Producer(trio, range(50))
+    assert producer.count_after() == 0
+    reader = trio.subscribe(name=name, queue=queue, backlog_max=3)
+    assert producer.count_after() == 3
+    assert reader.read() == list(range(50))
+
+
+@here_and_there
+def test_each_message_that_is_read_makes_room(trio, name):
+    reader = trio.subscribe(name=name, backlog_max=100)
+    producer = Producer(trio, range(200))
+    assert producer.count_after(5_000) == 100
+    for count in (101, 102):
+        take(reader)
+        assert producer.count_after(200) == count
+
+
+def test_a_message_counts_for_its_consumer_until_it_is_acknowledged(trio):
+    reader = trio.subscribe(queue="workers", backlog_max=1)
+    producer = Producer(trio, range(3))
+    assert take(reader) == [0]
+    assert producer.count_after() == 1
+    assert take(reader) == [1]
+    assert producer.count_after() == 2
+
+
+def test_the_slowest_ordinary_subscription_sets_the_pace(trio):
+    fast, slow = [], trio.subscribe(name="c", backlog_max=5)
+    handle(trio, "b", fast)
+    assert Producer(trio, range(20)).count_after() == 5
+    assert slow.read() == fast == list(range(20))
+
+
+def test_the_consumer_that_has_room_gets_the_message(trio):
+    fast, stuck = [], trio.subscribe(name="c", queue="workers", backlog_max=2)
+    handle(trio, "b", fast, queue="workers", backlog_max=2, work_s=0.001)
+    assert Producer(trio, range(100)).count_after(2_000) == 100
+    held = stuck.read()
+    assert len(held) == 2
+    assert sorted(held + fast) == list(range(100))
+
+
+@pytest.mark.parametrize(("size_bytes", "count"), [(MIB, 8), (20 * MIB, 1)])
+def test_a_subscription_holds_8_mib_or_one_larger_message(trio, size_bytes, count):
+    reader = trio.subscribe(name="a")
+    assert Producer(trio, [bytes(size_bytes)] * (count + 2)).count_after() == count
+    assert len(reader.read()) == count + 2
+
+
+def test_the_topics_of_a_pattern_share_its_window_and_take_turns(trio):
+    reader = trio.subscribe("t.*", backlog_max=4)
+    producers = [Producer(trio, [topic] * 30, topic=topic) for topic in ("t.x", "t.y")]
+    assert sum(each.count_after() for each in producers) == 4
+    values = take(reader, 24)
+    assert min(values.count("t.x"), values.count("t.y")) >= 8
+
+
+def test_a_subscription_to_many_topics_is_known_completely(trio):
+    reader = trio.subscribe([f"t.{number}" for number in range(120)], backlog_max=1)
+    assert Producer(trio, range(3), topic="t.119").count_after() == 1
+    assert reader.read() == [0, 1, 2]
+
+
+def test_a_late_subscriber_gets_no_more_than_it_has_room_for(trio):
+    handle(trio, "b", [], work_s=0.001, backlog_max=50)
+    producer = Producer(trio, range(2_000))
+    producer.count_after(100)
+    late = trio.subscribe(name="c", backlog_max=2)
+    count = producer.count_after()
+    assert take(late) == [count - 2]
+
+
+@here_and_there
+def test_latest_tools_and_pubsub_are_no_subscribers_and_never_full(trio, name):
+    tool = zc.AsyncBus(SCOPE)
+    tool._lifetime.use_for_tool()
+
+    async def listen():
+        await zc.Supervisor.start_link([zc.PubSub(SCOPE)])
+        zc.PubSub(SCOPE).subscribe("t")
+        await zc.forever()
+
+    trio.cluster.at(name, lambda: zc.spawn(listen))
+    latest = trio.subscribe(name=name, latest=True, backlog_max=1)
+    bus, trio.buses[name] = trio.buses[name], trio.run(name, tool.__aenter__)
+    tools = [trio.subscribe(name=name, backlog_max=1, queue=queue) for queue in (None, "tools")]
+    trio.buses[name] = bus
+    producer = Producer(trio, range(10))
+    assert producer.count_after(3_000) == 0
+    reader = trio.subscribe(name="c")
+    assert producer.count_after() == 10
+    assert reader.read() == list(range(10))
+    assert latest.read() == [9]
+    assert [each.read() for each in tools] == [["slow", 9]] * 2
+
+
+def test_a_starting_publisher_first_meets_all_running_programs(world):  # noqa: F811
+    readers = []
+    for name in "bc":
+        world.start(name)
+        readers.append(world.subscribe(name=name, backlog_max=2))
+    world.meet()
+    world.start("a")
+    Producer(world, range(10)).count_after()
+    assert [take(each) for _ in range(10) for each in readers] == [[number] for number in range(10) for _ in "bc"]
+
+
+# --- nothing is dropped
+
+
+def test_many_publishers_each_have_their_own_window(trio):
+    reader = trio.subscribe(backlog_max=2)
+    producers = [Producer(trio, [(name, number) for number in range(20)], name=name) for name in "abc"]
+    assert [each.count_after() for each in producers] == [2, 2, 2]
+    values = reader.read()
+    assert [[each for each in values if each[0] == name] for name in "abc"] == [each.sent for each in producers]
+    assert len(values) == 60
+
+
+@pytest.mark.parametrize("queue", [None, "workers"])
+def test_a_flood_evicts_only_the_messages_that_did_not_wait(trio, queue):
+    reader = trio.subscribe(backlog_max=2, queue=queue)
+    for waited in ("first", "second"):
+        trio.publish(waited, wait=True)
+        trio.publish(*range(10))
+    trio.cluster.run_ms(100)
+    assert reader.read() == ["first", "slow", "second", "slow", 8, 9]
+    assert [gap.count for gap in reader.gaps] == [10, 8]
+
+
+def test_the_budget_of_a_node_evicts_no_waited_message(monkeypatch):
+    monkeypatch.setattr(receiver, "BUDGET_BYTES", 100_000)
+    with world_of("abc") as trio:
+        reader = trio.subscribe()
+        assert Producer(trio, [bytes(50_000)] * 20).count_after() == 20
+        assert reader.read() == [bytes(50_000)] * 20
+
+
+def test_a_full_link_drops_only_the_messages_that_did_not_wait(monkeypatch):
+    monkeypatch.setattr(link, "PUBLISHER_BYTES_MAX", 200_000)
+    with world_of("abc") as trio:
+        reader = trio.subscribe()
+        trio.publish(0, wait=True)
+        trio.cluster.block("b")
+        for number in (1, 2, 3):
+            trio.publish(*[bytes(100_000)] * 40)
+            trio.publish(number, wait=True)
+        trio.cluster.resume("b")
+        values = reader.read()
+        assert [each for each in values if type(each) is int] == [0, 1, 2, 3]
+        assert "slow" in values
+
+
+def test_waited_and_plain_messages_keep_their_order(trio):
+    reader = trio.subscribe(["t", "done"])
+    trio.publish("before", topic="done")
+    trio.publish(*range(3), wait=True, headers={"part": "1"})
+    trio.publish("after", topic="done")
+    assert reader.read() == ["before", 0, 1, 2, "after"]
+    assert reader.messages[1].headers == {"part": "1"}
+
+
+def test_a_retained_value_waits_and_is_retained(trio):
+    producer = Producer(trio, [1, 2], retain=True)
+    assert producer.count_after() == 0
+    assert trio.subscribe(backlog_max=1).read() == [1, 2]
+    assert trio.subscribe(name="c").read() == [[2]]
+
+
+def test_a_full_subscription_delays_no_other_topic_or_request(trio):
+    trio.subscribe(backlog_max=1)
+    other = trio.subscribe("u")
+    trio.run("b", trio.buses["b"].serve, "double", lambda number: 2 * number)
+    assert Producer(trio, range(5)).count_after() == 1
+    trio.publish(1, topic="u")
+    trio.publish(2, topic="u", wait=True)
+    assert trio.run("a", trio.buses["a"].request, "double", 4) == 8
+    assert other.read() == [1, 2]
+
+
+# --- subscriptions that end
+
+
+@here_and_there
+def test_the_end_of_a_full_subscription_ends_the_wait(trio, name):
+    full, other = trio.subscribe(name=name, backlog_max=1), trio.subscribe(name="c")
+    producer = Producer(trio, range(5))
+    assert producer.count_after() == 1
+    leave(full)
+    assert other.read() == list(range(5))
+
+
+def test_the_crash_of_a_full_subscriber_ends_the_wait(trio):
+    trio.subscribe(backlog_max=1)
+    other = trio.subscribe(name="c")
+    producer = Producer(trio, range(5))
+    assert producer.count_after() == 1
+    trio.cluster.crash("b")
+    assert producer.count_after(30_000) == 5
+    assert other.read() == list(range(5))
+
+
+@here_and_there
+@pytest.mark.parametrize("queue", [None, "workers"])
+def test_the_only_handler_restarts_without_a_loss(trio, name, queue):
+    got = []
+    producer = Producer(trio, range(400))
+    for _ in range(4):
+        handler = handle(trio, name, got, queue=queue, work_s=0.001, backlog_max=20)
+        trio.cluster.run_ms(30)
+        trio.run(name, handler.stop)
+        assert producer.count_after() == len(got) < 400
+    handle(trio, name, got, queue=queue)
+    producer.count_after()
+    assert got == list(range(400))
+
+
+def test_a_queue_group_stays_required_while_it_is_empty(trio):
+    got, monitor = [], trio.subscribe(name="c")
+    handler = handle(trio, "b", got, queue="workers")
+    trio.publish(0, wait=True)
+    trio.run("b", handler.stop)
+    with pytest.raises(TimeoutError, match="a consumer of the queue group 'workers'"):
+        trio.publish("never", wait=True, timeout_s=1)
+    producer = Producer(trio, [1])
+    handle(trio, "b", got, queue="workers")
+    assert producer.count_after() == 1
+    assert got == monitor.read() == [0, 1]
+
+
+def test_messages_that_are_handed_over_stay_protected(trio):
+    leaving = trio.subscribe(queue="workers", backlog_max=30)
+    assert Producer(trio, range(30)).count_after() == 30
+    staying = trio.subscribe(name="c", queue="workers", backlog_max=2)
+    leave(leaving)
+    assert staying.read() == list(range(30))
+
+
+def test_the_window_still_counts_what_is_unread_after_an_outage(trio):
+    reader = trio.subscribe(backlog_max=3)
+    producer = Producer(trio, range(10))
+    assert producer.count_after() == 3
+    trio.cut("b")
+    trio.cluster.run_ms(30_000)
+    trio.heal()
+    assert producer.count_after(10_000) == 3
+    assert reader.read() == [0, 1, 2, "unreachable", *range(3, 10)]
+
+
+def test_a_message_that_never_arrives_does_not_keep_its_place(trio):
+    reader = trio.subscribe(backlog_max=2)
+    trio.publish(0, wait=True)
+    assert reader.read() == [0]
+    (subscription,) = trio.cluster.node("b").scheduler.routes[f"zmqcluster.pubsub:{SCOPE}"].addressed.values()
+    subscription.is_in_effect = False  # so it discards what arrives
+    assert Producer(trio, range(10)).count_after(2_000) == 10
+
+
+def test_a_publisher_forgets_the_windows_of_those_who_have_left(trio):
+    for queue in (None, "workers"):
+        reader = trio.subscribe(queue=queue)
+        trio.publish(0, wait=True)
+        reader.read()
+        leave(reader)
+    trio.cluster.run_ms(100)
+    windows = addressing_of(trio.cluster.node("a").scheduler).windows
+    assert not any(known.by_number for scopes in windows._by_node.values() for known in scopes.values())
+
+
+# --- errors
+
+
+@pytest.mark.parametrize("timeout_s", [0, 0.1, 3])
+def test_after_a_timeout_nobody_has_got_the_message(trio, timeout_s):
+    with pytest.raises(TimeoutError, match="for a first subscriber; nobody got it"):
+        trio.publish("never", wait=True, timeout_s=timeout_s)
+    full, other = trio.subscribe(backlog_max=1), trio.subscribe(name="c")
+    trio.publish(0, wait=True, timeout_s=timeout_s)
+    began_s = trio.cluster.loop.time()
+    with pytest.raises(TimeoutError, match="room in the subscription of b;"):
+        trio.publish("never", wait=True, timeout_s=timeout_s)
+    assert trio.cluster.loop.time() - began_s == pytest.approx(timeout_s, abs=0.02)
+    assert full.read() == other.read() == [0]
+
+
+def test_a_cancelled_call_sends_nothing(trio):
+    reader = trio.subscribe(backlog_max=1)
+    first, second = Producer(trio, [0, "never"]), Producer(trio, [1])
+    first.count_after()
+    first.task.cancel()
+    assert reader.read() == [0, 1]
+    assert second.sent == [1]
+
+
+@pytest.mark.parametrize("options", [{"timeout_s": 1}, {"wait": 1}, {"wait": None}, {"wait": True, "timeout_s": -1}])
+def test_bad_arguments_raise_before_anything_is_sent(pair, options):  # noqa: F811
+    reader = pair.subscribe()
+    with pytest.raises(zc.ConfigError, match=r"wait|timeout_s"):
+        pair.publish(0, **options)
+    assert reader.read() == []
+
+
+@pytest.mark.parametrize("queue", [None, "workers"])
+def test_a_handler_cannot_wait_for_its_own_subscription(trio, queue):
+    errors = []
+
+    async def echo(message):
+        try:
+            for number in range(5 if message.value == "go" else 0):
+                await trio.buses["a"].publish("t", number, wait=True)
+        except zc.UsageError as error:
+            errors.append(str(error))
+
+    trio.run("a", trio.buses["a"].on, "t", echo, queue=queue, backlog_max=2)
+    trio.publish("go")
+    trio.cluster.run_ms(100)
+    assert ["its own subscription to 't' is full" in each for each in errors] == [True]
+
+
+def test_a_long_wait_is_logged_once_with_its_cause(trio, caplog):
+    trio.subscribe(queue="workers", backlog_max=1)
+    producer = Producer(trio, range(2))
+    producer.count_after(9_000)
+    assert not caplog.messages
+    producer.count_after(60_000)
+    assert caplog.messages == ["Bus('plant'): a message to 't' has waited 10 s for room in the queue group 'workers' (b)"]
+
+
+# --- closing
+
+
+def forward(world, errors):  # noqa: F811
+    async def pass_on(message):
+        try:
+            await world.buses["b"].publish("u", message.value, wait=True)
+        except zc.NoConnectionError:
+            errors.append(world.cluster.loop.time())
+
+    world.run("b", world.buses["b"].on, "t", pass_on, backlog_max=5)
+
+
+def test_pressure_passes_through_a_chain_that_closes(trio):
+    got = []
+    forward(trio, [])
+    handle(trio, "c", got, topic="u", work_s=0.5, backlog_max=2)
+    producer = Producer(trio, range(100))
+    assert producer.count_after(400) == 5 + 1 + 2 + 1
+    trio.run("b", trio.buses["b"].close)
+    assert got[:5] == list(range(5))
+    producer.count_after(5_000)
+    assert got == producer.sent
+
+
+def test_a_closing_bus_waits_10_s_in_all_for_a_subscriber(trio):
+    async def close():
+        await trio.buses["b"].close()
+
+    errors = []
+    forward(trio, errors)
+    Producer(trio, range(4)).count_after(30_000)
+    began_s = trio.cluster.loop.time()
+    trio.cluster.at("b", lambda: zc.spawn(close))
+    trio.cluster.run_ms(20_000)
+    assert [each - began_s for each in errors] == pytest.approx([10.5] * 4, abs=0.6)
+
+
+def test_the_close_of_its_bus_ends_a_wait(trio):
+    producer = Producer(trio, [0])
+    producer.count_after()
+    trio.run("a", trio.buses["a"].close)
+    with pytest.raises(zc.UsageError, match="closed"):
+        producer.count_after()
