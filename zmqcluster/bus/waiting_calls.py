@@ -27,9 +27,8 @@ from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_schedule
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
-from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-from zmqcluster.runtime.broadcasts.windows import ASK_S, Obstacle, Window, Windows
+from zmqcluster.runtime.broadcasts.windows import ASK_S, CreditWindow, Obstacle, Windows
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.node_local import NodeKey
@@ -148,7 +147,7 @@ class Line:
         self.moved_s = now_s
         self.stall: str | None = None  # whom it waits for, once that has been logged
 
-    def full_windows(self) -> list[list[Window]]:
+    def full_windows(self) -> list[list[CreditWindow]]:
         """Return the groups of windows of which none has room. An ordinary subscription is a group of one."""
         if self.gate is None:
             return []
@@ -161,7 +160,7 @@ class Line:
         return " and ".join(map(_room_in, self.full_windows()[:NAMES_SHOWN_MAX])) or "earlier messages"
 
 
-def _room_in(group: list[Window]) -> str:
+def _room_in(group: list[CreditWindow]) -> str:
     names = sorted({program_name(window.node) for window in group})
     shown = ", ".join(names[:NAMES_SHOWN_MAX]) + (" and others" if len(names) > NAMES_SHOWN_MAX else "")
     if group[0].queue is None:
@@ -179,10 +178,9 @@ class WaitingLines:
     """The lines of all Buses of one node. Its methods are for the node's loop, unless they say otherwise."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        addressing = addressing_of(scheduler)
         self._scheduler = scheduler
         self._loop = scheduler.loop
-        self._windows = addressing.windows = Windows(scheduler, addressing, self._serve_soon)
+        self._windows = Windows(scheduler, self._serve_soon)
         self._lines: dict[tuple[BusAttachment, str], Line] = {}  # the one that has waited longest is first
         self._is_serve_due = False
         self._review_timer: asyncio.TimerHandle | None = None
@@ -368,7 +366,7 @@ class WaitingLines:
                     self._fail(call, UsageError(OWN_SUBSCRIPTION.format(line.topic)))
                     return
 
-    def _is_read_by(self, call: WaitingCall, window: Window) -> bool:
+    def _is_read_by(self, call: WaitingCall, window: CreditWindow) -> bool:
         if window.node != self._scheduler.node:
             return False
         receiver = call.attachment.endpoint.topics.addressed.get(window.subscription)
@@ -382,7 +380,7 @@ class WaitingLines:
             return
         now_s = self._loop.time()
         if now_s >= attachment.outbox.unsubscribed_s.setdefault(line.topic, now_s) + CLOSING_S:
-            problem = f"the Bus is closing, and has waited {CLOSING_S:g} s for {line.awaited()}. Nobody got this message"
+            problem = f"the Bus is closing, and has waited {CLOSING_S:g} s for {line.awaited()}. Nobody got this one"
             for call in list(line.calls):
                 self._fail(call, NoConnectionError(f"a subscriber of {line.topic!r}", problem))
 

@@ -26,7 +26,7 @@ here_and_there = pytest.mark.parametrize("name", ["a", "b"], ids=["same_node", "
 @contextmanager
 def world_of(nodes, **options):
     with QuietSimulation(1, list(nodes), of_buses="abc", timing=zc.Timing.lan(), **options) as cluster:
-        world = BusWorld(cluster)  # noqa: F811
+        world = BusWorld(cluster)
         for name in "cba":
             world.start(name)
         world.meet()
@@ -408,7 +408,8 @@ def test_a_long_wait_is_logged_once_with_its_cause(trio, caplog):
     producer.count_after(9_000)
     assert not caplog.messages
     producer.count_after(60_000)
-    assert caplog.messages == ["Bus('plant'): a message to 't' has waited 10 s for room in the queue group 'workers' (b)"]
+    awaited = "room in the queue group 'workers' (b)"
+    assert caplog.messages == [f"Bus('plant'): a message to 't' has waited 10 s for {awaited}"]
 
 
 # --- closing

@@ -53,7 +53,8 @@ class OpenSubscriptions:
         if self._is_closed:  # this call was still queued when the close began
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot subscribe to {backlog.topic!r}")
         is_of_tool = self._program is None or backlog.merged_into is not None  # the gateway merges its subscriptions
-        backlog.protects = not (is_of_tool or backlog.latest)
+        if not (is_of_tool or backlog.latest):
+            backlog.protect()
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
             receiver = TopicReceiver(self._topics, backlog, self._retainer)

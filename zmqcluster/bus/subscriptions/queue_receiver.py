@@ -116,7 +116,8 @@ class QueueReceiver(Receiver):
         read = self._read
         lock = read.lock  # a reader may still finish its message
         self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue, shared_lock=lock)
-        self.backlog.protects = read.protects
+        if read.protects:
+            self.backlog.protect()
         with lock:
             self._unread.extend(read.take_all())
             if read.callback is None:

@@ -7,7 +7,7 @@
 # The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
 #
 # A *protected* message was published with ``wait=True``. It is never dropped, and counts towards no bound here, because
-# its publisher keeps to a window: see windows.pxi. An Account counts those messages for the credit that frees the
+# its publisher keeps to a window: see windows.pxi. An account counts those messages for the credit that frees the
 # window. When later messages are dropped, the protected ones before them move to the ring ``spared``, which is read
 # first. A gap then follows in ``items``, so that ring is empty only if the whole backlog is.
 #
@@ -20,7 +20,7 @@ cdef enum:
 
 
 @cython.final
-cdef class Account:
+cdef class CreditAccount:
     """The protected messages of one publisher in one backlog, whose lock guards the counts.
 
     A message is freed when a reader takes it, or in a queue group when it is acknowledged. Credit is due when the
@@ -28,14 +28,15 @@ cdef class Account:
     """
     cdef readonly int64_t held_count, held_bytes
     cdef readonly int64_t freed_count, freed_bytes
-    cdef public int64_t due_count, due_bytes
+    cdef int64_t due_count, due_bytes
 
     def __cinit__(self):
         self.due_count = self.due_bytes = sys.maxsize
 
-    @property
-    def is_due(self):
-        return is_credit_due(self)
+    def be_due_after(self, int64_t count, int64_t size_bytes):
+        """Credit is due again when so many more messages or bytes are free."""
+        self.due_count = self.freed_count + count
+        self.due_bytes = self.freed_bytes + size_bytes
 
     def set_sent(self, int64_t sent_count, int64_t sent_bytes):
         """The publisher has sent so much in all. Whatever is not held of that is free, even if it never arrived."""
@@ -43,7 +44,7 @@ cdef class Account:
         self.freed_bytes = sent_bytes - self.held_bytes
 
 
-cdef inline bint is_credit_due(Account account) noexcept:
+cdef inline bint is_credit_due(CreditAccount account) noexcept:
     return account.freed_count >= account.due_count or account.freed_bytes >= account.due_bytes
 
 
@@ -55,13 +56,13 @@ cdef class BaseBacklog:
         lock: hold it to combine several calls.
         last_messages: None until ``remember`` is called, which ``latest`` does.
         dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
-        protects: whether it keeps protected messages. Set it before the first one.
-        is_credit_due: set when an account has become due. Whoever sends the credit clears it.
+        protects: whether it keeps protected messages.
+        is_credit_due: whether an account has become due since ``take_due``.
         rejected_count: the messages that a reader has found invalid.
     """
     cdef readonly object topic, queue, error
     cdef readonly bint is_pattern, latest, is_closed
-    cdef public bint protects, is_credit_due
+    cdef readonly bint protects, is_credit_due
     cdef readonly size_t count_max
     cdef readonly dict accounts         # by publisher
     cdef readonly uint64_t put_count, dropped_count, missed_count, rejected_count
@@ -159,6 +160,16 @@ cdef class BaseBacklog:
     def observe(self, BacklogSink observer):
         with self.lock:
             self.observer = observer
+
+    def protect(self):
+        """Before the first message: never drop a protected one."""
+        self.protects = True
+
+    def take_due(self):
+        """Return the publishers to which credit is due."""
+        with self.lock:
+            self.is_credit_due = False
+            return [node for node, account in self.accounts.items() if is_credit_due(<CreditAccount?>account)]
 
     def remember(self):
         """Keep ``last_messages`` from now on."""
@@ -313,16 +324,16 @@ cdef inline bint finish_unacked(BaseBacklog backlog) except -1:
 
 
 cdef int hold_protected(BaseBacklog backlog, Delivery delivery) except -1:
-    cdef Account account = <Account>backlog.accounts.get(delivery.publisher)
+    cdef CreditAccount account = <CreditAccount>backlog.accounts.get(delivery.publisher)
     if account is None:
-        account = backlog.accounts[delivery.publisher] = Account.__new__(Account)
+        account = backlog.accounts[delivery.publisher] = CreditAccount.__new__(CreditAccount)
     account.held_count += 1
     account.held_bytes += backlog_bytes_of(delivery)
     return 0
 
 
 cdef int free_protected(BaseBacklog backlog, Delivery delivery) except -1:
-    cdef Account account = <Account>backlog.accounts[delivery.publisher]
+    cdef CreditAccount account = <CreditAccount>backlog.accounts[delivery.publisher]
     account.held_count -= 1
     account.held_bytes -= backlog_bytes_of(delivery)
     account.freed_count += 1

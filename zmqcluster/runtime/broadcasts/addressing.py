@@ -49,7 +49,6 @@ from zmqcluster.support.node_local import NodeKey
 
 if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries
-    from zmqcluster.runtime.broadcasts.windows import Windows
 
 __all__ = ["ADDRESSING", "AddressedScope", "Addressing", "addressing_of"]
 
@@ -79,6 +78,18 @@ class AddressedScope(Protocol):
     def attendees(self, topic: str | None) -> list[str]: ...
 
 
+class KnownWindows(Protocol):
+    """What this node knows of the room in subscriptions: see windows.py."""
+
+    def on_notice(self, node: str, notice: WindowState | Credit) -> None: ...
+
+    def on_member_changing(self, node: str, member: QueueMember) -> None: ...
+
+    def on_change(self) -> None: ...
+
+    def on_down(self, node: str) -> None: ...
+
+
 def addressing_of(scheduler: Scheduler) -> Addressing:
     """Return that of a node. One without a name has no peers, and gets it at the first use."""
     if ADDRESSING not in scheduler.node_local:
@@ -98,7 +109,7 @@ class Addressing(BaseAddressing):
         self.addressees: dict[str, AddressedScope] = {}  # by scope
         self.subscription_numbers = count(1)
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
-        self.windows: Windows | None = None  # until this node publishes with ``wait=True``
+        self.windows: KnownWindows | None = None  # until this node publishes with ``wait=True``
         self.credits = Credits(self._tell_publisher)
         self._scheduler = scheduler
         self._publishing = publishing
@@ -118,6 +129,9 @@ class Addressing(BaseAddressing):
 
             self.inquiries = Inquiries(self._scheduler, self.links, self.table, self.addressees.get)
         return self.inquiries
+
+    def use_windows(self, windows: KnownWindows) -> None:
+        self.windows = windows
 
     def on_attendance_changed(self, scope: str) -> None:
         """A Bus or a subscription of this node has begun or ended."""

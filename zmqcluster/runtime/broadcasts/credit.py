@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Protocol
 
-from zmqcluster.core import CREDIT_WINDOW_BYTES, Account, BaseBacklog
+from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog, CreditAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
     JOINING,
@@ -77,11 +77,7 @@ class Credits:
 
     def send_due(self, creditor: Creditor) -> None:
         """A reader has freed room."""
-        backlog = creditor.counted_backlog
-        with backlog.lock:
-            backlog.is_credit_due = False
-            due = [node for node, account in backlog.accounts.items() if account.is_due]
-        for node in due:
+        for node in creditor.counted_backlog.take_due():
             self._send_credit(node, creditor)
 
     # --- publishers
@@ -122,7 +118,7 @@ class Credits:
         self._send(node, _state_of(creditor, filters, state))
         backlog = creditor.counted_backlog
         with backlog.lock:
-            account = backlog.accounts.setdefault(node, Account())
+            account = backlog.accounts.setdefault(node, CreditAccount())
             account.set_sent(0, 0)
         self._send_credit(node, creditor)
 
@@ -130,13 +126,13 @@ class Credits:
         """All that the publisher has sent has arrived. Whatever the backlog does not hold of that is free."""
         backlog = creditor.counted_backlog
         with backlog.lock:
-            account = backlog.accounts.setdefault(node, Account())
+            account = backlog.accounts.setdefault(node, CreditAccount())
             is_exact = node not in creditor.holds  # otherwise some messages wait for a replay, outside the backlog
             if is_exact:
                 account.set_sent(wanted.sent_count, wanted.sent_bytes)
             is_full = account.held_count >= backlog.count_max or account.held_bytes >= CREDIT_WINDOW_BYTES
             if is_exact and is_full:
-                account.due_count = account.freed_count + 1
+                account.be_due_after(1, DUE_BYTES)
                 return
         self._send_credit(node, creditor)
 
@@ -146,8 +142,7 @@ class Credits:
             account = backlog.accounts.get(node)
             if account is None:  # an earlier notice has found the connection broken
                 return
-            account.due_count = account.freed_count + max(1, backlog.count_max // COUNT_SHARE)
-            account.due_bytes = account.freed_bytes + DUE_BYTES
+            account.be_due_after(max(1, backlog.count_max // COUNT_SHARE), DUE_BYTES)
             credit = Credit(creditor.scope, creditor.number, account.freed_count, account.freed_bytes)
         if node in self._publishers.get(creditor.scope, ()):
             self._send(node, credit)

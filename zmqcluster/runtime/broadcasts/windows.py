@@ -24,11 +24,12 @@ import sys
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from zmqcluster.core import BaseOutbox, BaseWindow, BaseWindows, Delivery, Gate, Scheduler, running_sender
 from zmqcluster.network.node_identity import program_name
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX, Question
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
@@ -46,10 +47,7 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 
-if TYPE_CHECKING:
-    from zmqcluster.runtime.broadcasts.addressing import Addressing
-
-__all__ = ["Obstacle", "Window", "Windows"]
+__all__ = ["CreditWindow", "Obstacle", "Windows"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -65,7 +63,7 @@ NO_CREDIT = (
 ENDED_BEFORE = "the subscriptions to %r have ended before a message with wait=True was sent to them"
 
 
-class Window(BaseWindow):
+class CreditWindow(BaseWindow):
     """The room of one subscription. Without ``gives_credit``, it is the room in the link to a peer of 0.8."""
 
     def __init__(self, node: str, scope: str, subscription: int, count_max: int, *, gives_credit: bool = True) -> None:
@@ -94,18 +92,18 @@ class NodeWindows:
     def __init__(self, asked_s: float) -> None:
         self.asked_s = asked_s
         self.has_answered = False
-        self.by_number: dict[int, Window] = {}
-        self._by_filter: dict[tuple[str, bool], dict[Window, None]] = {}
+        self.by_number: dict[int, CreditWindow] = {}
+        self._by_filter: dict[tuple[str, bool], dict[CreditWindow, None]] = {}
         self._patterns = PatternIndex()
 
-    def add_filters(self, window: Window, filters: Iterable[PlainFilter]) -> None:
+    def add_filters(self, window: CreditWindow, filters: Iterable[PlainFilter]) -> None:
         for text, is_pattern, _ in filters:
             window.filters.append((text, is_pattern, False))
             self._by_filter.setdefault((text, is_pattern), {})[window] = None
             if is_pattern:
                 self._patterns.add(text)
 
-    def remove(self, window: Window) -> None:
+    def remove(self, window: CreditWindow) -> None:
         window.state = CLOSED
         del self.by_number[window.subscription]
         for text, is_pattern, _ in set(window.filters):
@@ -115,7 +113,7 @@ class NodeWindows:
                 if is_pattern:
                     self._patterns.remove(text)
 
-    def matching(self, topic: str) -> list[Window]:
+    def matching(self, topic: str) -> list[CreditWindow]:
         """Return the windows of the ordinary subscriptions to a topic."""
         keys = [(topic, False), *((pattern, True) for pattern in self._patterns.matching(topic))]
         return list({window: None for key in keys for window in self._by_filter.get(key, ())})
@@ -128,12 +126,13 @@ class Windows(BaseWindows):
         outboxes: those that may hold bookings.
     """
 
-    def __init__(self, scheduler: Scheduler, addressing: Addressing, on_room: Callable[[], None]) -> None:
+    def __init__(self, scheduler: Scheduler, on_room: Callable[[], None]) -> None:
         self.outboxes: WeakKeyDictionary[BaseOutbox, None] = WeakKeyDictionary()
         self._node = scheduler.node
         self._now_s = scheduler.loop.time
-        self._addressing = addressing
-        self._links = addressing.links
+        self._addressing = addressing_of(scheduler)
+        self._addressing.use_windows(self)
+        self._links = self._addressing.links
         self._on_room = on_room
         self._by_node: dict[str, dict[str, NodeWindows]] = {}  # and then by scope
         self._questions: set[Question] = set()
@@ -176,7 +175,7 @@ class Windows(BaseWindows):
             self._addressing.credits.on_notice(self._node, WindowsWanted(scope))
         return known
 
-    def _windows_on(self, link: Link, scope: str, topic: str) -> list[Window] | Obstacle:
+    def _windows_on(self, link: Link, scope: str, topic: str) -> list[CreditWindow] | Obstacle:
         """Return the ordinary subscriptions of a peer. A silent one is awaited for long only if it has listed one."""
         known = self._known(link.node, scope)
         if known is None:
@@ -194,7 +193,7 @@ class Windows(BaseWindows):
             return Obstacle(f"{program_name(link.node)} to answer", is_brief=True)
         return []
 
-    def _ordinary_of_0_8(self, link: Link, known: NodeWindows, scope: str, topic: str) -> list[Window] | None:
+    def _ordinary_of_0_8(self, link: Link, known: NodeWindows, scope: str, topic: str) -> list[CreditWindow] | None:
         """Return None until the peer has answered. Its interest begins before a subscription, and outlasts it."""
         if not link.interest.wants(scope, topic):
             return []
@@ -213,16 +212,16 @@ class Windows(BaseWindows):
             has_subscription = link.interest.has_listed(scope, topic)
         return [self._window_of_0_8(known, link.node, scope, ORDINARY)] if has_subscription else []
 
-    def _window_of_0_8(self, known: NodeWindows, node: str, scope: str, subscription: int) -> Window:
+    def _window_of_0_8(self, known: NodeWindows, node: str, scope: str, subscription: int) -> CreditWindow:
         if subscription not in known.by_number:
-            known.by_number[subscription] = Window(node, scope, subscription, sys.maxsize, gives_credit=False)
+            known.by_number[subscription] = CreditWindow(node, scope, subscription, sys.maxsize, gives_credit=False)
             program = program_name(node)
             if program not in self._warned and len(self._warned) < WARNED_MAX:
                 self._warned.add(program)
                 log.warning(NO_CREDIT, program)
         return known.by_number[subscription]
 
-    def _group_of(self, members: list[QueueTableMember]) -> list[Window]:
+    def _group_of(self, members: list[QueueTableMember]) -> list[CreditWindow]:
         """Return the windows of a queue group. A tool has none."""
         group = []
         for member in members:
@@ -240,7 +239,7 @@ class Windows(BaseWindows):
         known = self._known(member.node, member.notice.scope)
         return known is not None and not known.has_answered
 
-    def _reaches(self, window: Window, topic: str) -> bool:
+    def _reaches(self, window: CreditWindow, topic: str) -> bool:
         link = self._links.get(window.node)
         return window.node == self._node or (link is not None and link.interest.wants(window.scope, topic))
 
@@ -253,7 +252,7 @@ class Windows(BaseWindows):
 
     # --- credit
 
-    def ask_for_credit(self, window: Window, *, at_once: bool) -> None:
+    def ask_for_credit(self, window: CreditWindow, *, at_once: bool) -> None:
         """A caller waits for this window."""
         is_too_soon = window.gives_credit and not at_once and self._now_s() < window.asked_s + ASK_S
         if window.asked_count == window.sent_count or is_too_soon:
@@ -269,7 +268,7 @@ class Windows(BaseWindows):
         elif link is not None:
             link.marks.send(partial(self._free, window, wanted.sent_count, wanted.sent_bytes), after=BUS_SENDER)
 
-    def _free(self, window: Window, freed_count: int, freed_bytes: int) -> None:
+    def _free(self, window: CreditWindow, freed_count: int, freed_bytes: int) -> None:
         window.asked_count = None
         self.set_freed(window, freed_count, freed_bytes)
         self._on_room()
@@ -291,7 +290,7 @@ class Windows(BaseWindows):
                 known.remove(window)
             return
         if window is None:
-            window = Window(node, notice.scope, notice.subscription, notice.count_max)
+            window = CreditWindow(node, notice.scope, notice.subscription, notice.count_max)
             known.by_number[notice.subscription] = window
         window.state = notice.state
         known.add_filters(window, notice.filters)
@@ -328,7 +327,7 @@ class Windows(BaseWindows):
         self.on_change()
 
     def on_stale_booking(
-        self, message: Delivery, gate: Gate, chosen: list[Window], queues: Collection[str] | None
+        self, message: Delivery, gate: Gate, chosen: list[CreditWindow], queues: Collection[str] | None
     ) -> None:
         """The core has routed a message whose subscriptions changed while it was in the outbox."""
         for window in chosen:

@@ -243,7 +243,7 @@ class WindowsWanted:
 @message(tag="broadcast.window")
 @frozen
 class WindowState:
-    """A subscription holds at most ``count_max`` protected messages of the receiver. ``filters`` add to earlier ones."""
+    """A subscription holds at most ``count_max`` protected messages of the receiver. The ``filters`` add up."""
 
     scope: str
     subscription: int
