@@ -43,20 +43,11 @@ CHARTED = {  # name: the title of its panel, and what the figure is
 }
 HEADLINES = {  # name: the class and the load that it measures, and the format of a figure
     "bus.flood_rate": ("`Bus`: a flood of messages", "{}/s"),
-    "bus.request_100_rate": ("`AsyncBus`: requests of 100 callers", "{}/s"),
     "bus.request_p50_us": ("`Bus`: one request, median", "{} µs"),
-    "queues.sqlite_enqueue": ("Stored queue on SQLite: `enqueue`, one at a time", "{}/s"),
     "queues.sqlite_drain": ("Stored queue on SQLite: three consumers drain a backlog", "{}/s"),
-    "queues.sqlite_wake_us": ("Stored queue on SQLite: from `enqueue` to an idle consumer, median", "{} µs"),
-    "queues.postgres_enqueue": ("Stored queue on PostgreSQL: `enqueue`, one at a time", "{}/s"),
-    "queues.postgres_drain": ("Stored queue on PostgreSQL: three consumers drain a backlog", "{}/s"),
-    "queues.postgres_wake_us": ("Stored queue on PostgreSQL: from `enqueue` to an idle consumer, median", "{} µs"),
     "genserver.call_100": ("`GenServer`: calls of 100 callers, over encrypted TCP", "{}/s"),
     "link.call_p50_us": ("`GenServer`: one call from another node, median", "{} µs"),
     "served.transfers": ("`Workers`: exactly-once transfers, on PostgreSQL", "{}/s"),
-    "served.jobs": ("`Workers`: jobs of three steps", "{}/s"),
-    "tasks.backlog": ("`Workers`: Django tasks, ten at once", "{}/s"),
-    "workers.failover_ms": ("`Workers`: from a `kill -9` to the next answer", "{} ms"),
 }
 QUOTED = CHARTED.keys() | HEADLINES.keys()
 DESCRIPTIONS = tomllib.loads((ROOT / "benchmarks/descriptions.toml").read_text(encoding="utf-8"))

@@ -1,8 +1,8 @@
 """Exceptions of the package. Exit reasons, which links and monitors receive, are values: see exits.py.
 
 Rules: an error has fields, and the first line of its docstring is its message. It can be pickled and copied. If
-something may still happen after it ("the call may still run"), the message says so. docs/reference/errors.md shows the
-whole docstring.
+something may still happen after it ("the call may still run"), the message says so. docs/reference/api/errors.md shows
+the whole docstring.
 """
 
 from __future__ import annotations

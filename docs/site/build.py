@@ -16,7 +16,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from pages import API, INDEX, collect_pages, read_tables
+from pages import API, INDEX, collect_pages, contents, read_tables
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -28,7 +28,7 @@ SUMMARY = "A ZeroMQ message bus without a broker, with registry, groups, supervi
 def lay_pages(folder: Path) -> None:
     """Write all pages that Sphinx reads to ``folder``."""
     pages = collect_pages(ROOT)
-    tables = read_tables(pages["docs/index.md"])
+    tables = contents(pages)
     [api_pages] = read_tables(pages[f"{API}.md"]).values()
     navigation = {"Overview": ["docs/index", API, "examples/README"]}
     navigation |= {head.capitalize(): [f"docs/{name}" for name, _ in rows] for head, rows in tables.items()}

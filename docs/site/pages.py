@@ -12,12 +12,13 @@ import os
 import re
 from pathlib import Path
 
-__all__ = ["API", "INDEX", "collect_pages", "read_tables"]
+__all__ = ["API", "INDEX", "collect_pages", "contents", "read_tables"]
 
 INDEX = "index.md"  # what README.md of the repository is called on the site
 API = "docs/reference/api"
 API_HEADING = re.compile(r"^(##|###) (?:(\w+) )?`([\w.]+)`$", re.MULTILINE)
 LINK = re.compile(r"(?<=\]\()([^)#:\s]+)(?=[)#])")
+LINKED_TEXT = re.compile(r"\[([^]]+)\]\([^)]+\)")
 WARNING = re.compile(r"^> \[!WARNING\]\n((?:>.*\n)+)", re.MULTILINE)  # as GitHub spells it
 IMAGES = {".svg", ".png"}
 LANGUAGES = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini", ".html": "html", ".toml": "toml"}
@@ -44,11 +45,20 @@ def collect_pages(root: Path) -> dict[str, str]:
     return pages
 
 
+def contents(pages: dict[str, str]) -> dict[str, list[tuple[str, str]]]:
+    """Return the tables of the index and of the internals. The names of their pages are relative to ``docs``."""
+    [internals] = read_tables(pages["docs/internals/README.md"]).values()
+    internals = [("README", "for those who change zmqcluster"), *internals]
+    listed = [(os.path.normpath(f"internals/{name}"), summary) for name, summary in internals]
+    return read_tables(pages["docs/index.md"]) | {"internals": listed}
+
+
 def read_tables(page: str) -> dict[str, list[tuple[str, str]]]:
-    """Return the pages in the tables of ``docs/index.md`` with their summaries, by table heading."""
+    """Return the pages in the tables of an index with their summaries as plain text, by table heading."""
     tables = re.findall(r"^\| ([a-z ]+) \|.*\|\n((?:\|.*\n)+)", page, re.MULTILINE)
     row = re.compile(r"^\| \[[^]]+\]\(([^)]+)\.md\) \| (.*) \|$", re.MULTILINE)
-    return {head: found for head, rows in tables if (found := row.findall(rows))}
+    listed = {head: found for head, rows in tables if (found := row.findall(rows))}
+    return {head: [(name, LINKED_TEXT.sub(r"\1", text)) for name, text in rows] for head, rows in listed.items()}
 
 
 def _searchable_heading(heading: re.Match[str]) -> str:

@@ -52,6 +52,7 @@ class Entry:
     result: str = ""
     is_async: bool = False
     is_error: bool = False
+    bases: tuple[str, ...] = ()  # of an error
 
     @cached_property
     def parameter_names(self) -> list[str]:
@@ -104,7 +105,8 @@ def _class_entry(name: str, cls: type, is_callable: bool) -> Entry:
     if issubclass(cls, BaseException):
         fields = getattr(cls, "FIELDS", ())
         text = re.sub(r"(?<=\.){0\.\w+}", "", _text(cls))  # a sentence that only some messages have
-        return Entry(name, "class", FIELD.sub(r"{\1}", text), tuple(fields), is_error=True)
+        bases = tuple(base.__name__ for base in cls.__bases__)
+        return Entry(name, "class", FIELD.sub(r"{\1}", text), tuple(fields), is_error=True, bases=bases)
     if not is_callable or name in NOT_CONSTRUCTED:
         return Entry(name, "class", _text(cls))
     if (stub := _stub_of(cls)) is not None:

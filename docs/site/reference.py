@@ -26,6 +26,10 @@ HEADER = """\
 
 This page is part of the [API reference](../api.md). The examples assume `import zmqcluster as zc`.
 """
+INTRODUCTIONS = {
+    "AsyncBus": "Each class and method works like its [blocking counterpart](bus.md). This page shows what differs.",
+    "Errors": "In a message, braces stand for details that are filled in. Not all of these details are attributes.",
+}
 CAPTIONS = {"Args": "Parameters"}
 LINE_MAX = 100  # of a signature
 CODE_BLOCK = re.compile(r"\n\n((?:    .*\n?|\n(?=    ))+)")  # indented lines after an empty one
@@ -45,6 +49,8 @@ def examples_in(text: str) -> list[str]:
 
 def _page(title: str) -> str:
     parts = [HEADER.format(title=title).rstrip()]
+    if title in INTRODUCTIONS:
+        parts.append(INTRODUCTIONS[title])
     for entry in _entries()[title]:
         parts += _describe(entry)
     return "\n\n".join(parts).replace(f"]({page_name(title)}.md#", "](#") + "\n"
@@ -52,8 +58,9 @@ def _page(title: str) -> str:
 
 def _describe(entry: Entry) -> Iterator[str]:
     yield f"{'###' if entry.kind in ('method', 'property') else '##'} {_heading(entry)}"
-    text = entry.text
+    text = _without_text_of_twin(entry)
     if entry.is_error:
+        yield f"Derives from {', '.join(_code(base, entry) for base in entry.bases)}."
         if entry.parameters:
             yield f"Attributes: {', '.join(f'`{name}`' for name in entry.parameters)}."
             message, _, text = text.partition("\n")
@@ -68,6 +75,19 @@ def _describe(entry: Entry) -> Iterator[str]:
             yield f"**{head}:** {_inline(part, entry)}"
         else:
             yield from _prose(part, entry)
+
+
+def _without_text_of_twin(entry: Entry) -> str:
+    """Return a docstring, with a link in place of the paragraphs that it shares with its blocking counterpart."""
+    twin = next((each for each in _entries()["Bus"] if f"Async{each.name}" == entry.name), None)
+    if twin is None:
+        return entry.text
+    shared = {each for each in twin.text.split("\n\n") if not each.startswith(("Example::", "    "))}
+    summary, *paragraphs = entry.text.split("\n\n")
+    own = [each for each in paragraphs if each not in shared]
+    if own == paragraphs:
+        return entry.text
+    return "\n\n".join([f"{summary} See ``{twin.name}`` for the details.", *own])
 
 
 def _heading(entry: Entry) -> str:

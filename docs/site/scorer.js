@@ -9,6 +9,6 @@ var Scorer = {
   term: 5,
   partialTerm: 2,
 
-  // The index by task ranks above a word in a heading (15), and below an exact API name or page title (16).
-  score: ([page, , , , score]) => (page === "docs/tasks" ? Math.max(score, 15.5) : score),
+  // The index, which names the tasks, ranks above a word in a heading (15), and below an exact API name or page title (16).
+  score: ([page, , , , score]) => (page === "docs/index" ? Math.max(score, 15.5) : score),
 };

@@ -158,23 +158,7 @@ def _described_arguments(function: object) -> dict[str, str]:
     return {name: _markdown(text) for name, text in entries}
 
 
-# --- errors, metrics and loggers
-
-
-def errors() -> str:
-    public = [getattr(zc, name) for name in sorted(zc.__all__)]
-    classes = [each for each in public if isinstance(each, type) and issubclass(each, BaseException)]
-    return _table(["error", "derives from", "message", "explanation"], map(_error_row, classes))
-
-
-def _error_row(error: type[BaseException]) -> tuple[str, str, str, str]:
-    fields = error.FIELDS if issubclass(error, zc.ClusterError) else inspect.signature(error).parameters
-    name = f"`{error.__name__}` ({_code(fields)})" if fields else f"`{error.__name__}`"
-    is_template = "{0." in error.__doc__
-    message, explanation = error.__doc__.partition("\n")[::2] if is_template else ("", error.__doc__)
-    message = re.sub(r"(?<=\.){0\.\w+}", "", message)  # a sentence that only some messages have
-    message = re.sub(r"{0\.(\w+)(?:![rs])?}", r"{\1}", message)
-    return name, _code(base.__name__ for base in error.__bases__), message, _markdown(explanation)
+# --- metrics and loggers
 
 
 def metrics() -> str:
@@ -190,7 +174,7 @@ TABLES = {
     table.__name__: table
     for table in (
         *(commands, security_options, store_options, options),
-        *(settings, code_only_options, errors, metrics, loggers),
+        *(settings, code_only_options, metrics, loggers),
     )
 }
 

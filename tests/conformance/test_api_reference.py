@@ -88,6 +88,13 @@ def test_async_method_has_the_arguments_of_its_twin_and_its_own_example() -> Non
     assert [example.split("(")[0] for example in examples_in(text)] == ["await bus.publish"]
 
 
+def test_page_of_the_async_bus_links_to_the_text_that_it_shares(entries: dict[str, Entry]) -> None:
+    publish = current_pages()["asyncbus.md"].partition("### `AsyncBus.publish`")[2].partition("###")[0]
+    assert "(bus.md#buspublish)" in publish
+    assert "await bus.publish(" in publish
+    assert "Parameters" not in publish
+
+
 def test_each_example_is_valid_python(entries: dict[str, Entry]) -> None:
     for entry in entries.values():
         for example in examples_in(entry.text):

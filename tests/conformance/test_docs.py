@@ -137,7 +137,6 @@ def test_block_that_is_not_marked_is_left_alone() -> None:
         "comparisons/from-nats",
         "comparisons/from-other-systems",
         "comparisons/from-temporal",
-        "names",
         "servers/start",
         "workers/workers",
         "workers/tutorial",
@@ -151,7 +150,7 @@ def test_page_names_only_what_the_package_has(path: str) -> None:
         assert attrgetter(name[1:])(zmqcluster) is not None, name
 
 
-def test_docstring_of_the_package_is_the_page_of_names() -> None:
-    _title, _, text = (ROOT / "docs/names.md").read_text(encoding="utf-8").partition("\n\n")
-    assert zmqcluster.__doc__ == text
-    assert text.startswith("zmqcluster is a ZeroMQ message bus")
+def test_docstring_of_the_package_names_only_what_the_package_has() -> None:
+    names = set(re.findall(r"\bzc\.(\w+)", zmqcluster.__doc__))
+    assert len(names) > 20
+    assert names - set(zmqcluster.__all__) == set()

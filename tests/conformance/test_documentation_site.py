@@ -17,14 +17,14 @@ def modules_of_the_site(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_navigation_has_every_page_of_the_manual() -> None:
-    from pages import INDEX, collect_pages, read_tables
+    from pages import INDEX, collect_pages, contents, read_tables
 
     pages = collect_pages(ROOT)
     manual = {path.relative_to(ROOT).as_posix() for path in (ROOT / "docs").rglob("*.md")}
     assert manual <= pages.keys()
     assert "(docs/index.md)" in pages[INDEX]
     assert "(../index.md)" in pages["docs/index.md"]
-    listed = [f"docs/{name}.md" for rows in read_tables(pages["docs/index.md"]).values() for name, _ in rows]
+    listed = [f"docs/{name}.md" for rows in contents(pages).values() for name, _ in rows]
     assert listed[0] == "docs/bus/start.md"
     listed += [f"docs/reference/{name}.md" for name, _ in read_tables(pages["docs/reference/api.md"])["api reference"]]
     assert {page for page in manual if "/decisions/" not in page} - set(listed) == {"docs/index.md"}

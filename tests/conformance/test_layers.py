@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.readme import manual
 from tests.support.repository.layers import (
     DJANGO_LIBRARIES,
     DURABLE_DOOR,
@@ -33,7 +34,7 @@ def test_package_keeps_every_rule() -> None:
 
 
 def test_architecture_names_files_that_exist() -> None:
-    pages = [ROOT / "docs/architecture.md", *(ROOT / "docs/internals").rglob("*.md")]
+    pages = (ROOT / "docs/internals").rglob("*.md")
     text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
     named = re.findall(r"`(\w+/[\w/]+\.p[xy]\w?)`", text)
     assert len(named) > 50
@@ -41,7 +42,7 @@ def test_architecture_names_files_that_exist() -> None:
 
 
 def test_architecture_shows_the_folders_of_durable_workers_in_their_order() -> None:
-    section = (ROOT / "docs/architecture.md").read_text(encoding="utf-8").split("## Durable workers")[1].split("##")[0]
+    section = manual("internals/architecture.md#durable-workers")
     assert re.findall(r"^  (\w+)/", section, re.MULTILINE) == DURABLE_FOLDERS[::-1]
 
 

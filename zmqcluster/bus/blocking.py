@@ -266,8 +266,8 @@ class Bus(GuardedBlock):
     ) -> Subscription[Any]:
         """Subscribe to one or more topics for the duration of a ``with`` block.
 
-        A subscription never loses messages silently: each loss is reported as a *gap*, through ``on_lagged`` or the
-        log. To receive messages in the background, use ``on``.
+        A loss of messages is reported as a *gap*, through ``on_lagged`` or the log, unless the subscription has never
+        heard from their publisher. To receive messages in the background, use ``on``.
 
         Example::
 

@@ -16,12 +16,12 @@ from tests.support.web.browser import chromium, expect, open_page
 pytestmark = pytest.mark.cluster
 
 # The whole site builds too slowly for a test, so these are the pages that compete for the queries.
-PAGES = ("tasks", "workers/job-repair", "workers/jobs", "workers/rate-limits", "workers/rows")
+PAGES = ("index", "workers/job-repair", "workers/jobs", "workers/rate-limits", "workers/rows")
 FIRST_RESULTS = {
-    "webhook": "Index by task",
-    "rate limit": "Index by task",
-    "retry a failed job": "Index by task",
-    "find orders": "Index by task",
+    "webhook": "Documentation",
+    "rate limit": "Documentation",
+    "retry a failed job": "Documentation",
+    "find orders": "Documentation",
     "jobs": "Jobs",
 }
 
@@ -37,7 +37,7 @@ def build_site(folder: Path) -> Path:
     return folder / "html"
 
 
-def test_search_for_a_task_finds_the_index_by_task_first(tmp_path: Path) -> None:
+def test_search_for_a_task_finds_the_index_first(tmp_path: Path) -> None:
     pytest.importorskip("sphinx", reason="no Sphinx is installed: make tools")
     with chromium() as browser:
         search = (build_site(tmp_path) / "search.html").as_uri()
