@@ -1,4 +1,4 @@
-"""The figures in the tables of docs/reference/limits.md and docs/bus/limits.md are those of the constants."""
+"""The figures in the tables of docs/reference/limits.md and docs/reference/bus-limits.md are those of the constants."""
 
 from __future__ import annotations
 
@@ -239,7 +239,7 @@ def test_a_move_has_the_limits_of_its_constants() -> None:
 def test_each_queue_has_the_figures_of_its_constants() -> None:
     text = (ROOT / "docs/reference/limits.md").read_text("utf-8")
     tables = text[text.index("## Queues") : text.index("### What your program bounds")]
-    tables += (ROOT / "docs/bus/limits.md").read_text("utf-8").partition("## Bounds")[2]
+    tables += (ROOT / "docs/reference/bus-limits.md").read_text("utf-8").partition("## Bounds")[2]
     pytest.importorskip("django")  # which some modules with constants import
     expected, documented = figures(), {}
     for queue, rest in re.findall(r"^\| (?!(?:queue|what) \|)(.+?) \| (.+) \|$", tables, re.MULTILINE):

@@ -1,4 +1,4 @@
-"""The setup of docs/bus/deploy-compose.md. A host of the lab is a container, and a hosts file is Docker's DNS."""
+"""The setup of docs/bus/hosts.md#docker-compose. A host of the lab is a container, and a hosts file is Docker's DNS."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from tests.support.cookie import COOKIE
 from tests.support.logged_program import Program
 from tests.support.netlab import Host, Lab
 from tests.support.netlab.namespaces import enter_host
-from tests.support.node_process import ROOT
+from tests.support.readme import manual
 
-PAGE = (ROOT / "docs/bus/deploy-compose.md").read_text(encoding="utf-8")
+PAGE = manual("bus/hosts.md#docker-compose")
 FILES = dict(re.findall(r"^`([\w.]+)`[^\n]*:\n\n```[\w ]+\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE))
 SERVICES = yaml.safe_load(re.sub(r"\$\{ZMQCLUSTER_COOKIE[^}]*\}", f"'{COOKIE}'", FILES["compose.yaml"]))["services"]
 READING = r"21\.5 sensor-"
