@@ -483,8 +483,22 @@ class PeerConnections:
             if deadline_ms is not None and now_ms >= deadline_ms and not self.relay.is_repaired_by_mesh(peer):
                 if peer.session.state is State.WELCOME_SENT:
                     self._catch_up()  # its READY may be unread, followed by first broadcasts that it sends only once
-                self._driver.perform(peer, peer.session.on_tick(now_ms))
+                if not self._is_only_slow(peer, now_ms, deadline_ms):
+                    self._driver.perform(peer, peer.session.on_tick(now_ms))
         return now_ms + self._timing.beat_ms - self._timing.tick_ms // 4  # ticks jitter
+
+    def _is_only_slow(self, peer: PeerRecord, now_ms: int, deadline_ms: int) -> bool:
+        """Return whether an overdue handshake only waits for its turn on a busy host. A new attempt would add load.
+
+        That is so while other handshakes of this node still succeed, and the peer's loop still turns.
+        """
+        timing = self._timing
+        if peer.name in self.up or peer.dial is None or not self._transport.is_local(peer.dial.endpoint):
+            return False
+        if now_ms - self._driver.latest_up_ms >= timing.setup_ms or now_ms - deadline_ms >= timing.hung_ms:
+            return False
+        lag_ms = self._transport.loop_lag_ms(peer.name)
+        return lag_ms is not None and lag_ms < timing.setup_ms
 
 
 def split_neighbours(neighbours: Iterable[Neighbour]) -> Iterator[tuple[Neighbour, ...]]:

@@ -18,6 +18,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final, Protocol
 
 from zmqcluster import telemetry
@@ -136,6 +137,7 @@ class SessionDriver:
         self.tunnels: Tunnels | None = None  # if this node only dials
         self.problems: dict[str, str] = {}
         self._failing_ms: dict[str, int] = {}  # the time of the first failure, for the nodes in ``problems``
+        self.latest_up_ms = -inf  # when the last handshake succeeded
         self.all_down = asyncio.Event()
         self._name = own.name
         self._shares_memory = handshake.MEMORY in own.capabilities
@@ -329,6 +331,7 @@ class SessionDriver:
             connection, peer.dial.frame_sender, up.epoch, up.source, up.node.incarnation, on_opening
         )
         self.up[peer.name] = up.node
+        self.latest_up_ms = self.now_ms()
         self.all_down.clear()
         self.forget_problem(peer.name)
         self.forget_problem(other_spelling(peer.name) or peer.name)
