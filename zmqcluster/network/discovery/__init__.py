@@ -7,6 +7,7 @@
     local.py            ``Local``: the nodes of one host and user
     node_entries.py     the files through which these find each other
     local_nodes.py      what a node may ask of those files
+    hidden_programs.py  notices that programs have yet to restore their files
     static.py           ``Static``: a fixed list
     hosts_file.py       ``HostsFile``: a list in a file that may change
     multicast.py        ``Multicast``: the nodes of one network

@@ -28,6 +28,7 @@ FEW_NODES = 8  # with more, so are the clients that are starting, because many o
 RARE_INTERVALS = 120  # between two lookups while nothing changes
 DIALLING_INTERVALS = 10  # between two lookups while many nodes are still to be dialled
 DIALS_BEHIND_MAX = 4
+RESTORING_S = 0.1  # between two lookups while programs restore their entries
 STRANGERS_MAX = 3  # that one message lists
 
 
@@ -62,12 +63,17 @@ class Local(Discovery):
     @property
     def is_joining(self) -> bool:
         """A Bus does not wait for a program of another scope, which may be suspended."""
+        if self._entries.is_incomplete:
+            return True
         untried = self._untried.intersection(self._connecting)
         return any(self._entries.is_running(node) and not self._entries.is_bystander(node) for node in untried)
 
     async def find(self) -> Collection[Address]:
         """Read the entries, except those of connected nodes: they do not change during a session."""
+        was_incomplete = self._entries.is_incomplete
         found = await self._entries.find(self._connected_at)
+        if was_incomplete:
+            self._untried.update(address.node for address in found if address.node not in self._known)
         known = [*self._connected_at.values(), *found]
         self._connected_at |= {address.node: address for address in found if address.node in self._up}
         return known
@@ -77,6 +83,9 @@ class Local(Discovery):
 
         Each node writes its entry before it looks, so of two that start together at least one finds the other.
         """
+        if self._entries.is_incomplete:
+            await asyncio.sleep(RESTORING_S)
+            return
         if self._find_problem is None and self._known.keys() <= self._up:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RARE_INTERVALS * self.interval_s):

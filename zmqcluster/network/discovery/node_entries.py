@@ -26,6 +26,7 @@ from zmqcluster.core import Scheduler, hash64
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
+from zmqcluster.network.discovery.hidden_programs import has_hidden_programs
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
@@ -52,6 +53,7 @@ class NodeEntries:
         joins: whether other nodes with ``Local`` connect to the announced node.
     Attributes:
         strangers: the Buses that the last ``find`` has left out, each with the reason.
+        is_incomplete: whether the last ``find`` may have missed programs, because the directory had just been removed.
     """
 
     def __init__(self, run_dir: Path | None = None, *, joins: bool = True) -> None:
@@ -60,6 +62,7 @@ class NodeEntries:
         self._bus_cluster: str | None = None
         self._keyring: Keyring | None = None
         self.strangers: dict[str, str] = {}
+        self.is_incomplete = False
         self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
         self._scope_hashes: set[int] | None = None
         self._subscribed_hashes: set[int] = set()
@@ -83,6 +86,7 @@ class NodeEntries:
         found: list[Address] = []
         self.strangers = {}
         self._times_at_find = self._modification_times()
+        self.is_incomplete = has_hidden_programs(self._directories, self._file_name.removesuffix(SUFFIX))
         for directory, entry in scan(self._run_dirs, skipped):
             if not entry.is_alive:
                 _remove(directory, entry.name)
@@ -278,6 +282,7 @@ class NodeEntries:
                     (directory / self._file_name).unlink()
             self._locks.release()
         self._locks = self._keeping = None
+        self.is_incomplete = False
 
 
 def _replace(path: Path, text: str) -> None:

@@ -14,7 +14,7 @@ from zmqcluster.network.transport.name_lock import is_name_held
 from zmqcluster.network.transport.run_directory import RunDirectories, run_directory
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["SUFFIX", "NodeEntry", "entry_directories", "list_entries", "live_entry", "scan"]
+__all__ = ["SUFFIX", "NodeEntry", "entry_directories", "entry_names", "list_entries", "live_entry", "scan"]
 
 ENTRY_BYTES_MAX = 64 * 1024
 SUFFIX = ".json"
@@ -74,6 +74,11 @@ def live_entry(directories: Iterable[Path], name: str) -> NodeEntry | None:
     """Return the entry of the live node with this name, if any."""
     entries = (_read(directory / f"{name}{SUFFIX}") for directory in directories)
     return next((entry for entry in entries if entry is not None and entry.is_alive), None)
+
+
+def entry_names(directories: Iterable[Path]) -> set[str]:
+    """Return the names of the nodes that have an entry, alive or not."""
+    return {name.removesuffix(SUFFIX) for each in directories for name in _file_names(each) if name.endswith(SUFFIX)}
 
 
 def _file_names(directory: Path) -> set[str]:

@@ -8,6 +8,7 @@
         4c1f…9a.ipc            receives frames
         4c1f…9a-gossip.ipc     publishes gossip
         4c1f…9a.blocked        exists while the node's event loop is blocked; see ``loop_watchdog``
+        created                empty; its time is the age of the directory; see ``discovery.hidden_programs``
         nodes/                 the entries; see ``discovery.local``
 
 4c1f…9a is a hash of the node's full name, because the path of a socket has at most 100 bytes.
