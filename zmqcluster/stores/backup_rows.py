@@ -41,7 +41,7 @@ FROM zmqcluster_state
 """
 NO_MERGE: Final = (
     ". A restore does not merge. To keep the messages of both stores, see 'Moving to another store' in "
-    "docs/bus/stored-queues.md"
+    "docs/reference/stored-queue-rules.md"
 )
 
 

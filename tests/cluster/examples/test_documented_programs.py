@@ -109,7 +109,7 @@ def test_picture_of_the_readme_can_be_taken_again(tmp_path: Path) -> None:
 
 def test_member_of_a_stored_queue_gets_what_an_ended_script_has_submitted(tmp_path: Path) -> None:
     submit, work = tmp_path / "submit.py", tmp_path / "work.py"
-    saved("bus/stored-queues.md", submit, work)
+    saved("bus/stored-queues-tutorial.md", submit, work)
     with terminal(submit) as script:
         assert script.wait() == 0
     with terminal(work) as member:
