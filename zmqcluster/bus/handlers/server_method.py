@@ -69,7 +69,7 @@ from zmqcluster.otp.server.handler_calls import (
     packed_gap,
     packed_message,
 )
-from zmqcluster.otp.server.timed_calls import WITHDRAWN, withdraw_call
+from zmqcluster.otp.server.timed_calls import WITHDRAWN, StartedCall, withdraw_call
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
@@ -260,27 +260,25 @@ class ServerMethod:
         except CALL_ERRORS as error:
             raise self._uncounted(error) or self.explained(error, sent)  # noqa: B904 - the result has its cause
 
-    async def withdraw(self, timed: TimedCall) -> float | None:
-        """Withdraw a call unless its method has started, and return None. Otherwise return the seconds since the start.
-
-        The result is infinity if the method may have started: its node does not answer, or runs release 0.8.
-        A call that has not been sent yet is for the caller to cancel.
-        """
+    async def withdraw(self, timed: TimedCall) -> StartedCall | None:
+        """As ``withdraw_call``, on the server's node. A call that has not been sent yet is for the caller to cancel."""
         if not all(map(_is_stop, timed.interruptions)):
-            return inf
+            return StartedCall()
         if timed.sent is None:
             return None
         place = timed.sent.destination()
         own_node = current_scheduler().node
         server, node = place if type(place) is tuple else (place, place.node if type(place) is Pid else own_node)
         if server is None:
-            return inf
-        if node == own_node:
-            return await withdraw_call(server, timed.ticket)
+            return StartedCall()
         try:
-            return await erpc.call(node, withdraw_call, server, timed.ticket, timeout_s=WITHDRAWAL_S_MAX)
-        except ClusterError:
-            return inf
+            if node == own_node:
+                answer = await withdraw_call(server, timed.ticket)
+            else:
+                answer = await erpc.call(node, withdraw_call, server, timed.ticket, timeout_s=WITHDRAWAL_S_MAX)
+        except ClusterError:  # that node does not answer, or runs release 0.8
+            return StartedCall()
+        return None if answer is None else StartedCall(*answer)
 
     # --- errors
 

@@ -10,6 +10,7 @@ An attempt that has outlasted ``timeout_s`` is *overdue*. The time of a server's
     an async function              is cancelled
     a plain function               runs on
     a method that has started      runs on
+    a deferred reply               is no longer awaited
     a call that has not started    is withdrawn: see otp/server/timed_calls.py
 """
 
@@ -37,6 +38,8 @@ from zmqcluster.stores.queues.records import FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
 __all__ = ["CURRENT_ATTEMPT", "ConsumerHandler", "HandlerAttempt"]
+
+OVERDUE_CHECK_S = 5.0  # an overdue method may end by deferring its reply
 
 CURRENT_ATTEMPT: ContextVar[HandlerAttempt | None] = ContextVar("zmqcluster.attempt", default=None)
 
@@ -116,10 +119,12 @@ class HandlerAttempt:
             lease.id, lease.failed_count + 1, lease.time_ms / 1000, json.loads(headers) if headers else {}
         )
         function: Callable[..., object] = options.function
-        if self._handler.method is not None and self._handler.timeout_s < inf:
-            self._timed = TimedCall((f"{lease.holder} {lease.token} {lease.number}", self._handler.timeout_s))
-            function = partial(function, timed=self._timed)
         tracer = current_tracer()
+        if self._handler.method is not None and (timeout_s := self._handler.timeout_s) < inf:
+            self._timed = TimedCall((timeout_s, lease.holder, lease.token, lease.number))
+            if tracer is None:
+                return function(message, self._timed)
+            function = partial(function, timed=self._timed)
         if tracer is None:
             return function(message)
         span = tracer.start_process(lease.topic, options.definition.topics, message.headers, options.definition.name)
@@ -198,14 +203,18 @@ class HandlerAttempt:
 
     async def _time_out_method(self, method: ServerMethod) -> None:
         timed = self._timed
-        ran_s = None if timed is None else await method.withdraw(timed)
-        if ran_s is not None and ran_s < self._handler.timeout_s:
-            await asyncio.sleep(self._handler.timeout_s - ran_s)
-        self._handler.on_overdue(self, ran_s is not None)
-        if timed is None or timed.sent is None:  # no server holds the call
-            self.cancel()
-        else:
+        started = None if timed is None else await method.withdraw(timed)
+        if started is not None and started.ran_s < self._handler.timeout_s:
+            await asyncio.sleep(self._handler.timeout_s - started.ran_s)
+        self._handler.on_overdue(self, started is not None)
+        if timed is not None and timed.sent is not None:
             timed.end()
+            while started is not None and not started.is_deferred:
+                await asyncio.sleep(OVERDUE_CHECK_S)
+                started = await method.withdraw(timed)
+            if started is None:
+                return
+        self.cancel()  # the call is neither in a mailbox nor in its method
 
 
 def _error_of_result(result: object) -> TypeError | None:

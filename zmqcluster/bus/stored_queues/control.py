@@ -7,11 +7,14 @@ its answer was lost, the second would report that there was nothing to change.
 from __future__ import annotations
 
 import asyncio
+import logging
+from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import TypeVar
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.bus_queues import queues_of
+from zmqcluster.bus.stored_queues.error_text import may_take_effect
 from zmqcluster.bus.stored_queues.joining import Operation, QueueJoin, poll_pause_s
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.errors import ConfigError, NoConnectionError
@@ -20,13 +23,20 @@ from zmqcluster.stores.queues import cancelling, progress, repairs
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, read_scope
 from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
-from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.records import RUNNING, QueueDefinition
+from zmqcluster.stores.queues.summary import tasks_with_id
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
 
-__all__ = ["QueueControl", "finish_backfill"]
+__all__ = ["QueueControl", "cancel_and_warn", "finish_backfill"]
+
+log = logging.getLogger("zmqcluster.bus")
 
 T = TypeVar("T")
 
+MAY_TAKE_EFFECT = (
+    "The message {!r} of the stored queue {!r} is cancelled, but its last attempt has timed out or lost its lease. "
+    "That attempt may still take effect, or may have done so: check its result"
+)
 UNCONFIRMED = "{}. Some messages may have been changed, and it is safe to repeat the call"
 
 
@@ -39,6 +49,18 @@ async def finish_backfill(database: QueueDatabase, queue: QueueDefinition) -> No
 
     while await backfill_step(database, queue, has_topic):
         pass
+
+
+async def cancel_and_warn(
+    database: QueueDatabase, queue: QueueDefinition, message_id: str, warn: Callable[[str], object]
+) -> int:
+    """Return the number of removed messages. Warn if the last attempt of one may still take effect."""
+    errors = [task.error for task in await tasks_with_id(database, queue, message_id) if task.state != RUNNING]
+    removed_count = await cancelling.cancel(database, queue, message_id)
+    has_just_ended = removed_count > len(errors)  # an attempt has ended between the two transactions, for any reason
+    if removed_count and (has_just_ended or any(map(may_take_effect, errors))):
+        warn(MAY_TAKE_EFFECT.format(message_id, queue.name))
+    return removed_count
 
 
 class QueueControl:
@@ -62,7 +84,7 @@ class QueueControl:
         return await self.read(partial(progress.status_of, message_id=message_id))
 
     async def cancel(self, message_id: str) -> bool:
-        return await self._change(partial(cancelling.cancel, message_id=message_id)) > 0
+        return await self._change(partial(cancel_and_warn, message_id=message_id, warn=partial(log.warning, "%s"))) > 0
 
     async def retry(self, message_id: str) -> bool:
         return await self._change(partial(repairs.retry, message_id=message_id)) > 0

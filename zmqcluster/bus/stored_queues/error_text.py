@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
+import re
 import traceback
 from collections.abc import Iterator
 
 from zmqcluster.bus.handlers.server_errors import ServerFailure
+from zmqcluster.bus.stored_queues.poison import LOST_LEASE
 from zmqcluster.errors import RemoteExit, ServerExited
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.handler_calls import TRACE_ATTRIBUTE
 
-__all__ = ["storable", "traceback_of"]
+__all__ = ["may_take_effect", "storable", "traceback_of"]
 
 ERROR_LENGTH_MAX = 8_000
 CAUSED = "\n\nThe above exception, in another process, was the direct cause of the following exception:\n\n"
+# The attempt has outlasted ``timeout_s``, or a call that it has made is without a reply. Release 0.8 writes these too.
+UNANSWERED = re.compile(
+    r"^(TimeoutError: .* has not returned within |\S*CallTimeout: |\S*ServerFailure: \S+ has not replied)", re.MULTILINE
+)
+
+
+def may_take_effect(text: str) -> bool:
+    """Return whether a thread, a server or a silent consumer may still be running the attempt with this error."""
+    return bool(LOST_LEASE.match(text) or UNANSWERED.search(text))
 
 
 def traceback_of(error: BaseException) -> str:

@@ -117,7 +117,8 @@ class StoredQueue(StoredQueueHandle):
     def cancel(self, id: str) -> bool:
         """Remove a waiting, delayed or failed message from this queue. Other queues still get the message.
 
-        The id stays in use while the message is retained, so give a rescheduled message a new id.
+        The id stays in use while the message is retained, so give a rescheduled message a new id. If the message's
+        last attempt has timed out or lost its lease, a warning is logged, because that attempt may still take effect.
 
         Args:
             id: The id that ``enqueue`` has returned. It selects the messages with that id in all topics.

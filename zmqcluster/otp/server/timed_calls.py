@@ -5,29 +5,51 @@ message has no timeout, and carries a *ticket* instead. When the time is over, t
 
     the call is still in the mailbox ──> it is *withdrawn*: the server refuses it in its turn, without the method
     the method has started           ──> the answer is the time since that start, and the reply comes as usual
+    it has deferred its reply        ──> likewise, but the consumer gives up, because that reply may never come
 
-Invariant: each call gets a reply or an error, so the consumer knows how many of its calls a server still holds.
+A withdrawn call stays in the mailbox, and keeps its place in the consumer, so a hung server gets no further calls.
 """
 
 from __future__ import annotations
 
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from zmqcluster import core
-from zmqcluster.core import HANDLER_PREFIX, STATE_WRITER, Call, at_end, caller, current_scheduler
+from zmqcluster.core import (
+    HANDLER_PREFIX,
+    STATE_WRITER,
+    Call,
+    Scheduler,
+    at_end,
+    caller,
+    current_scheduler,
+    deferred_calls,
+)
 from zmqcluster.errors import LinkBusy, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["TIMED_LENGTH", "WITHDRAWN", "Ticket", "begin_timed_call", "time_left_s", "withdraw_call"]
+__all__ = ["TIMED_LENGTH", "WITHDRAWN", "StartedCall", "Ticket", "begin_timed_call", "time_left_s", "withdraw_call"]
 
-Ticket: TypeAlias = tuple[str, float]  # a text that no other call has, and the timeout in seconds
+Ticket: TypeAlias = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
 
 TIMED_LENGTH = 11  # of a packed message that ends with a ticket. Release 0.8 ignores that field
 WITHDRAWN = "a withdrawn call"  # ``node`` of the LinkBusy that refuses it
 END_KEY = f"{STATE_WRITER}.timed_calls"  # unlike other ``at_end`` keys, this one does not keep a worker from expiring
+
+
+class StartedCall(NamedTuple):
+    """The fields of an answer of ``withdraw_call``. By default, nothing is known.
+
+    Attributes:
+        ran_s: The time since the server last started a timed call, which is this call or a later one.
+        is_deferred: Whether the method has returned without a reply.
+    """
+
+    ran_s: float = inf
+    is_deferred: bool = False
 
 
 class TimedCalls:
@@ -43,44 +65,46 @@ class TimedCalls:
 BY_SERVER: NodeKey[dict[Pid, TimedCalls]] = NodeKey("bus.timed_calls")
 
 
-def _timed_calls_of(pid: Pid) -> TimedCalls:
-    by_server = current_scheduler().node_local.setdefault(BY_SERVER, {})
-    calls = by_server.get(pid)
-    if calls is None:
-        calls = TimedCalls()
-        if at_end(pid, END_KEY, by_server.pop):
-            by_server[pid] = calls
+def _timed_calls_of(scheduler: Scheduler, pid: Pid) -> TimedCalls:
+    try:
+        return scheduler.node_local[BY_SERVER][pid]
+    except KeyError:
+        by_server = scheduler.node_local.setdefault(BY_SERVER, {})
+    calls = TimedCalls()
+    if at_end(pid, END_KEY, by_server.pop):
+        by_server[pid] = calls
     return calls
 
 
 def begin_timed_call(ticket: Ticket) -> None:
     """In the server, before the method. Raises a Refusal if the call was withdrawn, or its consumer has stopped."""
-    calls = _timed_calls_of(core.self())
-    if ticket in calls.withdrawn or caller().done():
+    scheduler = current_scheduler()
+    calls = _timed_calls_of(scheduler, core.self())
+    if (calls.withdrawn and ticket in calls.withdrawn) or caller().done():
         calls.withdrawn.discard(ticket)
-        raise Refusal(LinkBusy(WITHDRAWN, f"its server was busy for more than {ticket[1]:g} s"))
-    calls.last_start_s = current_scheduler().loop.time()
+        raise Refusal(LinkBusy(WITHDRAWN, f"its server was busy for more than {ticket[0]:g} s"))
+    calls.last_start_s = scheduler.loop.time()
 
 
 @remote(name="zmqcluster.bus:withdraw_call")
-async def withdraw_call(server: Pid | str, ticket: Ticket) -> float | None:
+async def withdraw_call(server: Pid | str, ticket: Ticket) -> tuple[float, bool] | None:
     """Withdraw a call unless it has started. ``server`` is a pid, a name or the address of a worker in a shard.
 
     Returns:
-        None if the call is withdrawn. Otherwise the seconds since the start of its method, or since a later start of
-        that server, which goes on to the next call after a deferred reply.
+        None if the call is withdrawn, and otherwise the fields of a ``StartedCall``.
     """
     scheduler = current_scheduler()
     pid = server if isinstance(server, Pid) else scheduler.whereis(server)
     if pid is None and scheduler.addresses is not None:
         pid = scheduler.addresses.running(server)
     if pid is None:
-        return inf
-    calls = _timed_calls_of(pid)
+        return inf, False
+    calls = _timed_calls_of(scheduler, pid)
     if any(_ticket_of(each) == ticket for each in scheduler.messages_at(pid)):
         calls.withdrawn.add(ticket)
         return None
-    return float(scheduler.loop.time() - calls.last_start_s)
+    is_deferred = any(each.put_off_by is not None and _ticket_of(each) == ticket for each in deferred_calls(pid))
+    return scheduler.loop.time() - calls.last_start_s, is_deferred
 
 
 def _ticket_of(message: Any) -> Ticket | None:
@@ -107,4 +131,5 @@ def time_left_s() -> float | None:
         return None
     if ticket is None:
         return None
-    return max(0.0, float(_timed_calls_of(core.self()).last_start_s + ticket[1] - current_scheduler().loop.time()))
+    scheduler = current_scheduler()
+    return max(0.0, _timed_calls_of(scheduler, core.self()).last_start_s + ticket[0] - scheduler.loop.time())

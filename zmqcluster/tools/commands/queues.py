@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.bus.checks import checked_filters
-from zmqcluster.bus.stored_queues.control import finish_backfill
+from zmqcluster.bus.stored_queues.control import cancel_and_warn, finish_backfill
 from zmqcluster.bus.stored_queues.leases import node_of_holder
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
@@ -346,7 +346,7 @@ def _progress(task: QueuedTask) -> str:
 async def _cancel(database: QueueDatabase, options: Options) -> None:
     queue = await _named_queue(database, options)
     await finish_backfill(database, queue)
-    cancelled_count = await cancelling.cancel(database, queue, options.cancel)
+    cancelled_count = await cancel_and_warn(database, queue, options.cancel, print_remark)
     if not cancelled_count:
         [(_, task), *_] = await _with_id(database, options, options.cancel)
         raise UsageError(f"the message {task.id!r} was not cancelled: {_progress(task)}")

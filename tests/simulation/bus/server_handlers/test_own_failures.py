@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
+from tests.support.bus.queue_world import takes
 from tests.support.bus.server_world import TILL, DurableTill, Till, tills
 from zmqcluster.durable.jobs import host
 
@@ -152,6 +153,39 @@ def test_method_knows_its_time_left(world, monkeypatch, form, timeout_s, expecte
     enqueue(world, x="x")
     world.pass_s(3)
     assert left_s == expected
+
+
+class Forgetful(zc.GenServer):
+    @zc.call
+    async def take(self, message):
+        Till.world.messages.append(message)
+        if message.tries == 1:
+            await asyncio.sleep(message.value)
+            return zc.NoReply()
+        return None
+
+
+@pytest.mark.parametrize("node", "bc")
+@pytest.mark.parametrize("method_s", [0.0, 8.0])
+def test_deferred_reply_that_never_comes_frees_its_place(world, node, method_s):
+    world.supervise(node, zc.ChildSpec("till", Forgetful, name="till"))
+    world.run("b", consuming(timeout_s=5), Forgetful.at(("till", world.name_of(node))), world.buses["b"])
+    enqueue(world, x=method_s)
+    world.pass_s(5.5 + method_s)
+    assert (world.store.tasks(), attempts(world)) == ({}, [("x", 1), ("x", 2)])
+
+
+@pytest.mark.parametrize("policy", ["refuse", "drop_old", "drop_new"])
+def test_full_mailbox_costs_no_attempt_and_no_place(world, policy):
+    class Small(Till):
+        mailbox_bound = 1
+        mailbox_policy = policy
+
+    world.supervise("b", zc.ChildSpec("till", Small, name="till"))
+    world.run("b", consuming(timeout_s=5, retries=0, concurrency=4), Small.at("till"), world.buses["b"])
+    enqueue(world, **dict.fromkeys("1234", 2.0))
+    world.pass_s(20)
+    assert (world.store.tasks(), sorted(attempts(world))) == ({}, [(each, 1) for each in "1234"])
 
 
 # --- stops
@@ -341,3 +375,36 @@ def test_outage_is_retried_whatever_retry_on_says(world, way):
     world.enqueue("x")
     world.pass_s(20)
     assert (world.store.tasks(), world.store.tasks("failed_count")) == ({"x": "failed"}, {"x": 2})
+
+
+# --- cancel
+
+
+@pytest.mark.parametrize(("value", "warns"), [(100.0, True), ("refuse", False), ("crash", False)])
+def test_cancel_warns_after_a_timeout_of_a_method(world, caplog, value, warns):
+    register(world, "worker", timeout_s=1)
+    enqueue(world, x=value)
+    world.pass_s(1.5)
+    assert world.run("a", world.buses["a"].stored_queue("q").cancel, "x")
+    assert ("may still take effect" in caplog.text) == warns
+
+
+def test_cancel_warns_after_a_timeout_of_a_call_that_a_function_has_made(world, caplog):
+    world.supervise("b", tills)
+    world.consume("b", lambda _: tills["main"].answer(100.0), retries=0)
+    world.enqueue("x")
+    world.pass_s(6)
+    assert world.run("a", world.buses["a"].stored_queue("q").cancel, "x")
+    assert "may still take effect" in caplog.text
+
+
+def test_cancel_warns_after_a_lost_lease(world, caplog):
+    world.consume("b", takes(100))
+    world.enqueue("x")
+    world.pass_s(1)
+    world.consume("c", takes(100))
+    world.enqueue("keeps c busy")
+    world.store.away.add("b")
+    world.pass_s(30)
+    assert world.run("a", world.buses["a"].stored_queue("q").cancel, "x")
+    assert "may still take effect" in caplog.text
