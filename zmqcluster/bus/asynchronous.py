@@ -434,7 +434,7 @@ class AsyncBus:
         options = ConsumerOptions(
             self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
         )
-        start = binding.starting(prepare_consumer(options, binding.method))
+        start = binding.starting(prepare_consumer(options, binding))
         return MustAwait(self._start_handler(start), "bus.consume(topic, function, queue=...)")
 
     def stored_queue(self, name: str) -> AsyncStoredQueue:

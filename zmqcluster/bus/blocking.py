@@ -572,7 +572,7 @@ class Bus(GuardedBlock):
         options = ConsumerOptions(
             self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
         )
-        start = binding.starting(prepare_consumer(options, binding.method))
+        start = binding.starting(prepare_consumer(options, binding))
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
 

@@ -42,6 +42,7 @@ class Endpoint:
         handlers: None until its first handler.
         stored_queues: None until its first ``enqueue`` or ``consume``.
         before_close: what a close awaits while requests are still possible. Each gets its time limit in seconds.
+        is_node_draining: whether the shutdown of its node has stopped its handlers. Only servers may start more.
         stop_s: the time that a server or a handler gets at its ``stop``.
     """
 
@@ -68,6 +69,7 @@ class Endpoint:
         self.topics = shared.topics
         self.loss_log = shared.loss_log
         self.has_state = False
+        self.is_node_draining = False
         self._shared = shared
         self._on_services_started = on_services_started
         self._are_services_closed = False
@@ -145,10 +147,17 @@ class Endpoint:
 
     # --- the end
 
-    def stop_handlers(self, limit_s: float, *, keeps_own: bool = False) -> list[asyncio.Task[None]]:
-        """Drain and stop its handlers, and refuse later ones. See ``Handlers.stop``."""
+    def stop_handlers(self, limit_s: float) -> list[asyncio.Task[None]]:
+        """The Bus closes. Drain and stop its handlers, and refuse later ones."""
         self._are_handlers_closed = True
-        return [] if self.handlers is None else [start_on_node(self.handlers.stop(limit_s, keeps_own=keeps_own))]
+        return [] if self.handlers is None else [start_on_node(self.handlers.stop(limit_s))]
+
+    def drain_handlers(self, limit_s: float, *, keeps_own: bool) -> list[asyncio.Task[None]]:
+        """The node stops. See ``Handlers.stop``."""
+        self.is_node_draining = True
+        if self.handlers is None:
+            return []
+        return [start_on_node(self.handlers.stop(limit_s, keeps_own=keeps_own, spares_servers=not keeps_own))]
 
     def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]:
         """The node stops. Its servers get time for the requests that have begun."""

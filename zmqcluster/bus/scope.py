@@ -36,7 +36,7 @@ class OpenBus(Protocol):
     history_bytes: int
     subscriptions: OpenSubscriptions
 
-    def stop_handlers(self, limit_s: float, *, keeps_own: bool) -> list[asyncio.Task[None]]: ...
+    def drain_handlers(self, limit_s: float, *, keeps_own: bool) -> list[asyncio.Task[None]]: ...
 
     def drain_services(self, limit_s: float) -> list[asyncio.Task[None]]: ...
 
@@ -94,7 +94,7 @@ class BusScope:
         # At the exit, a Background with workers stops before this node, and may publish to the handlers meanwhile.
         outlasts = phase_of(self._scheduler) != "stopping"
         drains = [drain for each in self.endpoints for drain in each.subscriptions.drain_for_node_stop(limit_s)]
-        drains += [drain for each in self.endpoints for drain in each.stop_handlers(limit_s, keeps_own=outlasts)]
+        drains += [drain for each in self.endpoints for drain in each.drain_handlers(limit_s, keeps_own=outlasts)]
         drains += [drain for each in self.endpoints for drain in each.drain_services(limit_s)]
         if drains:
             return asyncio.gather(*drains)

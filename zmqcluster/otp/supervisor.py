@@ -323,6 +323,12 @@ class Supervisor(SystemServer):
             entry.start_backoff(self._backoff.after_s(entry.delay_s), entry.spec.id)
         return None
 
+    def _restarted_with(self, pid: Pid) -> list[Pid]:
+        """Return the running children that are restarted if the child ``pid`` crashes."""
+        entry = self._children.find_pid(pid)
+        group = [] if entry is None else self._children.restart_group(entry, self._strategy)
+        return [member.pid for member in group if member.pid is not None]
+
     async def _stop_group(self, entry: ChildEntry) -> None:
         for member in reversed(self._children.restart_group(entry, self._strategy)):
             if member.pid is not None and getattr(member.spec.server, "outlasts_siblings", False):  # an AsyncBus
@@ -352,6 +358,11 @@ class Supervisor(SystemServer):
             raise ConfigError(f"child {spec.id!r}: significant has no effect while auto_shutdown is 'never'")
         return spec
 
+    def _id_of(self, pid: Pid) -> str:
+        """Return the id of a child, also during its ``init``."""
+        entry = self._children.find_pid(pid)
+        return self._starting_id if entry is None else entry.spec.id
+
     def _entry(self, id: str) -> ChildEntry:
         entry = self._children.find(id) if isinstance(id, str) else None
         if entry is None:
@@ -366,6 +377,7 @@ class Supervisor(SystemServer):
 
     async def _start(self, entry: ChildEntry) -> None:
         """Start the child. If its init returns Ignore, it has no pid; a temporary one is removed."""
+        self._starting_id = entry.spec.id
         try:
             pid = await start_child(entry.spec, is_stop_request)
         except StartFailed as failed:

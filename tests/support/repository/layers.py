@@ -33,7 +33,7 @@ ROWS = [
         *("text_encoding", "shown_text", "secret_text", "node_local", "node_log", "own_command"),
     ],
     ["private_names", "interrupts", "locks"],
-    ["forks"],
+    ["forks", "failure_limit"],
     ["core", "daemon_threads"],
     ["ids", "host_lookup", "end_of_loop", "values"],
     ["protocol", "transport", "etcd"],

@@ -32,14 +32,23 @@ class BackgroundCalls(ABC):
         name: for the log, as in "the handler of 'orders'".
         loop: where an async function runs; by default the node's.
         stop_s: the time that it gets at ``stop``.
+        is_of_server: whether a server has registered its own method. A shutdown then drains it at that server's turn.
     """
 
     MAY_OUTLAST = False  # whether it may keep taking work while a Background stops its workers
 
     def __init__(
-        self, scope: str, name: str, portal: Portal, loop: asyncio.AbstractEventLoop | None, stop_s: float
+        self,
+        scope: str,
+        name: str,
+        portal: Portal,
+        loop: asyncio.AbstractEventLoop | None,
+        stop_s: float,
+        *,
+        is_of_server: bool,
     ) -> None:
         self.name = name
+        self.is_of_server = is_of_server
         self._scheduler = current_scheduler()
         self._callback = BusCallback(f"Bus({scope!r}): {name}", portal, loop)
         self._stop_s = stop_s
@@ -107,6 +116,13 @@ class BackgroundCalls(ABC):
     def on_bus_closing(self) -> None:
         self._is_bus_closing = True
 
+    def on_node_stopping(self) -> None:  # noqa: B027 - optional
+        """The node begins its shutdown, and this handler continues until the turn of its server."""
+
+    def stop_with_server(self) -> None:
+        """Its server has exited."""
+        self.stop_calling()
+
     @property
     def is_ending(self) -> bool:
         """Whether the handler must no longer wait for a server that is not running."""
@@ -120,9 +136,9 @@ class BackgroundCalls(ABC):
     def call_when_stopped(self, callback: Callable[[Self], object]) -> None:
         self._on_stopped.append(callback)
 
-    async def stop(self) -> None:
+    async def stop(self, limit_s: float | None = None) -> None:
         """A cancellation ends only the wait for ``start_stopping``."""
-        await asyncio.shield(self.start_stopping())
+        await asyncio.shield(self.start_stopping(limit_s))
 
     def abandon(self) -> None:
         """Stop without a further call, because whoever has started it will not get its handle."""

@@ -8,15 +8,24 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
 from types import MethodType
 from typing import Any, TypeVar
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
-from zmqcluster.bus.handlers.ownership import InitRegistration, Registration, end_with_server, warn_once
-from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailure
+from zmqcluster.bus.handlers.bad_messages import bad_messages
+from zmqcluster.bus.handlers.ownership import (
+    InitRegistration,
+    Registration,
+    drain_at_turn,
+    end_with_server,
+    restart_identity,
+    start_worker_again,
+    warn_once,
+)
+from zmqcluster.bus.handlers.server_errors import HandlerLacksRoom, HandlerNotStarted, HandlerStopped, ServerFailure
 from zmqcluster.bus.handlers.server_method import CALL_ERRORS, ServerMethod, is_server_state, server_method_of
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
@@ -25,6 +34,8 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, ServerExited, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import TimedCall
+from zmqcluster.otp.server.message_crashes import is_crash_in
+from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["HandlerBinding", "Start"]
@@ -50,6 +61,8 @@ UNDECORATED = (
     "durable server does not commit its changes. Add @zc.call to the method, which fixes both"
 )
 WAITING = "A handler of a Bus is waiting for its server, and keeps trying. %s"
+STOPPING = "the Bus {!r} is closed, so it cannot start a handler"
+RETURNED = "%s has failed while the servers of its program were stopping. Its message returns to its queue: %r"
 DROPPED = "A handler of a Bus stops without delivering its %d remaining messages. %s"
 
 
@@ -58,6 +71,7 @@ class HandlerBinding:
 
     Attributes:
         method: The server's method, or None for any other handler.
+        identity: For a method of ``self``, a value that is the same for the restarted server. It is set at the start.
     Raises:
         ConfigError: The handler is a server's method that does not suit ``verb``.
     """
@@ -67,7 +81,10 @@ class HandlerBinding:
         self._function = function
         self._methods: list[ServerMethod] = []
         self.method = self._add_method(verb, function)
+        self.identity: Hashable | None = None
         self._calls: BackgroundCalls | None = None
+        self._serial = 0  # see bad_messages.py
+        self._server: Pid | None = None  # which registers its own method, on the node of the Bus
         self._warnings = RateLimit()
         self._pid: Pid | None = None
         self._caller_loop: asyncio.AbstractEventLoop | None = None  # if the caller has a node
@@ -79,9 +96,17 @@ class HandlerBinding:
         own_name = str(getattr(inner, "__qualname__", type(inner).__qualname__))
         self._name = self.method.name if self.method else own_name
         self._is_undecorated = is_server_state(bound_to)
+        self._bound_to = bound_to
+        # The process of the server whose ``init`` is the caller.
+        self._starting = asyncio.current_task() if self._pid is not None and is_in_init() else None
         self._of_init = None
-        if self._pid is not None and is_in_init() and (self.method is None or self.method.owner is None):
-            self._of_init = InitRegistration(self._pid, self._name, bound_to)
+        if self._pid is not None and self._starting is not None and (self.method is None or self.method.owner is None):
+            self._of_init = InitRegistration(self._pid, self._starting, self._name, bound_to)
+
+    @property
+    def is_of_server(self) -> bool:
+        """From the start on: whether a server registers its own method."""
+        return self._server is not None
 
     def _add_method(self, use: str, function: Callable[..., Any]) -> ServerMethod | None:
         inner = _without_partials(function)
@@ -106,14 +131,37 @@ class HandlerBinding:
         """Wrap the function that starts the registration on the node's loop."""
 
         async def start_bound(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> R:
-            for method in self._methods:
-                method.attach(current_scheduler(), self._pid)
+            self._find_server()
+            self._check_not_stopping(attachment)
             may_use_loop = self.method is None or loop is self._caller_loop  # only a node's loop can send calls
             registration = await start(attachment, loop if may_use_loop else None)
+            try:
+                self._check_not_stopping(attachment)
+            except UsageError:
+                registration.abandon()
+                raise
             self._on_started(registration, attachment)
             return registration
 
         return start_bound
+
+    def _find_server(self) -> None:
+        scheduler = current_scheduler()
+        for method in self._methods:
+            is_for_messages = method is self.method and self._verb != "watch_programs"
+            method.attach(scheduler, self._pid, is_for_messages=is_for_messages)
+        if self.method is not None and self.method.owner is not None:
+            self._server = self.method.dest
+            self._serial = bad_messages().next_serial()
+            self.identity = (restart_identity(self.method.dest), self._name)
+        elif self._is_undecorated and self._pid is not None and scheduler.server_of(self._pid) is self._bound_to:
+            self._server = self._pid
+
+    def _check_not_stopping(self, attachment: BusAttachment) -> None:
+        """A server may be started or restarted during a shutdown, and its ``init`` must not fail for that reason."""
+        is_allowed = self._verb == "serve" or self._starting is not None or self.is_of_server
+        if attachment.endpoint.is_node_draining and not is_allowed:
+            raise UsageError(STOPPING.format(attachment.scope))
 
     def _on_started(self, registration: Registration, attachment: BusAttachment) -> None:
         if isinstance(registration, BackgroundCalls):
@@ -122,6 +170,10 @@ class HandlerBinding:
         for method in self._methods:
             if method.owner is not None:
                 end_with_server(method.dest, registration, attachment.portal)
+        if self._server is not None:
+            drain_at_turn(self._server, registration, attachment.portal, attachment.endpoint.stop_s)
+            if self._starting is not None and self._server == self._pid:
+                start_worker_again(self._server, self._starting, after_crash=self.method is not None)
         if self._is_undecorated:
             warn_once(UNDECORATED, self._name)
         if self._of_init is not None:
@@ -135,7 +187,17 @@ class HandlerBinding:
             return self._function
 
         async def consume(message: Message[Any], timed: TimedCall | None = None) -> None:
-            await method.consume(message, scope, queue, timed)
+            try:
+                await method.consume(message, scope, queue, timed)
+            except (HandlerNotStarted, HandlerStopped, HandlerLacksRoom):
+                raise
+            except Exception as error:
+                if method.owner is None or not server_drains().is_tree_stopping:
+                    raise
+                # The method may have needed a server that has already stopped, so the attempt does not count.
+                if self._warnings.allows(RETURNED, _now_ms()):
+                    log.warning(RETURNED, method.name, error)
+                raise HandlerNotStarted(str(error)) from error
 
         return _named(consume, method)
 
@@ -169,12 +231,18 @@ class HandlerBinding:
                 except CALL_ERRORS as error:
                     problem = method.explained(error, sent)
                 sent = None
+                self._note_crash(method, arguments[0], problem.__cause__)
                 if not self._should_retry(method, problem, is_lasting=pause_s == RETRY_S_MAX):
                     return
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, RETRY_S_MAX)
 
         return _named(notify, method)
+
+    def _note_crash(self, method: ServerMethod, message: object, error: BaseException | None) -> None:
+        has_crashed = isinstance(error, ServerExited) and is_crash_in(method.name, error.reason)
+        if has_crashed and self.identity is not None and type(message) is Message:
+            bad_messages().on_crash(self.identity, self._serial, message)
 
     def _should_retry(self, method: ServerMethod, problem: Exception, *, is_lasting: bool) -> bool:
         """Decide what follows a failed call of ``on`` or ``watch_programs``. Raises a problem that is to be logged."""

@@ -15,17 +15,16 @@ import traceback
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseCallback, current_scheduler
+from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
 
 __all__ = ["BusCallback", "Running"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-REPEATS_MAX = 5  # the tracebacks of one kind and line that are logged in a minute
 FAILED = "%s has raised an exception, and continues"
 FAILED_WITH_TRACE = f"{FAILED}\n%s"
 

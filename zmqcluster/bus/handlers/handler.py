@@ -2,6 +2,9 @@
 
 A handler may publish to another one. So at the end of their Bus, they first take only the messages of their own node,
 and stop when none of them has anything left to do.
+
+At the shutdown of a node, the handlers that servers have registered for themselves take part in that, so that what has
+arrived is handled while all servers still run. But they keep taking messages: see runtime/lifecycle/server_drains.py.
 """
 
 from __future__ import annotations
@@ -72,28 +75,37 @@ class Handlers:
         """In any thread: return the handlers whose function or server is the caller."""
         return [each for each in self.running() if each.needs_caller()]
 
-    async def stop(self, limit_s: float, *, keeps_own: bool = False) -> None:
+    async def stop(self, limit_s: float, *, keeps_own: bool = False, spares_servers: bool = False) -> None:
         """Stop the handlers, or with ``keeps_own`` only let them finish before the workers of another node stop.
 
         In that case they go on handling the messages of their own node, unless their time is over. A handler that has
         never called those workers also keeps hearing other programs, because a server's ``terminate`` may need that.
+        With ``spares_servers``, the handlers of servers only catch up with what has arrived.
         """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
-        for each in self._running:
+
+        def ending() -> list[BackgroundCalls]:
+            return [each for each in self._running if not (spares_servers and each.is_of_server)]
+
+        for each in ending():
             each.on_bus_closing()
+        for each in self._running if spares_servers else ():
+            each.on_node_stopping()
         hearing = {each for each in self._running if keeps_own and each.MAY_OUTLAST and each not in self._using_workers}
-        await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in self._running if each not in hearing])
-        if endless := [each.name for each in await self._finish_chains(until_s) if each not in hearing]:
+        await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in ending() if each not in hearing])
+        arrived = await self._finish_chains(until_s, spares_servers)
+        if endless := [each.name for each in ending() if each in arrived and each not in hearing]:
             log.warning(ENDLESS, self._scope, ", ".join(endless))
         if keeps_own and loop.time() < until_s:
             return
-        await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in self._running])
+        await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in ending()])
 
-    async def _finish_chains(self, until_s: float) -> list[BackgroundCalls]:
+    async def _finish_chains(self, until_s: float, spares_servers: bool) -> set[BackgroundCalls]:
         """Return the handlers that keep getting messages.
 
-        Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload.
+        Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload. A spared
+        handler also gets the messages of other nodes, so it counts only for as many rounds as a chain can have stages.
         """
         loop = asyncio.get_running_loop()
         self._flush_outbox()
@@ -104,12 +116,14 @@ class Handlers:
             await wait_until(partial(_all_hold, [each.backlog_check() for each in before]), until_s - loop.time())
             self._flush_outbox()
             arrived = {each: each.arrived_count - count for each, count in before.items() if each.arrived_count > count}
+            if spares_servers and stage >= len(before):
+                arrived = {each: count for each, count in arrived.items() if not each.is_of_server}
             if not arrived:
                 break
             if stage >= len(before) and sum(arrived.values()) > last_count:
                 break
             last_count = sum(arrived.values())
-        return list(arrived)
+        return set(arrived)
 
     def cut_off(self) -> None:
         for each in list(self._running):

@@ -17,18 +17,20 @@ from typing import Any
 
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
+from zmqcluster.bus.handlers.bad_messages import CRASHES_MAX, bad_messages, key_of
 from zmqcluster.bus.handlers.binding import HandlerBinding
-from zmqcluster.bus.handlers.server_method import ServerMethod
+from zmqcluster.bus.handlers.ownership import log_unread
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
-from zmqcluster.core import Reader, TaskReader, ThreadReader, current_tracer
+from zmqcluster.core import Gap, Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.introspection import is_idle_pool_thread, wait_for_other_task
+from zmqcluster.runtime.subscribers import lagged_of
 from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
@@ -45,6 +47,7 @@ STRANDED = (
     "%s is cancelled, because it waits for an asyncio queue or event after asyncio.run has cancelled all other tasks. "
     "%d more messages were not handled. Close the Bus before those tasks end, as with `async with bus:`"
 )
+SKIPPED = f"%s skips a message to %r from %s, because that message has crashed its server {CRASHES_MAX} times"
 NO_READER = "%s has ended, because its event loop has: it gets no further messages"
 
 
@@ -61,7 +64,7 @@ def prepare_handler(
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        handler = MessageHandler(attachment, plan, function, loop, binding.method)
+        handler = MessageHandler(attachment, plan, function, loop, binding)
         await handlers.start(handler, origin)
         return handler
 
@@ -102,10 +105,12 @@ class MessageHandler(BackgroundCalls):
         plan: SubscriptionPlan,
         function: Callable[[Message[Any]], Any],
         loop: asyncio.AbstractEventLoop | None,
-        method: ServerMethod | None,
+        binding: HandlerBinding,
     ) -> None:
         name = f"the handler of {plan.topic!r}"
-        super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
+        stop_s = attachment.endpoint.stop_s
+        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, is_of_server=binding.is_of_server)
+        method = binding.method
         self._attachment = attachment
         self._subscriptions = attachment.endpoint.subscriptions
         self._plan = plan
@@ -119,6 +124,12 @@ class MessageHandler(BackgroundCalls):
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
         self._is_cut_off = False
+        self._unread_count: int | None = None  # when it has stopped calling
+        self._skipped = bad_messages().skipped_by(binding.identity)
+        self._unreported = self._skipped.copy()
+        if self._skipped:
+            self._function = partial(self._call_unless_skipped, function)
+            self._send = None
 
     async def begin(self) -> None:
         totals = totals_of(self._scheduler, OF_HANDLERS)
@@ -153,6 +164,21 @@ class MessageHandler(BackgroundCalls):
             return self._function(message)
         span = tracer.start_process(message.topic, self._topics, message.headers, self._backlog.queue)
         return span.call(self._function, message)
+
+    async def _call_unless_skipped(self, function: Callable[[Message[Any]], Any], message: Message[Any]) -> None:
+        """A publisher sends its retained values again after an outage, so a skipped message is reported only once."""
+        key = key_of(message)
+        if key not in self._skipped:
+            await function(message)
+        elif key in self._unreported:
+            self._unreported.remove(key)
+            if bad_messages().log_limit.allows(self._callback.name):
+                log.warning(SKIPPED, self._callback.name, message.topic, message.publisher)
+            gap = Gap(1, "invalid", message.publisher)
+            self._backlog.gaps.add(gap, self._callback.clock())
+            lagged = lagged_of("pubsub", self._backlog.scope, self._backlog.topic, gap)
+            if self._plan.on_lagged is not None and inspect.isawaitable(reported := self._plan.on_lagged(lagged)):
+                await reported
 
     def _read_in_thread(self) -> None:
         reader = self._new_reader(ThreadReader, self._callback.call_in_thread)
@@ -242,14 +268,22 @@ class MessageHandler(BackgroundCalls):
         return has_handled
 
     def stop_calling(self) -> None:
+        if self._unread_count is None:
+            self._unread_count = len(self._backlog)
         if self._reader is not None:
             self._reader.end()
         self._backlog.close()
+
+    def stop_with_server(self) -> None:
+        self.stop_calling()
+        if self._plan.queue is None and not self._is_cut_off:  # a queue group reports what it cannot hand over
+            self.call_when_stopped(lambda _: log_unread(self._callback.name, self._unread_count or 0))
 
     def give_up(self) -> int:
         if self._reader is not None:
             self._reader.put_back()
         lost_count = super().give_up()
+        self._unread_count = (self._unread_count or 0) + 1
         return lost_count if self._plan.queue is None else 0  # a queue group reports what it cannot hand over
 
     async def _drain(self, limit_s: float) -> None:

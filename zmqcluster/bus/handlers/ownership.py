@@ -5,6 +5,9 @@ an undecorated method, registered in init    ends at a move, or when the next in
 anything else that was registered in init    keeps running, with a warning after a crash or a move
 
 A crash alone does not end an undecorated method: released programs may register it only in their first ``init``.
+
+A graceful shutdown drains the registration of a method of ``self`` when it is that server's turn to stop. A worker
+whose registration from ``init`` has ended with a crash or a move is started again, because no call would come.
 """
 
 from __future__ import annotations
@@ -13,17 +16,31 @@ import asyncio
 import logging
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import Any, Protocol, Self, cast
+from typing import Any, Protocol, Self
 
+from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
+from zmqcluster.bus.subscriptions.open_subscriptions import start_on_node
 from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.exits import Normal, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
+from zmqcluster.otp.server.message_crashes import LASTING_REGISTRATIONS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.lifecycle.server_drains import server_drains
+from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["InitRegistration", "Registration", "end_with_server", "warn_once"]
+__all__ = [
+    "InitRegistration",
+    "Registration",
+    "drain_at_turn",
+    "end_with_server",
+    "log_unread",
+    "restart_identity",
+    "start_worker_again",
+    "warn_once",
+]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -40,6 +57,7 @@ OUTLIVES_CRASH = (
     "%s has crashed, but its handler %s keeps running on the crashed instance, until the next instance on this node "
     "registers that method. Add @zc.call to the method, so that it ends with its server"
 )
+UNREAD = "%s has ended with its server, and its unread publications are lost: %d"
 
 
 class Registration(Protocol):
@@ -51,12 +69,15 @@ class Registration(Protocol):
 
     def abandon(self) -> None: ...
 
+    async def stop(self, limit_s: float | None = None) -> None: ...
+
 
 Registrations = dict[Registration, Portal]
 
 OWNED: NodeKey[dict[Pid, Registrations]] = NodeKey("bus.owned_registrations")
 OF_STOPPED_SERVERS: NodeKey[dict[Hashable, Registrations]] = NodeKey("bus.registrations_of_stopped_servers")
 WARNED: NodeKey[set[tuple[str, ...]]] = NodeKey("bus.handler_warnings")
+UNREAD_LOG: NodeKey[FailureLimit] = NodeKey("bus.unread_log")
 
 
 def warn_once(text: str, *arguments: str) -> None:
@@ -64,6 +85,67 @@ def warn_once(text: str, *arguments: str) -> None:
     if (text, *arguments) not in warned:
         warned.add((text, *arguments))
         log.warning(text, *arguments)
+
+
+def log_unread(handler_name: str, count: int) -> None:
+    """Log the publications that a server has not read before its exit. Beyond a limit, only their sum is logged."""
+    scheduler = current_scheduler()
+    if UNREAD_LOG not in scheduler.node_local:
+        noun = "unread publications that were lost"
+        scheduler.node_local[UNREAD_LOG] = FailureLimit("exits of servers", REPEATS_MAX, scheduler.loop, noun)
+    if count and scheduler.node_local[UNREAD_LOG].allows(handler_name, count):
+        log.warning(UNREAD, handler_name, count)
+
+
+def restart_identity(pid: Pid) -> Hashable:
+    """Return a value that is the same for a server of this node, and for the instance that its restart creates."""
+    scheduler = current_scheduler()
+    described = scheduler.describe(pid) or {}
+    parent = described.get("parent")
+    supervisor = None if parent is None else scheduler.server_of(parent)
+    id_of = getattr(supervisor, "child_id_of", None) or getattr(supervisor, "_id_of", None)
+    child = None if id_of is None else (parent, id_of(pid))
+    server_class: Any = type(scheduler.server_of(pid))
+    return server_class, tuple(described.get("names", ())), child
+
+
+def drain_at_turn(pid: Pid, registration: Registration, portal: Portal, stop_s: float) -> None:
+    """On the node's loop: let a graceful shutdown drain ``registration`` just before it stops the server."""
+    stopping: list[asyncio.Task[None]] = []
+
+    async def stop(limit_s: float) -> None:
+        if portal.error is None:
+            portal.outbox.flush()  # what an earlier server has published to this one
+            await registration.stop(min(limit_s, stop_s))
+
+    def drain(limit_s: float) -> asyncio.Task[None]:
+        if not stopping:
+            stopping.append(start_on_node(stop(limit_s)))
+            stopping[0].add_done_callback(lambda _: remove())
+        return stopping[0]
+
+    remove = server_drains().add(pid, drain)
+    registration.call_when_stopped(lambda _: remove())
+
+
+def start_worker_again(pid: Pid, process: asyncio.Task[Any], *, after_crash: bool) -> None:
+    """On the node's loop: if the server is a worker, have it started again after a move, or also after a crash."""
+    scheduler = current_scheduler()
+    server: Any = scheduler.server_of(pid)
+    if server is None or server._durable is None:
+        return
+    durable, key = server._durable, server._saved.store_key.name
+
+    def on_exit(_: object) -> None:
+        reason = process.result()
+        if reason in MOVES:
+            durable.start_again(key, has_moved=True)
+        elif isinstance(reason, Normal | Shutdown):
+            durable.leave_stopped(key)
+        elif after_crash:
+            durable.start_again(key, has_moved=False)
+
+    process.add_done_callback(on_exit, context=scheduler.context)
 
 
 def end_with_server(pid: Pid, registration: Registration, portal: Portal) -> None:
@@ -93,7 +175,10 @@ def _end(registration: Registration, portal: Portal) -> None:
             registration.abandon()
 
     if portal.error is None:
-        registration.stop_calling()
+        if isinstance(registration, BackgroundCalls):
+            registration.stop_with_server()
+        else:
+            registration.stop_calling()
         portal.call_soon(abandon)
 
 
@@ -111,7 +196,7 @@ class InitRegistration:
     Create it in ``init``. The Bus may use another node or thread than the server.
     """
 
-    def __init__(self, pid: Pid, handler_name: str, bound_to: object) -> None:
+    def __init__(self, pid: Pid, process: asyncio.Task[Any], handler_name: str, bound_to: object) -> None:
         scheduler = current_scheduler()
         server: Any = scheduler.server_of(pid)
         store_key = None if server._durable is None else server._saved.store_key
@@ -121,8 +206,12 @@ class InitRegistration:
         self._handler_name = handler_name
         self._is_own_method = bound_to is server
         self._running: tuple[Registration, Portal] | None = None
-        self._process = cast("asyncio.Task[Any]", asyncio.current_task())  # in a server, that is its process
+        self._process = process
         self._process.add_done_callback(self._on_process_done)
+        if not self._is_own_method:
+            registrants = scheduler.node_local.setdefault(LASTING_REGISTRATIONS, set())
+            registrants.add(pid)
+            self._process.add_done_callback(lambda _: registrants.discard(pid))
 
     def on_started(self, registration: Registration, portal: Portal, subject: Hashable) -> None:
         """On the loop of the Bus's node."""

@@ -40,7 +40,7 @@ def prepare_watch(
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        watch = ProgramWatch(attachment, function, loop)
+        watch = ProgramWatch(attachment, function, loop, binding.is_of_server)
         await handlers.start(watch, origin)
         return watch
 
@@ -80,10 +80,15 @@ class Changes:
 
 class ProgramWatch(BackgroundCalls):
     def __init__(
-        self, attachment: BusAttachment, function: Callable[[str, bool], object], loop: asyncio.AbstractEventLoop | None
+        self,
+        attachment: BusAttachment,
+        function: Callable[[str, bool], object],
+        loop: asyncio.AbstractEventLoop | None,
+        is_of_server: bool,
     ) -> None:
         name = "the function of watch_programs"
-        super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
+        stop_s = attachment.endpoint.stop_s
+        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, is_of_server=is_of_server)
         self._function = function
         self._inquiries = attachment.endpoint.topics.addressing.start_inquiries()
         self._question = Question(attachment.endpoint.topics.scope, None)
@@ -118,7 +123,7 @@ class ProgramWatch(BackgroundCalls):
     # --- stopping
 
     def backlog_check(self) -> Callable[[], bool]:
-        calling = self._calling
+        calling = self._calling if self.is_ending else None
         return lambda: calling is None or calling.done()
 
     def stop_calling(self) -> None:

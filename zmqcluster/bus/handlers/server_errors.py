@@ -28,8 +28,8 @@ class ServerFailure(Exception):
     """The server crashed or became unreachable while its method may have been running.
 
     Attributes:
-        pause_s: How long this program must fetch nothing from the stored queue, in seconds. The pause keeps a few bad
-            messages from exhausting the restart limit of the server's supervisor.
+        pause_s: How long this program must fetch nothing from the stored queue, in seconds. The pause follows only
+            a crash that counts towards a restart limit, and keeps a few bad messages from exhausting that limit.
     """
 
     def __init__(self, text: str, pause_s: float = 0.0) -> None:

@@ -6,7 +6,8 @@
 
 For ``consume``, two further outcomes cost the message no attempt: HandlerStopped and HandlerLacksRoom.
 
-The server's side is in otp/server/handler_calls.py. A request is an ordinary call, which every release understands.
+The server's side is in otp/server/handler_calls.py. Release 0.8 lacks the hidden call for a request, so a server
+on such a node gets an ordinary call instead.
 For ``on`` and ``serve``, native/bus/call_chain.pxi sends most calls, and passes only those that fail to this module.
 """
 
@@ -59,8 +60,10 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, NameConflict, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
+from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_calls import (
+    DIRECT_PREFIX,
     NO_ROOM,
     STORED_KEY,
     CallNotSent,
@@ -69,12 +72,14 @@ from zmqcluster.otp.server.handler_calls import (
     packed_gap,
     packed_message,
 )
+from zmqcluster.otp.server.message_crashes import USE_RAISES
 from zmqcluster.otp.server.timed_calls import WITHDRAWN, StartedCall, withdraw_call
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
 
-CRASH_PAUSE_S = 2.0  # a supervisor allows three restarts in 5 s by default
+OLD_RELEASE_S = 60.0  # for so long, requests are ordinary calls after a server has lacked their hidden call
+CRASH_PAUSE_S = 2.0  # after a crash that counts: a supervisor allows three restarts in 5 s by default
 CALL_ERRORS = (ClusterError, CallNotSent)
 NOT_SENT = (NoProcessError, NoConnectionError, LinkBusy, MailboxFull, Overloaded, UsageError)
 NOT_TAKEN = (LinkBusy, MailboxFull, NotSaved)
@@ -85,7 +90,6 @@ OWN_NODE = (
     "The Bus runs on a node of its own, {}, which does not have this program's servers. Use the Bus inside zc.run, and "
     "pass settings such as store= or topologies= to zc.run instead of the Bus"
 )
-USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
 
 
 def is_server_state(value: object) -> bool:
@@ -134,6 +138,7 @@ class ServerMethod:
         self._send = target.call_worker or BoundCall._send_for_bus
         self._has_own_timeout = target.call.timeout_s is not DEFAULT_TIMEOUT_S  # ``within(5.0)`` is another object
         self._hidden_name = HANDLER_PREFIX + target.name
+        self._direct_name = DIRECT_PREFIX + target.name
 
     @property
     def dest(self) -> Any:
@@ -144,8 +149,11 @@ class ServerMethod:
         """The timeout that the handler has from ``within``, or infinity."""
         return (self._has_own_timeout and self._call.timeout_s) or inf
 
-    def attach(self, scheduler: Scheduler, registering_pid: Pid | None) -> None:
-        """Find the pid of ``self``, and choose how to send. Raises ConfigError if ``self`` is not on this node."""
+    def attach(self, scheduler: Scheduler, registering_pid: Pid | None, *, is_for_messages: bool) -> None:
+        """Find the pid of ``self``, and choose how to send. Raises ConfigError if ``self`` is not on this node.
+
+        ``is_for_messages`` is False for ``watch_programs`` and ``on_lagged``, whose crashes count as those of any call.
+        """
         call = self._call
         dest = call.dest if self.owner is None else self._pid_of_owner(scheduler, registering_pid)
         timeout_s = call.timeout_s if self._has_own_timeout else None
@@ -153,10 +161,14 @@ class ServerMethod:
         self._hidden_call = call._with(dest, self._hidden_name, timeout_s, call.once_key)
         self._stored_call = self._hidden_call.within(None)  # the consumer keeps the time
         self._plain_call = self._call if self.kind == "call" else self._hidden_call
+        self._direct_call = self._plain_call
+        if is_for_messages and self.kind == "call" and call.once_key is None:
+            self._direct_call = call._with(dest, self._direct_name, timeout_s, None)
+        self._request_call = self._direct_call
         self.has_wrong_node = _is_of_bus(scheduler) and not isinstance(dest, Pid | tuple)
         is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
         if is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
-            self.send_notice = self._plain_call._send_for_bus
+            self.send_notice = self._direct_call._send_for_bus
         if self.kind == "stream" and self.owner is not None:
             self._bound = self._bound._with_opener(self._call)
         elif self.kind == "stream" and not self._has_own_timeout:  # the stream ends when its reader gives up
@@ -215,24 +227,34 @@ class ServerMethod:
 
     def chained(self) -> tuple[BoundCall[..., Any], bool] | None:
         """Return the arguments of a RequestChain. A worker has none, because a call may first have to start it."""
-        return None if self.is_worker else (self._call, self._has_own_timeout)
+        return None if self.is_worker else (self._request_call, self._has_own_timeout)
 
     async def answer(self, request: QueuedRequest, arguments: tuple[Any, ...]) -> Any:
         """Call the method for a service's request, within the time that the request has left."""
-        call = self._call if self._has_own_timeout else self._call.within(request.time_left_s)
+        call = self._request_call if self._has_own_timeout else self._request_call.within(request.time_left_s)
         try:
             sent = self._send(call, arguments)
         except CALL_ERRORS as error:
             raise self.explained(error, None)  # noqa: B904 - the result has its cause
-        return await self.reply_of(request, sent)
+        return await self.reply_of(request, sent, arguments)
 
-    async def reply_of(self, request: QueuedRequest, sent: Awaitable[Any]) -> Any:
+    async def reply_of(self, request: QueuedRequest, sent: Any, arguments: tuple[Any, ...] | None = None) -> Any:
+        """``arguments`` is None if a chain has sent the call."""
         try:
             return await sent
         except CALL_ERRORS as error:
+            if isinstance(error, NoSuchMethod) and error.method == self._direct_name:
+                self._use_ordinary_calls()
+                return await self.answer(request, sent.request if arguments is None else arguments)
             if type(error) is CallTimeout and not self._has_own_timeout and error.timeout_s == request.time_left_s:
                 raise RequestExpired from error
             raise self.explained(error, sent)  # noqa: B904 - the result has its cause
+
+    def _use_ordinary_calls(self) -> None:
+        """The server's node runs release 0.8. It may be upgraded later."""
+        if self._request_call is self._direct_call:
+            self._request_call = self._call
+            current_scheduler().loop.call_later(OLD_RELEASE_S, setattr, self, "_request_call", self._direct_call)
 
     async def items(self, *arguments: Any) -> AsyncIterator[Any]:
         """Yield the items of a ``@stream`` method."""
@@ -303,7 +325,7 @@ class ServerMethod:
         elif isinstance(error, ServerExited) and not is_expected(error.reason):
             is_worker = self.is_worker or (self._durable is not None and self._durable.has_workers())
             text = f"the server has crashed during {self.name}: {error}. {USE_RAISES}"
-            explained = ServerFailure(text, 0.0 if is_worker else CRASH_PAUSE_S)
+            explained = ServerFailure(text, 0.0 if is_worker or is_crash_by_message(error.reason) else CRASH_PAUSE_S)
         elif isinstance(error, ServerExited | NoConnectionError | CallTimeout):
             explained = ServerFailure(f"{self.name} has not replied: {error}")
         else:

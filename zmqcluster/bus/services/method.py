@@ -49,8 +49,11 @@ class ServiceMethod(ServiceFunction):
         self.reply_of = method.reply_of
         if not method.is_worker:  # all members that serve the handle of a worker share that worker
             self.own_server = method
-        if self.runner.is_on_node_loop and not is_cancellable:
-            self.chained = method.chained()
+        self._may_chain = self.runner.is_on_node_loop and not is_cancellable
+
+    @property
+    def chained(self) -> tuple[object, bool] | None:  # type: ignore[override]
+        return self._method.chained() if self._may_chain else None
 
     def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> Failure:
         if isinstance(error, RequestExpired):

@@ -20,6 +20,7 @@ from zmqcluster.bus.services.member import ServiceMember
 from zmqcluster.bus.services.method import ServiceMethod
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
+from zmqcluster.cluster.groups.protocol.picker import LAST_RESORTS
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
 from zmqcluster.core import QueuedRequest, current_scheduler
 from zmqcluster.errors import UsageError
@@ -233,6 +234,8 @@ class Services:
         if self._is_closing:
             await server.stop()
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
+        if method is not None and method.owner is not None:  # it is drained when its server stops, not before
+            self._groups.join(LAST_RESORTS, member)
         self._groups.join(name, member)
         return server
 

@@ -21,10 +21,10 @@ from math import inf
 from typing import Any
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
+from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.callbacks import Running
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.handlers.server_errors import HandlerLacksRoom, HandlerNotStarted, HandlerStopped, ServerFailure
-from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity
@@ -36,7 +36,7 @@ from zmqcluster.bus.stored_queues.options import ConsumerOptions, continue_backf
 from zmqcluster.bus.stored_queues.planner import ExchangePlanner
 from zmqcluster.bus.stored_queues.reclaiming import LeaseReclaimer
 from zmqcluster.bus.stored_queues.retries import RetryPolicy
-from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FetchThrottle
+from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN
 from zmqcluster.errors import ConfigError, TooManyJobs
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
@@ -50,6 +50,7 @@ __all__ = ["prepare_consumer"]
 log = logging.getLogger("zmqcluster.bus")
 
 LOCK_RELEASE_S = 0.2  # a process that dies may close its sockets before its locks
+TURN_S = 1.0  # in a shutdown, the turn of a server usually comes so soon after its handlers have caught up
 LAST_EXCHANGE_S_MAX = 3.0  # of the time for a stop
 NOT_STARTED_QUIET_COUNT = 5  # so many backoffs, about 0.6 s, are usual while a server restarts
 
@@ -72,7 +73,7 @@ UNSAVED = "%s has stopped without reaching its store. The messages that it held 
 
 
 def prepare_consumer(
-    options: ConsumerOptions, method: ServerMethod | None
+    options: ConsumerOptions, binding: HandlerBinding
 ) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, StoredQueueConsumer]]:
     """Call this in the caller of ``consume``. The result starts the consumer, on the node's loop."""
     scope, queue, *_ = options.definition
@@ -82,7 +83,7 @@ def prepare_consumer(
         queues = queues_of(attachment).of_node
         await options.store_queue(queues)
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        consumer = StoredQueueConsumer(attachment, queues, options, method, loop)
+        consumer = StoredQueueConsumer(attachment, queues, options, binding, loop)
         await handlers.start(consumer, origin)
         return consumer
 
@@ -97,12 +98,14 @@ class StoredQueueConsumer(BackgroundCalls):
         attachment: BusAttachment,
         queues: NodeQueues,
         options: ConsumerOptions,
-        method: ServerMethod | None,
+        binding: HandlerBinding,
         loop: asyncio.AbstractEventLoop | None,
     ) -> None:
         self.definition = definition = options.definition
         name = f"the member of the queue {definition.name!r}"
-        super().__init__(attachment.scope, name, attachment.portal, loop, attachment.endpoint.stop_s)
+        stop_s = attachment.endpoint.stop_s
+        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, is_of_server=binding.is_of_server)
+        method = binding.method
         self._attachment = attachment
         self._portal = attachment.portal
         self._loop = self._scheduler.loop
@@ -122,10 +125,11 @@ class StoredQueueConsumer(BackgroundCalls):
         self._reclaimer = LeaseReclaimer(queues, self._queue, options.retries, self._retries.log_lost_lease)
         self._warnings = RateLimit()
         self._is_cut_off = False
+        self._holding: asyncio.Task[None] | None = None
         self._loop_watch: Future[object] | None = None
 
         self._lock = threading.RLock()  # for the following attributes
-        self._throttle = FetchThrottle(queues.pause_of(self._queue))
+        self._throttle = queues.throttle_for(self._queue, binding.identity)
         self._planner = ExchangePlanner(definition, new_holder(queues.node), options.concurrency, self._throttle)
         self._attempts: dict[HandlerAttempt, None] = {}  # the oldest first
         self._activity = ConsumerActivity(self._clock())
@@ -454,7 +458,30 @@ class StoredQueueConsumer(BackgroundCalls):
     # --- stopping
 
     def backlog_check(self) -> Callable[[], bool]:
-        return self._driver.done
+        """A consumer that is not stopping has caught up when the attempts that are running now have ended."""
+        with self._lock:
+            running = set(self._planner.running)
+
+        def has_handled() -> bool:
+            with self._lock:
+                return self._driver.done() or (self._stopping is None and running.isdisjoint(self._planner.running))
+
+        return has_handled
+
+    def on_node_stopping(self) -> None:
+        if self.is_of_server and self._holding is None:
+            self._hold(inf)
+            self._holding = self._loop.create_task(self._hold_until_caught_up(self.backlog_check()))
+
+    async def _hold_until_caught_up(self, has_handled: Callable[[], bool]) -> None:
+        """Otherwise the consumer would begin another long message just before the turn of its server."""
+        await wait_until(has_handled, None)
+        self._hold(self._clock() + TURN_S)
+
+    def _hold(self, until_s: float) -> None:
+        with self._lock:
+            self._throttle.hold(until_s)
+        self._changed.set()
 
     def stop_calling(self) -> None:
         self._planner.stop_fetching()

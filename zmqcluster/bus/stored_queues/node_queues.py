@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 
 from zmqcluster.bus.lifecycle.own_node import has_addresses
-from zmqcluster.bus.stored_queues.throttle import QueuePause
+from zmqcluster.bus.stored_queues.throttle import FetchThrottle, QueuePause
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
@@ -24,6 +24,7 @@ NODE_QUEUES: NodeKey[NodeQueues] = NodeKey("bus.stored_queues")
 # Scopes with topics, by which the tools tell ``enqueue`` from ``publish``; None once they were too many.
 ENQUEUED: NodeKey[set[tuple[str, str]] | None] = NodeKey("bus.enqueued_topics")
 ENQUEUED_MAX = 100
+THROTTLES_MAX = 1_000
 REST_FACTOR = 4  # after each step of the deletion, the store is left to others for so much longer
 NOT_DELETED = "the expired messages of stored queues are not deleted, which is tried again later: %s"
 
@@ -47,6 +48,7 @@ class NodeQueues:
         self.wakeups = Wakeups(self.node, self.store)
         self.users_count = 0
         self._pauses: dict[int, QueuePause] = {}
+        self._throttles: dict[tuple[int, Hashable], FetchThrottle] = {}  # the least recently started first
         self._deleting: asyncio.Task[None] | None = None
         self._warnings = RateLimit()
         if self.node.is_of_bus and not has_addresses(self.node):
@@ -67,8 +69,16 @@ class NodeQueues:
             self._deleting.cancel()
         await self.store.close()
 
-    def pause_of(self, queue: int) -> QueuePause:
-        return self._pauses.setdefault(queue, QueuePause())
+    def throttle_for(self, queue: int, server_identity: Hashable | None) -> FetchThrottle:
+        """Return the throttle for a new consumer. A server that registers its own method keeps it across restarts."""
+        new = FetchThrottle(self._pauses.setdefault(queue, QueuePause()))
+        if server_identity is None:
+            return new
+        key = (queue, server_identity)
+        throttle = self._throttles[key] = self._throttles.pop(key, new)
+        if len(self._throttles) > THROTTLES_MAX:
+            del self._throttles[next(iter(self._throttles))]
+        return throttle
 
     def note_enqueued(self, scope: str, topics: Iterable[str]) -> None:
         node_local = self.node.scheduler.node_local

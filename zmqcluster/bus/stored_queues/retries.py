@@ -10,7 +10,6 @@ import logging
 import traceback
 from concurrent.futures import BrokenExecutor
 
-from zmqcluster.bus.failure_log import FailureLimit
 from zmqcluster.bus.handlers.server_errors import ServerFailure
 from zmqcluster.bus.stored_queues.error_text import storable, traceback_of
 from zmqcluster.errors import (
@@ -39,6 +38,7 @@ from zmqcluster.errors import (
 from zmqcluster.runtime.backoff import RetryOn, backoff_ms, matches_retry_on, retry_after_ms
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
+from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.secret_text import masked_text
 
 __all__ = ["RetryPolicy"]

@@ -3,7 +3,9 @@
     every attempt fails           it takes at most one retry a second, and so leaves the retries to healthy consumers
     its server is not running     it fetches nothing for a time that doubles
     its server has no room        the same, with longer times
-    a message crashed its server  its program fetches nothing from that queue for a time
+    a crash counts as a restart   its program fetches nothing from that queue for a time
+
+The consumer of a restarted server continues with the throttle of the instance before it.
 
 A consumer that fails at once is always free, as with a broken process pool. Without the first rule it would use up the
 attempts of the whole backlog. It still takes first attempts, because the fault may lie in the messages.
@@ -44,6 +46,7 @@ class FetchThrottle:
         self.not_started_count = 0
         self._pause = pause
         self._backoff_until_s = -inf
+        self._held_until_s = -inf
         self._room_waits_count = 0
         self._room_wait_until_s = -inf
         self._failed_messages: set[tuple[str, str]] = set()
@@ -55,11 +58,15 @@ class FetchThrottle:
 
     @property
     def fetches_from_s(self) -> float:
-        return max(self._pause.until_s, self._backoff_until_s)
+        return max(self._pause.until_s, self._backoff_until_s, self._held_until_s)
 
     @property
     def retries_from_s(self) -> float:
         return self._last_retry_s + RETRY_INTERVAL_S if self.is_failing else -inf
+
+    def hold(self, until_s: float) -> None:
+        """Fetch nothing until this time, which replaces that of an earlier call."""
+        self._held_until_s = until_s
 
     def on_retry_fetched(self, now_s: float) -> None:
         self._last_retry_s = now_s

@@ -45,7 +45,8 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.otp.supervision.start_child import start_child_nowait
-from zmqcluster.runtime.process import cancel_timer, exit, send, send_after
+from zmqcluster.runtime.lifecycle.server_drains import drain_children
+from zmqcluster.runtime.process import cancel_timer, exit, send
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import ScopedKeys
 
@@ -165,15 +166,25 @@ class ChildProcesses:
     def stop(self, order: StopProcess) -> None:
         """Send the exit signal to the child. ShutdownTimeout follows when its shutdown time is over.
 
-        SpawnFailed follows if it has no process yet.
+        SpawnFailed follows if it has no process yet. In a graceful shutdown, the signal waits for the drain of the
+        child's own handlers on a Bus.
         """
         if self._loading.drop(order.run):
             send(self._supervisor, SpawnFailed(order.run, order.reason))
         pid = self._pids.get(order.run)
+        if pid is None:
+            return
+        self._departures.discard(pid)
+        if (drained := drain_children([pid])) is None:
+            self._signal(order)
+        else:
+            drained.add_done_callback(lambda _: self._signal(order), context=current_scheduler().context)
+
+    def _signal(self, order: StopProcess) -> None:
+        pid = self._pids.get(order.run)
         if pid is not None:
-            self._departures.discard(pid)
             if order.run not in self._departing:
-                exit(pid, order.reason)
+                current_scheduler().exit(self._supervisor, pid, order.reason)
             shutdown_s = self._started[pid].spec.shutdown_ms / 1000
             if is_draining_at(pid):
                 self._draining[order.run] = 0
@@ -202,7 +213,8 @@ class ChildProcesses:
     def _set_timeout(self, run: int, after_s: float) -> None:
         timeout = ShutdownTimeout(run)
         hide_from_collector(timeout)
-        add_item(self._timers, run, send_after(after_s, self._supervisor, timeout), SHUTDOWN_TIMERS)
+        timer = current_scheduler().send_after(after_s, self._supervisor, timeout)
+        add_item(self._timers, run, timer, SHUTDOWN_TIMERS)
 
     def on_timeout(self, run: int) -> None:
         """Kill a child whose shutdown time is over, or begin the next share of the time of a durable one."""

@@ -7,6 +7,7 @@
     a commit that waits out an outage of the store                          FINISH_S
     the running handler, and casts that no sender would retry               HANDLER_S more
     the running steps of its jobs                                           as long as they take
+    in a graceful shutdown, the drain of its own handlers on a Bus          the time of that shutdown
 
 It has to keep serving, because a later message may be what ends its stream, or what a deferred reply waits for. So may
 a later step: its jobs are drained only while it has neither. The callers of a job's ``result`` ask the next node.
@@ -36,6 +37,7 @@ from zmqcluster.core import (
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.streams.open_streams import has_open_streams
+from zmqcluster.runtime.lifecycle.server_drains import drain_children, needs_drain
 
 __all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "stop_before_next_message"]
 
@@ -57,7 +59,7 @@ STAYS = (
 
 def is_busy(pid: Pid) -> bool:
     """Whether an exit signal would interrupt a server of this node."""
-    return any(_work_at(pid)) or has_open_streams(pid) or _waits_for_store(pid) or _runs_jobs(pid)
+    return any(_work_at(pid)) or has_open_streams(pid) or _waits_for_store(pid) or _runs_jobs(pid) or needs_drain(pid)
 
 
 def stop_before_next_message(parent: Pid, pid: Pid, reason: object) -> None:
@@ -142,6 +144,9 @@ class Departures:
             _set_moving(pid, False)
             return False
         if not self._has_drained(pid, departure):
+            return False
+        if needs_drain(pid):
+            drain_children([pid])
             return False
         if departure.queued_count <= 0 or not messages_count or waited_s >= FINISH_S:
             departure.queued_count = count_unretried(pid)

@@ -41,6 +41,7 @@ from zmqcluster.durable.server.server_state import (
 from zmqcluster.durable.server.settled_state import SettledState
 from zmqcluster.durable.state.fields import DurableFields, claim_kind, warn_of_annotations_in_init
 from zmqcluster.durable.state.state_writer import StateWriter, current_writer
+from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ConfigError, StateUnreachable
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
@@ -210,6 +211,14 @@ class DurableClass(DurableFields):
 
     def has_workers(self) -> bool:
         return self.kind in current_scheduler().node_local.get(WAKERS, {})
+
+    def start_again(self, name: str, *, has_moved: bool) -> None:
+        if (workers := current_scheduler().node_local.get(NODE_WORKERS)) is not None:
+            workers.start_again(Key(self.kind, name), has_moved=has_moved)
+
+    def leave_stopped(self, name: str) -> None:
+        if (workers := current_scheduler().node_local.get(NODE_WORKERS)) is not None:
+            workers.leave_stopped(Key(self.kind, name))
 
     # --- draining a server that moves to another node
 

@@ -21,6 +21,12 @@ class NodeWorkers(Protocol):
     def wake_job(self, kind: str, key: str, job_id: str) -> None:
         """Resume a suspended job of a worker, in the background. The wake-up may be lost."""
 
+    def start_again(self, worker: Key, *, has_moved: bool) -> None:
+        """Start a worker that has crashed or moved, unless it is running again by itself."""
+
+    def leave_stopped(self, worker: Key) -> None:
+        """Undo ``start_again``."""
+
 
 NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")
 

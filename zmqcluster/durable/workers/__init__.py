@@ -23,6 +23,7 @@ a *hint* tells a worker to read its letters.
     waker_server.py     its process, which takes the hints of other nodes
     due_scan.py         the periodic search of the store for due work
     inbox_scan.py       finds the inboxes that have due letters, or are full
+    revival.py          starts a worker again whose ``init`` registers handlers on a Bus
     stuck_handlers.py   warns of a handler that keeps such work waiting
     other_clusters.py   notices nodes that use the same store, but are not connected
 """

@@ -35,6 +35,7 @@ from zmqcluster.durable.mail.transactional.node_lookup import SCHEDULERS
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.durable.workers.call import start_for_call, wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.directory import Directory, directory_of
+from zmqcluster.durable.workers.revival import leave_stopped, start_again
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.starter import START_FOR_CALL, START_FOR_CLIENT, WorkerStarter
 from zmqcluster.durable.workers.waker import WAKERS, waker_of
@@ -46,8 +47,10 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
+from zmqcluster.runtime.lifecycle.server_drains import drain_children, server_drains
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.workers_node import list_workers_node
+from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
@@ -66,10 +69,16 @@ PAUSE_S_MAX = 0.05
 
 
 class RunningWorkers:
-    """What jobs ask of the ``Workers`` of the running node. It implements ``NodeWorkers``."""
+    """What jobs and handlers ask of the ``Workers`` of the running node. It implements ``NodeWorkers``."""
 
     def wake_job(self, kind: str, key: str, job_id: str) -> None:
         wake_job(kind, key, job_id)
+
+    def start_again(self, worker: Key, *, has_moved: bool) -> None:
+        start_again(worker, has_moved=has_moved)
+
+    def leave_stopped(self, worker: Key) -> None:
+        leave_stopped(worker)
 
 
 class WorkersSupervisor(Supervisor):
@@ -212,6 +221,9 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
         leaving = [replica for replica in replicas if set(replica.successors) - work.keys()]
         if replicas and len(leaving) == len(replicas):
             break
+        if (drained := drain_children(_workers_with_handlers(kinds))) is not None:  # or their work might never end
+            await drained
+            timeout = DrainTimeout(stopping)
         amount = _work_here(kinds) + sum(work.values())
         if not amount:
             break
@@ -226,6 +238,13 @@ async def _hand_over(stopping: list[WorkersSupervisor]) -> None:
     await _stop_leaving([each._directory for each in stopping])
     await _wait_for_casts(stopping)
     await wait_until(lambda: not wakeups_in_flight(), max(each._limit_s for each in stopping))
+
+
+def _workers_with_handlers(kinds: list[str]) -> list[Pid]:
+    """Return the workers of these kinds whose own handlers on a Bus have yet to be drained."""
+    scheduler = current_scheduler()
+    states = {pid: getattr(scheduler.server_of(pid), "_saved", None) for pid in server_drains().children() if pid}
+    return [pid for pid, state in states.items() if state is not None and state.store_key.kind in kinds]
 
 
 async def _stop_leaving(directories: list[Directory]) -> None:

@@ -7,6 +7,8 @@
 After more than ``max_restarts`` within ``max_restarts_ms`` the child has failed, and the others keep running. Source:
 OTP supervisor, where the limit counts for all children, and one bad child ends all others (erlang/otp#6123).
 
+Some restarts count towards no limit, under any kind of supervisor: see ``counts_towards_limit``.
+
 A failed start is handled differently, because its cause is often the node, or a service that went down with a lost
 node: a class that is not imported there, a disk, a database. Each node tries once, then one node after each pause. The
 pauses grow after ``max_restarts`` of them.
@@ -14,21 +16,29 @@ pauses grow after ``max_restarts`` of them.
 
 from __future__ import annotations
 
-from zmqcluster.exits import Shutdown, is_expected
+from zmqcluster.exits import Crashed, Shutdown, Superseded, is_expected
+from zmqcluster.native.timer_failed import TimerFailed
 
 __all__ = [
+    "BY_MESSAGE",
     "GAVE_UP",
     "IGNORED",
     "PERMANENT",
     "RESTARTS",
     "TEMPORARY",
     "TRANSIENT",
+    "counts_towards_limit",
+    "is_crash_by_message",
     "pause_ms",
     "restarts",
     "with_restart",
 ]
 
 GAVE_UP = Shutdown("reached_max_restart_intensity")  # the exit reason of a supervisor after too many restarts
+
+# Begins the trace of a crash that is the fault of one message: see otp/server/message_crashes.py. The trace has this
+# mark because it reaches other nodes, and because the exit reason remains an ordinary ``Crashed`` for every release.
+BY_MESSAGE = "A message of a Bus has crashed "
 
 PERMANENT = "permanent"
 TRANSIENT = "transient"
@@ -52,6 +62,22 @@ RESTARTS = {
 def restarts(restart: str, reason: object) -> bool:
     """Whether a child of the type ``restart`` starts again after it ended with ``reason``."""
     return RESTARTS[restart][is_expected(reason)]
+
+
+def is_crash_by_message(reason: object) -> bool:
+    """Whether a message of a Bus has crashed a server, and any number of restarts after such crashes is harmless."""
+    return isinstance(reason, Crashed) and isinstance(reason.trace, str) and reason.trace.startswith(BY_MESSAGE)
+
+
+def counts_towards_limit(reason: object, max_restarts: int) -> bool:
+    """Whether the restart after an exit with ``reason`` counts towards ``max_restarts``.
+
+    A partition may make many durable servers stale at once, and the retries of an alarm have their own backoff. Bad
+    messages must not end a program, unless it allows no restart at all.
+    """
+    if isinstance(reason, Superseded | TimerFailed):
+        return False
+    return max_restarts == 0 or not is_crash_by_message(reason)
 
 
 def pause_ms(number: int, max_restarts: int, max_restarts_ms: int) -> int:

@@ -37,8 +37,9 @@ from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
-from zmqcluster.otp.server.handler_calls import hidden_calls, report_own_exit
+from zmqcluster.otp.server.handler_calls import DIRECT_PREFIX, hidden_calls, report_own_exit
 from zmqcluster.otp.server.maybe_await import maybe_await
+from zmqcluster.otp.server.message_crashes import blamed_on_message
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
@@ -51,7 +52,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
     read_only = [name for name in calls if getattr(cls, name).read_only]
-    read_only += [HANDLER_PREFIX + name for name in read_only]
+    read_only += [prefix + name for name in read_only for prefix in (HANDLER_PREFIX, DIRECT_PREFIX)]
     handlers = DurableHandlers(calls | hidden_calls(calls, casts), cls.handle_call, cls.handle_info)
     declared = list(calls.values())  # the calls that run code of the program
     durable: Durability | None = cls._durable
@@ -162,7 +163,7 @@ async def end_with_error(server: Any, message: Any, error: BaseException) -> Non
     """Stop a server whose handler raised an exception or called ``exit(reason)``."""
     _raise_if_ending(error)
     report_own_exit(message, error)
-    await _end(server, message, reason_of(error), None)
+    await _end(server, message, blamed_on_message(server, message, reason_of(error)), None)
 
 
 async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> None:

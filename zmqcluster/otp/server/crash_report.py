@@ -16,6 +16,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import report_server_crash
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.network.protocol.restart_policy import is_crash_by_message
+from zmqcluster.otp.server.message_crashes import USE_RAISES, may_log_crash
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 
@@ -60,6 +62,8 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     }
     child = f"child: {fields['child']!r}, " if fields["child"] else ""
     trace = getattr(reason, "trace", "")
+    if is_by_message := is_crash_by_message(reason):
+        trace += USE_RAISES
     text = {"child_text": child, "message_text": _text_of(message), "state_text": _text_of(state), "trace": trace}
     now_ms = int(core.current_scheduler().loop.time() * 1000)
 
@@ -67,7 +71,7 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
         if not isinstance(reason, TimerFailed):  # the alarm or the letter has a line of its own
             _log.error(REPORT, {**fields, **text}, extra={"zmqcluster": fields})
 
-    if cause is None or _logged_causes().allows(cause, now_ms):
+    if may_log_crash(server, reason) if is_by_message else cause is None or _logged_causes().allows(cause, now_ms):
         error = reason.exception if isinstance(reason, Crashed) else None
         report_server_crash(error, f"{fields['server']} terminates: {_text_of(reason)}", log)
     telemetry.emit("zmqcluster.gen_server.terminated", **fields)

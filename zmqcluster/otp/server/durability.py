@@ -158,6 +158,12 @@ class Durability(Protocol):
         """Return whether this node runs the class under ``Workers``."""
         ...
 
+    def start_again(self, name: str, *, has_moved: bool) -> None:
+        """Have a worker started without a call, because the handlers that its ``init`` registers have ended."""
+
+    def leave_stopped(self, name: str) -> None:
+        """Undo ``start_again``, because a later instance of the worker was stopped on purpose."""
+
     def begin_to_end(self, server: Any, message: Any, reason: Any) -> Any:
         """Return the exit reason of a server that ``message`` has ended. Called before ``terminate``."""
 

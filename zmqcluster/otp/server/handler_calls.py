@@ -1,10 +1,11 @@
 """The server's side of a method that is a handler of a Bus. The Bus's side is in bus/handlers/server_method.py.
 
-Every ``@call`` and ``@cast`` has a hidden call, whose name begins with ``HANDLER_PREFIX``. The hidden call:
+The Bus sends *hidden calls*, whose names begin with ``HANDLER_PREFIX``. By that name the server knows who has called. A
+hidden call fails with NoProcessError if the server exits before the method has started. There are two kinds:
 
-- takes a ``Message`` or a ``Lagged`` as a tuple of its attributes, because neither can be encoded;
-- replies None, also for a cast, so that the Bus knows when to send the next message;
-- fails with NoProcessError if the server exits before the method has started.
+- The *direct* call of a ``@call`` is the method itself. It takes a request, or a ``Message`` from the same node.
+- The other call exists for every ``@call`` and ``@cast``. It also takes a ``Message`` or a ``Lagged`` as a tuple of its
+  attributes, because neither can be encoded. It replies None, so that the Bus knows when to send the next message.
 """
 
 from __future__ import annotations
@@ -23,14 +24,17 @@ from zmqcluster.otp.server.timed_calls import TIMED_LENGTH, Ticket, begin_timed_
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
 __all__ = [
+    "DIRECT_PREFIX",
     "NO_ROOM",
     "OWNS_HANDLERS",
     "STORED_KEY",
     "TRACE_ATTRIBUTE",
     "CallNotSent",
+    "HandledMessage",
     "MethodTarget",
     "TimedCall",
     "attach_traceback",
+    "handled_message",
     "hidden_calls",
     "packed_gap",
     "packed_message",
@@ -39,6 +43,7 @@ __all__ = [
     "with_reply",
 ]
 
+DIRECT_PREFIX = HANDLER_PREFIX + "directly "
 OWNS_HANDLERS = "bus.owned_handlers"  # a server has this ``at_end`` key while it owns a registration
 STORED_KEY = "@stored "  # begins the idempotency key of a stored message
 # A method has found something full. It is the ``node`` of a LinkBusy, or the ``kind`` of the exit that undoes a change.
@@ -122,9 +127,34 @@ def unpacked_arguments(arguments: tuple[Any, ...]) -> tuple[Any, ...]:
     return (message,)
 
 
+class HandledMessage(NamedTuple):
+    """A publication, stored message or request for which a Bus has called a method. A request has no topic."""
+
+    method: str
+    topic: str | None
+
+
+def handled_message(call: Call) -> HandledMessage | None:
+    """Return None unless ``on``, ``serve`` or ``consume`` has sent ``call``. Gaps and programs are no messages."""
+    name, arguments = call.method or "", call.request
+    if name == "@once":
+        name, arguments = arguments[0], arguments[2:]
+    if not name.startswith(HANDLER_PREFIX):
+        return None
+    is_direct = name.startswith(DIRECT_PREFIX)
+    method = name.removeprefix(DIRECT_PREFIX if is_direct else HANDLER_PREFIX)
+    match arguments:
+        case (Message(topic), *_):
+            return HandledMessage(method, topic)
+        case (("message", str() as topic, *_), *_) if not is_direct:
+            return HandledMessage(method, topic)
+    return HandledMessage(method, None) if is_direct else None
+
+
 def hidden_calls(calls: Functions, casts: Functions) -> dict[str, Callable[..., Any]]:
     """Return the hidden calls for the methods of a server class."""
-    return {
+    direct = {DIRECT_PREFIX + name: function for name, function in calls.items() if not name.startswith("@")}
+    return direct | {
         HANDLER_PREFIX + name: _hidden_call(function, is_cast=name in casts)
         for name, function in {**calls, **casts}.items()
         if not name.startswith("@")

@@ -17,6 +17,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.exits import Killed, is_expected
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.runtime.process import cancel_timer, start_timer
 from zmqcluster.support.frozen import frozen
@@ -175,7 +176,7 @@ def report_error(context: str, entry: ChildEntry, pid: Pid | None, reason: Any) 
         pid: the child's current or last pid.
     """
     fields = {"supervisor": current_pid(), "context": context, "offender": _offender(entry, pid), "reason": reason}
-    if not isinstance(reason, TimerFailed):
+    if not (isinstance(reason, TimerFailed) or is_crash_by_message(reason)):  # the server has a bounded log of these
         text = "supervisor %(supervisor)r: %(context)s of %(offender)r: %(reason)r"
         _log.error(text, fields, extra={"zmqcluster": fields})
     telemetry.emit("zmqcluster.supervisor.report", **fields)

@@ -12,8 +12,7 @@ from typing import Any
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
-from zmqcluster.exits import Superseded
-from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.network.protocol.restart_policy import counts_towards_limit
 from zmqcluster.runtime.process import is_duration, now_s
 from zmqcluster.support.node_local import NodeKey
 
@@ -39,13 +38,9 @@ class RestartIntensity:
         _count_restarts(0)
 
     def add_restart(self, reason: Any = None) -> bool:
-        """Count one restart by the running supervisor; return whether it is within the limit.
-
-        A restart after ``Superseded`` is always allowed, because a partition may make many durable servers stale at
-        once. So is one after ``TimerFailed``, whose retries have their own backoff.
-        """
+        """Count one restart by the running supervisor; return whether it is within the limit."""
         _count_restarts(1)
-        if isinstance(reason, Superseded | TimerFailed):
+        if not counts_towards_limit(reason, self.max_restarts):
             return True
         self.restarted_s.append(now_s())
         while self.restarted_s[0] < self.restarted_s[-1] - self.max_seconds:

@@ -3,6 +3,8 @@
     Shutdown ──within shutdown_s──> ended          shutdown_s = 0: Kill at once          None: no time limit
              └──not in time──> Kill ──> ended
 
+In a graceful shutdown of the node, the child's own handlers on a Bus are drained before the first signal.
+
 Source: supervisor:shutdown/1; for many children at once, Elixir DynamicSupervisor, terminate_children.
 """
 
@@ -15,6 +17,7 @@ from typing import Any
 from zmqcluster.core import Down, Exit, MessageAbout, current_scheduler
 from zmqcluster.exits import Kill, NoProcess, Shutdown
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.process import exit, monitor, receive, unlink
 
 __all__ = ["STEP_CHILDREN_MAX", "stop_child", "stop_children"]
@@ -31,6 +34,8 @@ async def stop_child(pid: Pid, shutdown_s: Any, *, leaves_exit: bool = False) ->
     Args:
         leaves_exit: leave its Exit in the mailbox, which is slow to search if it holds thousands of requests.
     """
+    if (drained := drain_children([pid])) is not None:
+        await drained
     ref = monitor(pid)
     is_down = MessageAbout(Down, (ref,))
     exit(pid, KILL if shutdown_s == 0 else SHUTDOWN)
@@ -65,6 +70,8 @@ async def stop_children(shutdown_s: Mapping[Pid, float | None]) -> dict[Pid, Any
     Args:
         shutdown_s: the time limit for each process; 0 kills at once, None means no limit.
     """
+    if (drained := drain_children(shutdown_s)) is not None:
+        await drained
     loop = current_scheduler().loop
     began_s = loop.time()
     monitored: dict[Ref, Pid] = {}

@@ -32,6 +32,7 @@ from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase, shutdown_plan
+from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
@@ -175,6 +176,9 @@ async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
     while plan.late_processes:
         await _wait(node, time, _shut_down, plan.late_processes.pop())
     in_node = node.scheduler.context.copy().run
+    of_servers = server_drains(node.scheduler)
+    if (rest := in_node(of_servers.begin, of_servers.children())) is not None:
+        await asyncio.wait((rest, time.stop_now), return_when=asyncio.FIRST_COMPLETED)
     await time.wait_until(lambda: all(map(in_node, plan.finish_checks)), lambda: ["durable servers"], FINISH_S_MAX)
     while plan.resources:
         await _wait(node, time, _shut_down, plan.resources.pop())

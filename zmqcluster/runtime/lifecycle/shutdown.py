@@ -24,6 +24,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.introspection import is_idle_pool_thread
 from zmqcluster.runtime.lifecycle.phase import PROCESSES, phase_of, set_phase, shutdown_plan
+from zmqcluster.runtime.lifecycle.server_drains import ServerDrains, server_drains
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
@@ -138,14 +139,24 @@ def begin_to_stop(scheduler: Scheduler, time: ShutdownTime) -> None:
 def drain(scheduler: Scheduler, time: ShutdownTime) -> asyncio.Future[Any]:
     """Begin the graceful shutdown. The future is done when the program may get its exit signal."""
     begin_to_stop(scheduler, time)
+    of_servers = server_drains(scheduler)
+    of_servers.on_shutdown(DRAIN_SHARE * time.left_s)
     begins = list(shutdown_plan(scheduler).drains.values())
     ends = [scheduler.context.copy().run(begin, DRAIN_SHARE * time.left_s) for begin in begins]
+    if of_servers.is_needed(None):
+        ends = [scheduler.loop.create_task(_drain_unsupervised(of_servers, ends), context=scheduler.context.copy())]
     if pending := [end for end in ends if not end.done()]:
         # Shielded: a waiter that is cancelled must not end a drain for the others.
         return asyncio.shield(asyncio.gather(*pending))
     drained: asyncio.Future[None] = scheduler.loop.create_future()
     drained.set_result(None)
     return drained
+
+
+async def _drain_unsupervised(of_servers: ServerDrains, earlier: list[asyncio.Future[None]]) -> None:
+    await asyncio.gather(*earlier)
+    if (drained := of_servers.begin([None])) is not None:
+        await drained
 
 
 def stop_program(scheduler: Scheduler, time: ShutdownTime, sender: Pid, first: Pid, reason: Shutdown) -> None:

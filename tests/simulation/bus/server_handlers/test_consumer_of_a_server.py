@@ -1,6 +1,5 @@
 """What a stored message costs when the server of its consumer is missing, crashes or exits."""
 
-from itertools import pairwise
 
 import pytest
 
@@ -48,7 +47,7 @@ def test_bad_messages_do_not_exhaust_the_restarts_of_the_supervisor(world, caplo
         world.run("a", world.buses["a"].enqueue, "t", "crash", id=each)
     world.pass_s(20)
     assert len(crashed_s) == 6
-    assert all(later - earlier >= 2 for earlier, later in pairwise(crashed_s))
+    assert crashed_s[2] - crashed_s[0] < 1
     assert world.store.tasks("failed_count") == dict.fromkeys("123", 2)
     assert "raises=" in caplog.text
     world.enqueue("good")

@@ -18,7 +18,7 @@ from operator import itemgetter
 from typing import Any, cast
 
 from zmqcluster.cluster.groups.protocol.group_monitors import GroupMonitors, MembershipChange
-from zmqcluster.cluster.groups.protocol.picker import Candidates, NodeProfile, Picker
+from zmqcluster.cluster.groups.protocol.picker import LAST_RESORTS, Candidates, NodeProfile, Picker
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError, RemoteProtocolError
 from zmqcluster.ids import Pid, Ref
@@ -122,7 +122,8 @@ class Memberships(ReplicatedMap):
         nodes = self.view.get(name, {})
         # The many members of a lost node leave the view in steps.
         present = [node for node in nodes if node == self.me.node or node in self._copies]
-        return self.picker.select(name, near, {node: nodes[node].listed() for node in present})
+        members = {node: nodes[node].listed() for node in present}
+        return self.picker.select(name, near, members, self.view.get(LAST_RESORTS, {}))
 
     def groups(self) -> list[Any]:
         """Return the groups that have members."""

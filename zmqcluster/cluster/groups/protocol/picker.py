@@ -9,7 +9,7 @@ Source: the queue groups of NATS. There the server chooses; here the sender does
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from itertools import cycle
 from typing import Any
 
@@ -19,9 +19,12 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key, encode_key
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["DEFAULT_PROFILE", "Candidates", "NodeProfile", "Picker"]
+__all__ = ["DEFAULT_PROFILE", "LAST_RESORTS", "Candidates", "NodeProfile", "Picker"]
 
 POINTS_PER_JOIN = 128  # shares differ by about 9 %. The same in all releases, or their nodes would disagree about keys
+# The members of this group leave their other groups by themselves, and are drained then. Until then they are picked
+# even while their node stops, if a group has no other member. Release 0.8 never picks them on such a node.
+LAST_RESORTS = "\0last resorts"
 
 
 @message(tag="groups.profile")
@@ -104,7 +107,9 @@ class Picker:
         if is_empty:
             self.groups.pop(group, None)
 
-    def select(self, group: Key, near: str | None, members: Mapping[str, list[Pid]]) -> Candidates | None:
+    def select(
+        self, group: Key, near: str | None, members: Mapping[str, list[Pid]], last_resorts: Mapping[str, Container[Pid]]
+    ) -> Candidates | None:
         """Compute and keep the candidates among ``members``, which are by node; None: there is none."""
         if near is not None and (type(near) is not str or not near or "=" in near):
             raise ConfigError(f"near is the name of a label, such as 'region' for 'region=eu', not {near!r}")
@@ -112,6 +117,9 @@ class Picker:
         nodes = [node for node in members if not self.profile_of(node).is_stopping]
         if not nodes and me in members:
             nodes = [me]  # the work that a stopping node finishes may need them
+        if not nodes:
+            members = {node: [pid for pid in members[node] if pid in last_resorts.get(node, ())] for node in members}
+            nodes = [node for node, pids in members.items() if pids]
         if not nodes:
             return None
         if near is not None:

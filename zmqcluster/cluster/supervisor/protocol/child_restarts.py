@@ -18,10 +18,16 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     FirstStartFailed,
     RestartLimitReached,
 )
-from zmqcluster.exits import NameConflict, Superseded
-from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.exits import NameConflict
 from zmqcluster.network.protocol.effects import Effect, Emit
-from zmqcluster.network.protocol.restart_policy import IGNORED, PAUSE_MS_MAX, pause_ms, restarts, with_restart
+from zmqcluster.network.protocol.restart_policy import (
+    IGNORED,
+    PAUSE_MS_MAX,
+    counts_towards_limit,
+    pause_ms,
+    restarts,
+    with_restart,
+)
 
 __all__ = ["CONFLICT_MS_MAX", "CONFLICT_RETRY_MS", "FIRST_CONFLICT_MS_MAX", "ChildRestarts", "RestartBackoff"]
 
@@ -86,8 +92,7 @@ class ChildRestarts:
             return replies(run, FirstStartFailed(reason))
         if run.phase is RunPhase.STARTING:
             return self._start_elsewhere(run, reason, now_ms)
-        # Not counted: in a split brain two instances make each other stale, and alarm retries have their own backoff.
-        if not isinstance(reason, Superseded | TimerFailed):
+        if counts_towards_limit(reason, spec.max_restarts):
             run.restarted_ms = with_restart(run.restarted_ms, now_ms, spec.max_restarts_ms)
         if len(run.restarted_ms) > spec.max_restarts:
             return self._fail(run, reason, now_ms)

@@ -28,7 +28,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, cast
@@ -87,14 +87,14 @@ from zmqcluster.errors import (
     ServerExited,
     UsageError,
 )
-from zmqcluster.exits import Kill, NameConflict, Shutdown, Superseded
+from zmqcluster.exits import Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.network.protocol.replication.entries import PID
-from zmqcluster.network.protocol.restart_policy import restarts, with_restart
+from zmqcluster.network.protocol.restart_policy import counts_towards_limit, restarts, with_restart
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
+from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import trap_exits
 
@@ -154,6 +154,8 @@ class Shard(GenServer):
     async def terminate(self, reason: Any) -> None:
         if not isinstance(reason, Shutdown):
             reason = DUPLICATE if isinstance(reason, NameConflict) else Shutdown("its shard has stopped")
+        if reason != MOVED and (drained := drain_children(self._local.workers_of(self._number))) is not None:
+            await drained
         await self._local.close(self._number, current_pid(), reason)
 
 
@@ -198,6 +200,9 @@ class LocalShards:
     def find(self, key: str) -> Pid | None:
         table = self.tables[hash64(key) % self._count]
         return None if table is None else table.get(key)
+
+    def workers_of(self, number: int) -> Iterable[Pid]:
+        return (self.tables[number] or {}).values()
 
     def find_or_start(self, key: str) -> Pid | None:
         """Return the process of a worker, which may be starting or exiting; None if it cannot run here now."""
@@ -414,7 +419,7 @@ class WorkerRestarts:
         now_s = self._scheduler.loop.time()
         self._forget_old(now_s)
         times_ms, pause_s, started_s = self._recent.pop(key, ((), None, now_s))
-        if not isinstance(reason, Superseded | TimerFailed):
+        if counts_towards_limit(reason, self._max_restarts):
             times_ms = with_restart(times_ms, int(now_s * 1000), int(min(self._window_s, now_s + 1) * 1000) or 1)
         if len(times_ms) > self._max_restarts:
             log.error(FAILED, self._name, key, reason)

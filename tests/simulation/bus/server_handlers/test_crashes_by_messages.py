@@ -1,0 +1,283 @@
+"""Which crashes count towards a restart limit, and what a crash by a message leaves behind."""
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.server_world import TILL, DurableTill, Till
+from zmqcluster.bus.handlers import bad_messages
+
+
+def listening(till, bus):
+    return bus.on("t", till.note)
+
+
+def is_running(world, program, node="b"):
+    return world.cluster.node(node).scheduler.is_alive(program)
+
+
+def crash_by_messages(world, count=8):
+    world.publish(*["crash"] * count, every_ms=100)
+
+
+def test_dynamic_supervisor_outlasts_bad_messages(world):
+    async def main():
+        await (await zc.DynamicSupervisor.start_link()).start_child(Till)
+        await zc.forever()
+
+    world.in_init = listening
+    world.cluster.spawn("b", main)
+    world.pass_s(1)
+    crash_by_messages(world)
+    assert len(world.servers) == 9
+
+
+@pytest.mark.parametrize("form", ["remote name", "remote worker"])
+@pytest.mark.parametrize("verb", ["on", "serve", "consume"])
+def test_server_on_another_node_outlasts_bad_messages(world, caplog, form, verb):
+    def register(till, bus):
+        options = {"queue": "q", "retries": 0} if verb == "consume" else {}
+        return getattr(bus, verb)("s", till.answer if verb == "serve" else till.take, **options)
+
+    world.register(form, register)
+    lives_count = len(world.servers)
+    for number in range(8):
+        if verb == "serve":
+            with pytest.raises(zc.RemoteError, match="ZeroDivisionError"):
+                world.request("crash")
+        else:
+            world.run("a", getattr(world.buses["a"], "publish" if verb == "on" else "enqueue"), "s", "crash")
+        world.pass_s(0.2)
+        assert len(world.servers) == lives_count + number + 1
+    assert "restart limit" not in caplog.text
+
+
+def test_monitor_gets_an_ordinary_crash(world):
+    world.register("self", listening)
+
+    async def watch():
+        zc.monitor(world.servers[0])
+        await world.buses["a"].publish("t", "crash")
+        return (await zc.receive(zc.Down)).reason
+
+    reason = world.run("a", watch)
+    assert (type(reason), reason.kind) == (zc.Crashed, "ZeroDivisionError")
+    assert reason.trace.endswith("ZeroDivisionError\n")
+
+
+def test_no_restart_is_allowed_with_a_limit_of_zero(world):
+    world.in_init = listening
+    program = world.supervise("b", TILL, max_restarts=0)
+    crash_by_messages(world, 1)
+    assert not is_running(world, program)
+
+
+def test_temporary_child_stays_stopped(world):
+    world.in_init = listening
+    world.supervise("b", zc.ChildSpec("till", Till, restart="temporary"))
+    crash_by_messages(world)
+    assert len(world.servers) == 1
+
+
+def test_backoff_delays_the_restart(world):
+    world.in_init = listening
+    world.supervise("b", TILL, backoff=zc.Backoff(first_s=5))
+    crash_by_messages(world, 1)
+    assert len(world.servers) == 1
+    world.pass_s(5)
+    assert len(world.servers) == 2
+
+
+def test_direct_call_counts(world):
+    world.in_init = lambda till, bus: bus.serve("s", till.answer)
+    program = world.supervise("b", TILL)
+    for _ in range(4):
+        with pytest.raises(zc.ServerExited):
+            world.run("b", Till.at("till").answer, "crash")
+        world.pass_s(0.1)
+    assert not is_running(world, program)
+
+
+class Fragile(Till):
+    @zc.call
+    def fail(self, *_):
+        raise ZeroDivisionError
+
+
+def test_crash_in_watch_programs_counts(world):
+    world.in_init = lambda till, bus: bus.watch_programs(till.fail)
+    assert not is_running(world, world.supervise("b", Fragile))
+
+
+def test_crash_in_on_lagged_counts(world):
+    world.publish("no number", retain=True)
+    world.in_init = lambda till, bus: bus.on("t", till.note, int, on_lagged=till.fail)
+    assert not is_running(world, world.supervise("b", Fragile))
+
+
+class Bystander(zc.GenServer):
+    async def init(self):
+        await Till.world.buses["b"].on("other", lambda message: None)
+
+
+@pytest.mark.parametrize(
+    ("children", "strategy", "counts"),
+    [
+        ([TILL, Bystander], "one_for_one", False),
+        ([TILL, Bystander], "one_for_all", True),
+        ([TILL, (zc.Supervisor, [Bystander])], "rest_for_one", True),
+        ([Bystander, TILL], "rest_for_one", False),
+    ],
+)
+def test_crash_counts_if_the_restart_repeats_a_lasting_registration(world, children, strategy, counts):
+    world.in_init = listening
+    program = world.supervise("b", *children, strategy=strategy)
+    crash_by_messages(world)
+    assert is_running(world, program) != counts
+
+
+def test_crash_that_counts_pauses_its_queue(world):
+    """A program of 0.8 with a lambda in ``init`` has relied on that pause."""
+    async def register(till, bus):
+        await bus.on("other", lambda message: None)
+        await bus.consume("t", till.take, queue="q", retries=0)
+
+    world.in_init = register
+    program = world.supervise("b", TILL)
+    world.run("a", world.buses["a"].enqueue_many, "t", ["crash"] * 8)
+    world.pass_s(5)
+    assert world.values() == ["crash"] * 3
+    world.pass_s(20)
+    assert is_running(world, program)
+
+
+def test_consumer_that_fails_everything_is_noticed_across_restarts(world, caplog):
+    world.register("self", lambda till, bus: bus.consume("t", till.take, queue="q", retries=0))
+    world.run("a", world.buses["a"].enqueue_many, "t", ["crash"] * 30)
+    world.pass_s(5)
+    assert world.values() == ["crash"] * 30
+    assert caplog.text.count("has failed 20 different messages in a row") == 1
+
+
+def test_log_is_bounded_and_counts_the_rest(world, caplog):
+    world.register("self", listening)
+    crash_by_messages(world, 50)
+    world.pass_s(60)
+    assert [each.levelname for each in caplog.records] == ["ERROR"] * 5 + ["WARNING"]
+    assert "raises=" in caplog.messages[0]
+    assert caplog.messages[-1] == "Till: 45 more crashes by messages were not logged"
+
+
+def test_log_counts_the_unread_publications(world, caplog):
+    world.register("self", listening)
+    world.publish(1.0, "crash", "x", "y", "z")
+    world.pass_s(2)
+    assert "its unread publications are lost: 3" in caplog.text
+
+
+def test_log_counts_a_publication_in_the_mailbox(world, caplog):
+    till = world.register("self", listening)
+    world.cluster.run_on("b", lambda: till.crash_after(1))
+    world.publish("x", "y")
+    world.pass_s(2)
+    assert "its unread publications are lost: 2" in caplog.text
+
+
+# --- retained values
+
+
+class Flaky(Till):
+    """The first lives fail at every message."""
+
+    failing_count = 0
+
+    @zc.cast
+    def note(self, message):
+        if self.life < self.failing_count:
+            raise OSError
+        self.world.seen.append((self.life, message.value))
+
+
+def test_transient_error_leaves_the_server_its_settings(world, monkeypatch):
+    monkeypatch.setattr(Flaky, "failing_count", 2)
+    world.in_init = listening
+    world.supervise("b", Flaky)
+    world.publish("settings", retain=True, every_ms=2_000)
+    assert world.seen == [(2, "settings")]
+
+
+def test_crashes_of_siblings_without_names_do_not_add_up(world, monkeypatch):
+    async def main():
+        await (await zc.DynamicSupervisor.start_link()).start_children([Flaky] * 4)
+        await zc.forever()
+
+    monkeypatch.setattr(Flaky, "failing_count", 4)
+    world.in_init = listening
+    world.cluster.spawn("b", main)
+    world.pass_s(1)
+    world.publish("settings", retain=True, every_ms=2_000)
+    assert world.values() == ["settings"] * 4
+
+
+def test_only_the_bad_value_is_skipped_and_only_for_its_server(world, caplog):
+    world.in_init = lambda till, bus: bus.on("t.*", till.note, on_lagged=till.on_gap)
+    world.publish("crash", topic="t.bad", retain=True)
+    world.publish("good", topic="t.good", retain=True)
+    world.supervise("b", TILL)
+    assert [value for life, value in world.seen if life == 3] == ["invalid", "good"]
+    assert caplog.text.count("skips a message to 't.bad'") == 1
+    world.seen.clear()
+    world.supervise("b", Flaky)
+    world.publish("repaired", topic="t.bad", retain=True, every_ms=100)
+    assert sorted(world.seen) == [(3, "repaired"), (4, "crash"), (4, "good"), (4, "repaired")]
+
+
+def test_memory_of_bad_messages_is_bounded(world, monkeypatch):
+    monkeypatch.setattr(bad_messages, "MESSAGES_MAX", 2)
+    world.register("self", listening)
+    world.publish(*["crash"] * 5, retain=True, every_ms=1_000)
+    known = world.cluster.run_on("b", bad_messages.bad_messages)
+    assert len(known._crashes) == sum(map(len, known._skipped.values())) == 2
+
+
+# --- workers that register in init
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+@pytest.mark.parametrize(
+    ("options", "is_started"), [({}, True), ({"max_restarts": 0}, False), ({"restart": "temporary"}, False)]
+)
+def test_worker_is_started_again_after_its_restart_limit(world, shards, options, is_started):
+    workers = zc.Workers(DurableTill, shards=shards, **options)
+    world.in_init = listening
+    world.supervise("b", workers)
+    for _ in range(4 if is_started else 1):
+        world.cluster.run_on("b", lambda: workers["k"].crash_after(0))
+        world.pass_s(0.2)
+    world.pass_s(6)
+    world.publish("x", every_ms=100)
+    assert world.values() == (["x"] if is_started else [])
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+def test_worker_that_is_stopped_after_a_crash_stays_stopped(world, shards):
+    workers = zc.Workers(DurableTill, shards=shards)
+    world.in_init = listening
+    world.supervise("b", workers)
+    world.run("b", workers.start, "k")
+    crash_by_messages(world, 1)
+    world.run("b", zc.stop, world.servers[-1])
+    world.pass_s(30)
+    assert len(world.servers) == 2
+
+
+@pytest.mark.parametrize("method", ["note", "undecorated"])
+def test_workers_in_shards_follow_a_node_that_joins(world, method):
+    workers = zc.Workers(DurableTill, shards=8)
+    world.in_init = lambda till, bus: bus.on("t", getattr(till, method))
+    world.supervise("b", workers)
+    world.run("b", workers.start_many, "klmnopqr")
+    world.supervise("c", workers)
+    world.pass_s(30)
+    world.publish("x", every_ms=100)
+    assert len(world.servers) > 8
+    assert world.values() == ["x"] * 8

@@ -1,0 +1,330 @@
+"""One contract for all kinds of handler: each event below, for each kind, with ``on``, ``serve`` and ``consume``.
+
+The nodes a and b run the same program, and the node "user" sends the messages. docs/bus/server-handlers.md gives the
+reason for each result that depends on the kind. The cells that need real threads or a real database, such as a restore
+or a plain function that hangs, are in tests/cluster/bus.
+"""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.queue_world import TASKS, ObservedStore
+from zmqcluster.testing import Simulation
+from zmqcluster.testing.simulated_network import short_name
+
+KINDS = ["plain", "async", "self", "name", "singleton", "worker", "own worker", "own sharded worker"]
+MOVING = ["singleton", "own worker", "own sharded worker"]  # one instance in the cluster registers its own method
+OWNED = ["self", *MOVING]
+VERBS = ["on", "serve", "consume"]
+HANG_S = 10_000.0
+
+each_kind = pytest.mark.parametrize("kind", KINDS)
+each_kind_that_waits = pytest.mark.parametrize("kind", KINDS[1:])  # a thread cannot take virtual time
+each_verb = pytest.mark.parametrize("verb", VERBS)
+
+bus = zc.AsyncBus("contract")
+
+
+class Work:
+    """A value is a name and the seconds of its work. Names that begin with "bad" raise an exception."""
+
+    table = None
+
+    async def init(self):
+        if self.table.kind in OWNED:
+            await self.table.register(self.answer, self.take)
+
+    @zc.call
+    async def take(self, message):
+        await self.table.work(message.value)
+
+    @zc.call
+    async def answer(self, value):
+        return await self.table.work(value)
+
+
+class Plain(Work, zc.GenServer):
+    pass
+
+
+class Durable(Work, zc.GenServer, durable="contract.workers"):
+    total: int = 0
+
+
+class Table:
+    def __init__(self, cluster, kind, verb, options):
+        self.cluster = cluster
+        self.kind = kind
+        self.verb = verb
+        self.options = options
+        self.begun = Counter()
+        self.done = []
+        self.node_of = {}
+        self.gaps = []
+        self.workers = zc.Workers(Durable, shards=4 if "sharded" in kind else None)
+
+    def begin(self, name):
+        self.begun[name] += 1
+        self.node_of[name] = short_name(zc.node().name) if self.kind != "plain" else None
+        if name.startswith("bad"):
+            raise ZeroDivisionError(name)
+
+    async def work(self, value):
+        name, seconds = value
+        self.begin(name)
+        await asyncio.sleep(seconds)
+        self.done.append(name)
+        return name
+
+    def work_in_thread(self, value):
+        name, seconds = value
+        self.begin(name)
+        assert not seconds
+        self.done.append(name)
+        return name
+
+    async def register(self, answer, take):
+        if self.verb == "on":
+            await bus.on("t", take, on_lagged=self.gaps.append, **self.options)
+        elif self.verb == "serve":
+            await bus.serve("t", answer, **self.options)
+        else:
+            await bus.consume("t", take, queue="q", **self.options)
+
+    async def main(self):
+        hosts = zc.ClusterSupervisor("hosts")
+        children = {
+            "self": [Plain],
+            "name": [zc.ChildSpec("plain", Plain, name="plain")],
+            "singleton": [hosts, zc.Singleton(hosts, "plain", Plain)],
+        }.get(self.kind, [self.workers] if "worker" in self.kind else [])
+        await zc.Supervisor.start_link([bus, *children])
+
+        async def take(message):
+            await self.work(message.value)
+
+        if self.kind == "plain":
+            await self.register(self.work_in_thread, lambda message: self.work_in_thread(message.value))
+        elif self.kind == "async":
+            await self.register(self.work, take)
+        elif self.kind in ("name", "worker"):
+            handle = Plain.at("plain") if self.kind == "name" else self.workers["k"]
+            await self.register(handle.answer, handle.take)
+        elif "worker" in self.kind and short_name(zc.node().name) == "a":
+            await self.workers.start("k")  # only once, so nothing but the Workers can start it again
+        await zc.forever()
+
+    def pass_s(self, seconds):
+        self.cluster.run_ms(seconds * 1000)
+
+    def start(self, name):
+        self.cluster.start(name, self.main)
+        self.pass_s(3)
+
+    def send(self, name, seconds=0.0, **options):
+        """Return a list, which gets the reply or the error of a request."""
+        outcome = []
+
+        async def send():
+            if self.verb == "on":
+                await bus.publish("t", (name, seconds), **options)
+            elif self.verb == "consume":
+                await bus.enqueue("t", (name, seconds), id=name)
+            else:
+                try:
+                    outcome.append(await bus.request("t", (name, seconds), **{"timeout_s": 60, **options}))
+                except (zc.ClusterError, TimeoutError) as error:
+                    outcome.append(error)
+
+        self.cluster.spawn("user", send)
+        self.pass_s(0.1)
+        return outcome
+
+    def failures(self):
+        """Return the number of failed attempts of each message that is still stored."""
+        return dict(self.cluster.store.select(f"SELECT id, failed_count FROM {TASKS}"))
+
+
+@pytest.fixture
+def start(monkeypatch):
+    with Simulation(1, ["a", "b", "user"], timing=zc.Timing.lan(), store=ObservedStore()) as cluster:
+
+        def start(kind, verb, **options):
+            table = Table(cluster, kind, verb, options)
+            monkeypatch.setattr(Work, "table", table)
+            cluster.start("user")
+            table.start("a")
+            table.pass_s(12)
+            return table
+
+        yield start
+
+
+async def take_half_a_minute(message):
+    await asyncio.sleep(30)
+
+
+def of_consumer(verb, **options):
+    return options if verb == "consume" else {}
+
+
+@each_kind
+@each_verb
+def test_exception_fails_only_its_own_message(start, caplog, kind, verb):
+    table = start(kind, verb, **of_consumer(verb, retries=0))
+    outcomes = []
+    for number in range(12):
+        outcomes += table.send(f"bad {number}")
+        table.send(f"good {number}")
+    assert table.cluster.has_program("a")
+    assert table.done == [f"good {number}" for number in range(12)]
+    assert set(table.begun.values()) == {1}
+    assert 1 <= caplog.text.count("raise ZeroDivisionError(name)") <= 15
+    if verb == "serve":
+        assert [type(each) for each in outcomes] == [zc.RemoteError] * 12
+    if verb == "consume":
+        assert table.failures() == {f"bad {number}": 1 for number in range(12)}
+
+
+@each_kind
+@pytest.mark.parametrize("options", [{}, {"past_s": 600}], ids=["retained", "past"])
+def test_bad_retained_value_is_passed_over(start, kind, options):
+    table = start(kind, "on", **options)
+    table.send("bad", retain=not options)
+    table.pass_s(30)
+    table.send("good")
+    assert table.cluster.has_program("a")
+    assert table.done == ["good"]
+    assert table.begun["bad"] == (3 if kind in OWNED else 1)
+    assert [gap.cause for gap in table.gaps] == (["invalid"] if kind in OWNED else [])
+
+
+@each_kind_that_waits
+def test_hang_costs_no_other_stored_message_an_attempt(start, kind):
+    table = start(kind, "consume", timeout_s=2, retries=0)
+    table.send("hangs", HANG_S)
+    for name in "xyz":
+        table.send(name)
+    table.pass_s(60)
+    assert {name: count for name, count in table.failures().items() if count} == {"hangs": 1}
+    assert table.done == (list("xyz") if kind == "async" else [])  # only a task can be cancelled
+
+
+@each_kind_that_waits
+def test_hang_fails_no_request_that_another_program_can_answer(start, kind):
+    table = start(kind, "serve")
+    hung = table.send("hangs", HANG_S, timeout_s=2)
+    table.start("b")
+    outcomes = [table.send(name, timeout_s=5) for name in "uvwxyz"]
+    table.pass_s(10)
+    assert isinstance(hung[0], TimeoutError)
+    is_only_instance = kind in MOVING or kind == "worker"
+    assert sorted(table.done) == ([] if is_only_instance else list("uvwxyz"))
+    assert all(isinstance(each[0], TimeoutError) == is_only_instance for each in outcomes)
+
+
+@each_kind_that_waits
+def test_hang_delays_later_publications_and_loses_none(start, kind):
+    table = start(kind, "on")
+    table.send("hangs", 100.0)
+    table.send("later")
+    table.pass_s(99)
+    assert table.done == []
+    table.pass_s(2)
+    assert table.done == ["hangs", "later"]
+
+
+@each_kind_that_waits
+@each_verb
+def test_slow_success_takes_effect_once(start, kind, verb):
+    table = start(kind, verb, **of_consumer(verb, timeout_s=2, retries=2))
+    table.send("slow", 3.0, **({"timeout_s": 2} if verb == "serve" else {}))
+    table.pass_s(60)
+    if (kind, verb) == ("async", "consume"):  # each attempt is cancelled at its timeout
+        assert (table.done, table.failures()) == ([], {"slow": 3})
+    else:
+        assert (table.done, table.begun, table.failures()) == (["slow"], {"slow": 1}, {})
+
+
+@each_kind
+@each_verb
+def test_outage_of_the_store_loses_nothing(start, kind, verb):
+    table = start(kind, verb, **of_consumer(verb, retries=0))
+    table.send("before", 0.0 if kind == "plain" else 1.0)
+    table.cluster.store.away.add("a")
+    table.send("during")
+    table.pass_s(10)
+    table.cluster.store.away.clear()
+    table.pass_s(30)
+    assert (table.done, table.failures()) == (["before", "during"], {})
+
+
+@each_kind_that_waits
+@each_verb
+def test_sigterm_finishes_what_has_arrived(start, caplog, kind, verb):
+    table = start(kind, verb)
+    outcome = table.send("running", 20.0)
+    table.send("waiting")
+    table.start("b")
+    table.cluster.stop("a")
+    table.pass_s(5)
+    table.send("after")
+    table.pass_s(5)
+    assert sorted(table.done) == ["after", "running", "waiting"]
+    assert set(table.begun.values()) == {1}
+    assert outcome == (["running"] if verb == "serve" else [])
+    assert "ERROR" not in caplog.text
+
+
+@pytest.mark.parametrize("kind", MOVING)
+@each_verb
+def test_server_works_until_its_turn_to_stop(start, kind, verb):
+    table = start(kind, verb)
+    table.start("b")
+    table.cluster.run_on("a", lambda: bus.on("unrelated", take_half_a_minute))
+    table.cluster.run_on("user", lambda: bus.publish("unrelated", None))
+    table.pass_s(1)
+    table.cluster.stop("a", wait=False)
+    for number in range(20):
+        table.pass_s(1.2)
+        table.send(str(number))
+        assert table.done[-1:] == [str(number)]
+    table.pass_s(10)
+    table.send("moved")
+    assert (table.done[-1], table.node_of["moved"]) == ("moved", "b")
+
+
+@each_kind_that_waits
+@each_verb
+def test_kill_affects_only_the_running_message(start, kind, verb):
+    table = start(kind, verb)
+    outcome = table.send("running", 5.0)
+    table.start("b")
+    table.cluster.crash("a")
+    table.pass_s(60)
+    if kind == "own sharded worker":  # no node remembers the workers of a lost shard, so it needs ``start=`` or a call
+        table.cluster.run_on("b", lambda: table.workers.start("k"))
+        table.pass_s(30)
+    table.send("after")
+    table.pass_s(1)
+    assert table.done == (["running", "after"] if verb == "consume" else ["after"])
+    assert [isinstance(each, zc.ClusterError) for each in outcome] == ([True] if verb == "serve" else [])
+
+
+@pytest.mark.parametrize("kind", ["worker", *MOVING])
+@each_verb
+def test_handler_follows_each_move(start, kind, verb):
+    table = start(kind, verb)
+    table.start("b")
+    table.cluster.stop("a")
+    table.pass_s(1)
+    table.send("on b")
+    table.start("a")
+    table.cluster.stop("b")
+    table.pass_s(1)
+    table.send("on a")
+    assert table.done == ["on b", "on a"]
+    assert table.node_of == {"on b": "b", "on a": "a"}

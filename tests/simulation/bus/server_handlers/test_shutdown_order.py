@@ -1,0 +1,218 @@
+"""In a graceful shutdown, a server's own registrations last until it is that server's turn to stop."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.support.bus.queue_world import TASKS, ObservedStore
+from zmqcluster.testing import Simulation
+
+bus = zc.AsyncBus("shop")
+events = []
+
+
+async def take_time(message):
+    await asyncio.sleep(message.value[1])
+
+
+class Clerk(zc.GenServer):
+    """A value is a name, and the seconds of its work."""
+
+    async def init(self, verb="on"):
+        zc.trap_exits()
+        await (bus.on("t", self.take) if verb == "on" else bus.consume("t", self.take, queue="q", retries=0))
+
+    @zc.call
+    async def take(self, message):
+        name, seconds = message.value
+        if name == "crash":
+            raise ZeroDivisionError
+        await asyncio.sleep(seconds)
+        if name.startswith("ask"):
+            await Lingering.at("lingering").ping()
+        events.append(name)
+
+    async def terminate(self, reason):
+        await asyncio.sleep(0.5)
+        events.append(f"terminated by {type(reason).__name__}")
+
+
+class Lingering(zc.GenServer):
+    def init(self, seconds):
+        zc.trap_exits()
+        self.seconds = seconds
+
+    @zc.call
+    def ping(self):
+        pass
+
+    async def terminate(self, reason):
+        await asyncio.sleep(self.seconds)
+
+
+def lingering(seconds):
+    return zc.ChildSpec("lingering", Lingering, (seconds,), name="lingering", shutdown_s=20)
+
+
+class Shop:
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    def start(self, *children, also=None):
+        async def main():
+            await zc.Supervisor.start_link([bus, *children])
+            if also is not None:
+                await also()
+            await zc.forever()
+
+        self.cluster.start("a", main)
+        self.cluster.start("user")
+        self.cluster.run_ms(3_000)
+
+    def send(self, verb, name, seconds=0.0, topic="t"):
+        self.cluster.run_on("user", lambda: (bus.publish if verb == "on" else bus.enqueue)(topic, (name, seconds)))
+        self.cluster.run_ms(200)
+
+    def stop_s(self):
+        began_s = self.cluster.loop.time()
+        self.cluster.stop("a")
+        return self.cluster.loop.time() - began_s
+
+    def failures(self):
+        return [count for (count,) in self.cluster.store.select(f"SELECT failed_count FROM {TASKS}")]
+
+
+@pytest.fixture
+def shop():
+    events.clear()
+    with Simulation(1, ["a", "user"], store=ObservedStore()) as cluster:
+        yield Shop(cluster)
+
+
+each_verb = pytest.mark.parametrize("verb", ["on", "consume"])
+
+
+@each_verb
+@pytest.mark.parametrize("is_dynamic", [False, True])
+def test_server_drains_at_its_turn_and_then_gets_its_own_time(shop, verb, is_dynamic):
+    clerk = zc.ChildSpec("clerk", Clerk, (verb,), shutdown_s=1)
+    if is_dynamic:
+        pool = zc.ChildSpec("pool", zc.DynamicSupervisor, name="pool")
+        shop.start(pool, lingering(5), also=lambda: zc.DynamicSupervisor.at("pool").start_child(clerk))
+    else:
+        shop.start(clerk, lingering(5))
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(3_000)
+    shop.send(verb, "before its turn", 10.0)
+    shop.cluster.run_ms(3_000)
+    shop.send(verb, "after its turn")
+    shop.cluster.run_ms(20_000)
+    assert events == ["before its turn", "terminated by Shutdown"]
+
+
+@each_verb
+def test_work_that_has_arrived_can_still_call_a_later_child(shop, verb):
+    """Programs of 0.8 rely on that, because it drained all handlers before it stopped any server."""
+    shop.start((Clerk, verb), lingering(0))
+    shop.send(verb, "ask", 10.0)
+    shop.stop_s()
+    assert events == ["ask", "terminated by Shutdown"]
+
+
+def test_consumer_begins_no_further_long_message_if_its_turn_comes_at_once(shop):
+    shop.start((Clerk, "consume"))
+    shop.send("consume", "first", 30.0)
+    shop.send("consume", "second", 30.0)
+    assert shop.stop_s() < 32
+    assert (events, shop.failures()) == (["first", "terminated by Shutdown"], [0])
+
+
+def test_message_that_needs_a_stopped_server_loses_no_attempt(shop, caplog):
+    shop.start((Clerk, "consume"), lingering(5))
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(3_000)
+    shop.send("consume", "ask", 5.0)
+    shop.cluster.run_ms(20_000)
+    assert shop.failures() == [0]
+    assert "Clerk.take has failed while the servers of its program were stopping" in caplog.text
+
+
+@each_verb
+def test_server_that_restarts_during_the_shutdown_registers_again(shop, verb):
+    shop.start((Clerk, verb), also=lambda: bus.on("slow", take_time))
+    shop.send("on", "x", 20.0, topic="slow")
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(2_000)
+    shop.send(verb, "crash")
+    shop.cluster.run_ms(2_000)
+    shop.send(verb, "later")
+    with pytest.raises(zc.UsageError, match="cannot start a handler"):
+        shop.cluster.run_on("a", lambda: bus.on("t", print))
+    shop.cluster.run_ms(30_000)
+    assert events == ["terminated by Crashed", "later", "terminated by Shutdown"]
+
+
+@each_verb
+def test_server_without_a_supervisor_drains_after_the_other_handlers(shop, verb):
+    async def start_more():
+        await Clerk.start_link(verb)
+        await bus.on("slow", take_time)
+
+    shop.start(also=start_more)
+    shop.send("on", "x", 5.0, topic="slow")
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(3_000)
+    shop.send(verb, "later", 10.0)
+    shop.cluster.run_ms(20_000)
+    assert events == ["later", "terminated by Shutdown"]
+
+
+@each_verb
+def test_hung_method_leaves_the_other_servers_their_time(shop, verb):
+    class Last(Lingering):
+        async def terminate(self, reason):
+            await asyncio.sleep(4)
+            events.append("last")
+
+    shop.start((Last, 0), zc.ChildSpec("clerk", Clerk, (verb,), shutdown_s=1))
+    shop.send(verb, "hangs", 1_000.0)
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(59_000)
+    assert events == ["last"]
+    assert shop.failures() == ([0] if verb == "consume" else [])
+
+
+def test_steady_publications_do_not_prolong_the_shutdown(shop, caplog):
+    async def publish():
+        while True:
+            await bus.publish("t", ("tick", 0.09))
+            await asyncio.sleep(0.1)
+
+    shop.start(Clerk)
+    shop.cluster.spawn("user", publish)
+    shop.cluster.run_ms(1_000)
+    assert shop.stop_s() < 2
+    assert caplog.text == ""
+
+
+class Meter(zc.GenServer, durable="shutdown_order.meters"):
+    total: int = 0
+
+    async def init(self):
+        await bus.consume("t", self.take, queue="q")
+
+    @zc.call
+    async def take(self, message):
+        await asyncio.sleep(0.1)
+        self.total += 1
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+def test_backlog_does_not_prolong_the_shutdown_of_the_last_node(shop, caplog, shards):
+    shop.start(zc.Workers(Meter, start=["k"], shards=shards), lingering(2))
+    shop.cluster.run_on("user", lambda: bus.enqueue_many("t", range(500)))
+    shop.cluster.run_ms(1_000)
+    assert shop.stop_s() < 3
+    assert set(shop.failures()) == {0}
+    assert "ERROR" not in caplog.text

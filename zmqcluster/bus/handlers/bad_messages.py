@@ -1,0 +1,82 @@
+"""``BadMessages``: the publications that have crashed servers which subscribe in ``init``.
+
+The restarted server subscribes again, and gets a retained or past message again. It would crash for ever, so a message
+that has crashed three instances in a row is skipped. One crash is not enough, because its cause may be transient, and
+the server may need that retained value as its settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from itertools import count
+from typing import Any, NamedTuple
+
+from zmqcluster.bus.message import Message
+from zmqcluster.core import current_scheduler
+from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
+from zmqcluster.support.node_local import NodeKey
+
+__all__ = ["CRASHES_MAX", "BadMessages", "MessageKey", "bad_messages", "key_of"]
+
+CRASHES_MAX = 3
+MESSAGES_MAX = 10_000  # for each node. A message that was forgotten gets its three crashes again
+
+MessageKey = tuple[str, int | None, str]
+
+BAD_MESSAGES: NodeKey[BadMessages] = NodeKey("bus.bad_messages")
+
+
+def key_of(message: Message[Any]) -> MessageKey:
+    return message.publisher, message.number, message.topic
+
+
+class Crashes(NamedTuple):
+    total: int
+    serial: int  # of the last one
+
+
+class BadMessages:
+    """An ``identity`` stands for one method of a server and of its restarted instances.
+
+    Servers of one class without names have the same identity. So a crash counts only if its instance has subscribed
+    after the previous crash, which is told by *serials*: registrations and crashes draw them from one sequence.
+    """
+
+    def __init__(self) -> None:
+        self.log_limit = FailureLimit("restarted servers", REPEATS_MAX, current_scheduler().loop, "skipped messages")
+        self._serials = count(1)
+        self._crashes: dict[tuple[Hashable, MessageKey], Crashes] = {}  # the least recent first
+        self._skipped: dict[Hashable, set[MessageKey]] = {}
+
+    def next_serial(self) -> int:
+        return next(self._serials)
+
+    def skipped_by(self, identity: Hashable) -> set[MessageKey]:
+        return set(self._skipped.get(identity, ()))
+
+    def on_crash(self, identity: Hashable, registration_serial: int, message: Message[Any]) -> None:
+        if message.number is None:  # it is neither retained nor in a history
+            return
+        key = key_of(message)
+        crashes = self._crashes.pop((identity, key), Crashes(0, 0))
+        if registration_serial > crashes.serial:
+            crashes = Crashes(crashes.total + 1, self.next_serial())
+        self._crashes[identity, key] = crashes
+        if crashes.total >= CRASHES_MAX:
+            self._skipped.setdefault(identity, set()).add(key)
+        if len(self._crashes) > MESSAGES_MAX:
+            self._forget(*next(iter(self._crashes)))
+
+    def _forget(self, identity: Hashable, key: MessageKey) -> None:
+        if self._crashes.pop((identity, key)).total >= CRASHES_MAX:
+            self._skipped[identity].remove(key)
+            if not self._skipped[identity]:
+                del self._skipped[identity]
+
+
+def bad_messages() -> BadMessages:
+    """Return those of the current node."""
+    node_local = current_scheduler().node_local
+    if BAD_MESSAGES not in node_local:
+        node_local[BAD_MESSAGES] = BadMessages()
+    return node_local[BAD_MESSAGES]

@@ -1,0 +1,78 @@
+"""Crashes of servers in methods that ``on``, ``serve`` or ``consume`` has called.
+
+Such a crash is the fault of one message, and any publisher can send any number of them. So the restart counts towards
+no limit, and the log of these crashes is bounded.
+
+There is one exception. If the restart runs an ``init`` again whose earlier registration is still running, such as a
+lambda, each bad message would add subscriptions. That crash counts like any other.
+"""
+
+from __future__ import annotations
+
+import traceback
+from dataclasses import replace
+from typing import Any
+
+from zmqcluster import core
+from zmqcluster.core import Call, current_scheduler
+from zmqcluster.exits import Crashed
+from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.restart_policy import BY_MESSAGE
+from zmqcluster.otp.server.handler_calls import handled_message
+from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
+from zmqcluster.support.node_local import NodeKey
+
+__all__ = ["LASTING_REGISTRATIONS", "USE_RAISES", "blamed_on_message", "is_crash_in", "may_log_crash"]
+
+USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
+
+LOG_LIMITS: NodeKey[dict[str, FailureLimit]] = NodeKey("otp.crash_log_limits")  # by the name of the class
+# The running servers whose ``init`` has registered a handler that would outlast their crash.
+LASTING_REGISTRATIONS: NodeKey[set[Pid]] = NodeKey("otp.lasting_registrations")
+
+
+def blamed_on_message(server: Any, message: object, reason: Any) -> Any:
+    """Return the exit reason of the running server, whose handler of ``message`` has raised an exception."""
+    handled = handled_message(message) if isinstance(message, Call) else None
+    if handled is None or type(reason) is not Crashed or _restart_repeats_registration():
+        return reason
+    return replace(reason, trace=_heading(f"{type(server).__qualname__}.{handled.method}") + reason.trace)
+
+
+def is_crash_in(method: str, reason: object) -> bool:
+    """Return whether a message has crashed ``method`` itself, and not a process that is linked to its server."""
+    return isinstance(reason, Crashed) and reason.trace.startswith(_heading(method))
+
+
+def may_log_crash(server: Any, reason: Crashed) -> bool:
+    """Return whether to log a crash by a message. If not, it is counted in a later line."""
+    frames = traceback.walk_tb(None if reason.exception is None else reason.exception.__traceback__)
+    places = [(frame.f_code.co_filename, line) for frame, line in frames]
+    scheduler = current_scheduler()
+    limits = scheduler.node_local.setdefault(LOG_LIMITS, {})
+    name = type(server).__qualname__
+    if name not in limits:
+        limits[name] = FailureLimit(name, REPEATS_MAX, scheduler.loop, noun="crashes by messages")
+    return limits[name].allows((reason.kind, *places[-1:]))
+
+
+def _heading(method: str) -> str:
+    return f"{BY_MESSAGE}{method}:\n"
+
+
+def _restart_repeats_registration() -> bool:
+    """Check the running server, the siblings that its supervisor restarts with it, and their descendants."""
+    scheduler = current_scheduler()
+    registrants = scheduler.node_local.get(LASTING_REGISTRATIONS)
+    if not registrants:
+        return False
+    pid, parent = core.self(), core.parent()
+    supervisor: Any = None if parent is None else scheduler.server_of(parent)
+    restarted = {pid, *(supervisor._restarted_with(pid) if hasattr(supervisor, "_restarted_with") else ())}
+    for registrant in registrants:
+        ancestor: Pid | None = registrant
+        while ancestor is not None and ancestor not in restarted:
+            ancestor = (scheduler.describe(ancestor) or {}).get("parent")
+        if ancestor is not None:
+            return True
+    return False
