@@ -79,7 +79,7 @@ __version__ = constants.VERSION
 NAMES_OF_MODULES = {
     "bus.asynchronous": "AsyncBus",
     "bus.blocking": "Bus",
-    "bus.message": "Message",
+    "bus.message": "Message ServiceReply",
     "cluster": "keyring",
     "cluster.groups.handle": "Groups",
     "cluster.groups.presence": "Presence",

@@ -5,7 +5,7 @@ from zmqcluster import dashboard, telemetry
 from zmqcluster import errors as errors
 from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.bus.blocking import Bus
-from zmqcluster.bus.message import Message
+from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.cluster import keyring
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
@@ -246,6 +246,7 @@ __all__ = [
     "Reply",
     "Request",
     "Requests",
+    "ServiceReply",
     "Shared",
     "Shutdown",
     "Singleton",

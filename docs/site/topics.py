@@ -9,7 +9,7 @@ __all__ = ["INTERNAL", "NOT_CONSTRUCTED", "ONLY", "TOPICS", "page_name"]
 TOPICS = {
     "Bus": (
         "Bus Message bus.subscriptions.subscription.Subscription Lagged bus.handlers.handler.Handler "
-        "bus.blocking.Service bus.services.streams.ServiceStream bus.stored_queues.handle.StoredQueue "
+        "bus.blocking.Service ServiceReply bus.services.streams.ServiceStream bus.stored_queues.handle.StoredQueue "
         "stores.queues.progress.QueueCounts"
     ),
     "AsyncBus": (

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from copy import copy
 from functools import partial
 from math import inf
@@ -28,7 +28,7 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.bus.lifecycle.service_loop import stop_with_loop
 from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
-from zmqcluster.bus.message import Message
+from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
@@ -502,6 +502,32 @@ class AsyncBus:
         See ``Bus.request``.
         """
         return REQUESTER.prepare(self._lifetime, name, arguments, timeout_s)
+
+    @mark_async
+    def request_all(
+        self, name: str, *arguments: object, min_count: int = 1, timeout_s: float | None = REQUEST_TIMEOUT_S
+    ) -> Coroutine[Any, Any, list[ServiceReply]]:
+        """Send a request to every instance of a service, concurrently, and wait for all replies.
+
+        Example::
+
+            await bus.serve("status", lambda: "ready")
+            for reply in await bus.request_all("status", timeout_s=2):
+                print(reply.program, reply.error or reply.value)
+
+        See ``Bus.request_all``.
+        """
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.services.survey import Survey  # most programs never need it
+
+        require_await("bus.request_all(name, ...)")
+        survey = Survey(name, arguments, min_count, timeout_s)
+
+        async def ask_all() -> list[ServiceReply]:
+            with survey.span or nullcontext():
+                return survey.replies_of(await survey.call_on(await self._lifetime.async_attachment()).outcome())
+
+        return MustAwait(ask_all(), "bus.request_all(name, ...)")
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> AsyncServiceStream:
         """Call a service that is a generator, and iterate over the items with ``async for`` as it yields them.

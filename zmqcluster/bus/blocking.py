@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import nullcontext
 from copy import copy
 from functools import partial
 from math import inf
@@ -20,7 +21,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
-from zmqcluster.bus.message import Message
+from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
@@ -653,6 +654,41 @@ class Bus(GuardedBlock):
         """
         refuse_await("bus.request(name, ...)")
         return REQUESTER.request(self._lifetime, name, arguments, timeout_s)
+
+    def request_all(
+        self, name: str, *arguments: object, min_count: int = 1, timeout_s: float | None = REQUEST_TIMEOUT_S
+    ) -> list[ServiceReply]:
+        """Send a request to every instance of a service, concurrently, and wait for all replies.
+
+        An instance that fails, is lost or does not answer in time has a reply with an ``error``. Its request is not
+        sent to another instance. Only running instances are known, so pass ``min_count`` to notice a missing one.
+
+        Example::
+
+            bus.serve("status", lambda: "ready")
+            for reply in bus.request_all("status", timeout_s=2):
+                print(reply.program, reply.error or reply.value)
+
+        Args:
+            name: The name that was passed to ``serve``.
+            *arguments: The positional arguments for the service's function.
+            min_count: First wait until the service has at least this many instances. Defaults to 1.
+            timeout_s: Maximum time for the whole call, in seconds, including the wait for ``min_count``. Defaults to 5.
+                None means no limit.
+        Returns:
+            One ``ServiceReply`` for each instance, sorted by ``program``.
+        Raises:
+            ConfigError: An argument is invalid. No request was sent.
+            EncodeError: An argument cannot be encoded. No request was sent.
+            NoMember: There were fewer than ``min_count`` instances after ``timeout_s``. No request was sent.
+        """
+        with fork_lock:  # a child would wait forever for an import that is half done
+            from zmqcluster.bus.services.survey import Survey  # most programs never need it
+
+        refuse_await("bus.request_all(name, ...)")
+        survey = Survey(name, arguments, min_count, timeout_s)
+        with survey.span or nullcontext():
+            return survey.replies_of(survey.call_on(self._lifetime.attachment()).result())
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> ServiceStream:
         """Call a service that is a generator, and iterate over the items as it yields them.

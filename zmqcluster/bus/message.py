@@ -1,11 +1,13 @@
-"""``Message``: what a subscription of a Bus yields."""
+"""``Message``: what a subscription of a Bus yields. ``ServiceReply``: what ``request_all`` returns."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
-__all__ = ["Message"]
+from zmqcluster.support.frozen import frozen
+
+__all__ = ["Message", "ServiceReply"]
 
 T = TypeVar("T")
 
@@ -91,3 +93,18 @@ class Message(Stamped, Generic[T]):
     value: T
     publisher: str = ""
     retained: bool = False
+
+
+@frozen
+class ServiceReply:
+    """The outcome of ``request_all`` at one instance of a service.
+
+    Attributes:
+        program: The name of the program that runs the instance, as in ``Bus.subscribers``.
+        value: The result of the service's function, or None if the request has failed.
+        error: The exception that ``request`` would have raised, or None if the request has succeeded.
+    """
+
+    program: str
+    value: Any
+    error: Exception | None

@@ -64,7 +64,7 @@ def start_time_s(incarnation: int) -> float:
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED, TEXTS)
+        return (HIDDEN, *REQUIRED, TEXTS, CREDIT)
     return (MESH, *REQUIRED, TEXTS, CREDIT, WATCH) if connect_all else (*REQUIRED, TEXTS, CREDIT)
 
 

@@ -1,11 +1,11 @@
-"""``publish(wait=True)`` in real programs: threads, signals, exits, and programs of the last release."""
+"""``publish(wait=True)`` and ``request_all`` in real programs: threads, signals, exits, and the last release."""
 
 import signal
 
 import pytest
 
 from tests.support.bus.scripts import output
-from tests.support.releases import OLD, needs_release
+from tests.support.releases import NEW, OLD, needs_release
 
 pytestmark = pytest.mark.cluster
 
@@ -155,3 +155,16 @@ def test_a_subscriber_of_the_last_release_always_has_room(start, options):
     _, logged = producer.communicate()
     assert producer.returncode == 0
     assert logged.count("sink runs a release of zmqcluster before 0.9") == 1
+
+
+@pytest.mark.parametrize("python", [NEW, pytest.param(OLD, marks=needs_release)], ids=["this", "last_release"])
+def test_a_short_script_asks_every_instance(start, python):
+    source = 'bus = zc.Bus("p", name="{}"); bus.serve("status", lambda number: {}); print("ready"); bus.wait()'
+    for name, result in (("oven", "number + 1"), ("mixer", "number / 0"), ("press", "time.sleep(30)")):
+        start(source.format(name, result), python=python)
+    asking = """
+        for reply in zc.Bus("p").request_all("status", 1, timeout_s=2):
+            print(reply.program, reply.value, type(reply.error).__name__)
+    """
+    lines = output(start(asking)).splitlines()
+    assert lines == ["mixer None RemoteError", "oven 2 NoneType", "press None CallTimeout"]

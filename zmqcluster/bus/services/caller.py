@@ -13,6 +13,7 @@ from copy import copy
 from typing import Any
 
 from zmqcluster.bus.services.waiting_line import WaitingLine
+from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, cached_candidates, pickable_members, start_for_node
 from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, Scheduler, Tallies, current_scheduler
 from zmqcluster.errors import (
@@ -28,6 +29,8 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.runtime.barrier import CATCH_UPS, Barrier
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
@@ -110,8 +113,7 @@ class ServiceCaller:
     def look_up(self, balancer: Balancer) -> None:
         """Give ``balancer`` the current members. Without any, wake it when there is one."""
         name = balancer.name
-        if self._is_closed:
-            raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
+        self._check_open(name)
         members = pickable_members(self._groups, name)
         if members:
             balancer.set_members(members, members.index(self._groups.pick(name)), cached_candidates(self._groups))
@@ -121,6 +123,25 @@ class ServiceCaller:
         if balancer not in self._watchers:
             label = f"Bus({self._scope!r}) waits for {name!r}"
             self._watchers[balancer] = self._scheduler.spawn(self._watch(balancer), label=label)
+
+    def _check_open(self, name: str) -> None:
+        if self._is_closed:
+            raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
+
+    async def learn_members(self, limit_s: float) -> None:
+        """Wait until ``all_members`` has those of each connected peer that runs the services of this scope."""
+        await start_for_node(self._groups)
+        name = f"{GROUPS}:{self._groups.scope}"
+        catch_up_with = self._scheduler.node_local[CATCH_UPS][name]
+        links = addressing_of(self._scheduler).links
+        peers = [peer for peer, link in links.items() if link.interest.may_run(name) and not link.is_hidden]
+        with Barrier({peer: catch_up_with(peer) for peer in peers}) as barrier:
+            await barrier.wait(max(0.0, limit_s))
+
+    def all_members(self, name: str) -> list[Pid]:
+        """After ``learn_members``: return all members, also those on a node that is stopping. Raises UsageError."""
+        self._check_open(name)
+        return self._groups.get_members(name)
 
     async def track_members(self) -> None:
         """Keep ``has_members`` up to date from now on, even without a request."""

@@ -11,7 +11,7 @@ from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.runtime.broadcasts.attendance import Question
 from zmqcluster.runtime.fairness import wait_until
 
-__all__ = ["wait_for_subscribers"]
+__all__ = ["JOINING_S_MAX", "NAMES_SHOWN_MAX", "meet_peers", "wait_for_subscribers"]
 
 JOINING_S_MAX = 3.0  # after a node's start, a suspended program or a host that is down delays the calls until then
 NAMES_SHOWN_MAX = 20
@@ -26,7 +26,7 @@ async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> lis
     changed = asyncio.Event()
     inquiries.follow(question, changed.set)
     try:
-        await _meet_peers(topics, wanted.timeout_s, awaits_dials=wanted.min_count == 0)
+        await meet_peers(topics, wanted.timeout_s, awaits_dials=wanted.min_count == 0)
         await inquiries.refresh(question)
         while (found := inquiries.attendees(question)).total() < wanted.min_count:
             changed.clear()
@@ -42,7 +42,7 @@ async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> lis
         inquiries.unfollow(question, changed.set)
 
 
-async def _meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> None:
+async def meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> None:
     """Wait while the node starts. One that listens learns of the programs on other hosts only when they dial it."""
     if topics.driver is None:
         return

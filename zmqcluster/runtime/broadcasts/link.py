@@ -108,7 +108,7 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
-        self.gives_credit = CREDIT in capabilities  # a hidden node never has it
+        self.gives_credit = CREDIT in capabilities and not self.is_hidden
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Unreported] = {}  # by publisher

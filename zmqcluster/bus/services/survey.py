@@ -1,0 +1,141 @@
+"""``bus.request_all``: one ordinary request to each instance of a service.
+
+    meet the peers ──> learn their instances ──> wait for ``min_count`` ──> a request that is pinned to each one
+
+Invariant: each instance that is known then has one reply, and no request goes to another instance.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from math import inf
+from typing import Any
+
+from zmqcluster.bus.checks import checked_timeout
+from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.message import ServiceReply
+from zmqcluster.bus.portal import PortalCall
+from zmqcluster.bus.services.caller import ServiceCaller
+from zmqcluster.bus.services.requester import REQUESTER
+from zmqcluster.bus.subscriptions.subscribers import NAMES_SHOWN_MAX, meet_peers
+from zmqcluster.core import Balancer, PendingRequest, current_scheduler
+from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, NoMember, NoProcessError
+from zmqcluster.ids import Pid
+from zmqcluster.network.node_identity import program_name
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
+
+__all__ = ["Survey"]
+
+CATCH_UP_S_MAX = 1.0  # for a peer that is frozen
+PREPARATION_SHARE = 0.25  # of the timeout, for each of the first two steps. The rest is left for the instances
+
+Outcome = tuple[Pid, bytes | Exception]
+
+
+class Survey:
+    """One call. Create it in the caller, which checks and encodes the arguments. Raises ConfigError and EncodeError."""
+
+    def __init__(self, name: str, arguments: tuple[object, ...], min_count: object, timeout_s: float | None) -> None:
+        if type(min_count) is not int or min_count < 0:
+            raise ConfigError(f"min_count is a number of instances, at least 0, not {min_count!r:.100}")
+        self._min_count = min_count
+        self._timeout_s = checked_timeout(timeout_s)
+        self._request = REQUESTER.new_request(name, arguments, timeout_s)
+        self.span = self._request.span
+
+    def call_on(self, attachment: BusAttachment) -> PortalCall[list[Outcome]]:
+        return PortalCall(attachment.portal, partial(self._ask_all, attachment.endpoint))
+
+    def replies_of(self, outcomes: list[Outcome]) -> list[ServiceReply]:
+        """In the caller, which decodes the results."""
+        return sorted((_reply_of(*each) for each in outcomes), key=lambda reply: reply.program)
+
+    # --- on the node's loop
+
+    async def _ask_all(self, endpoint: Endpoint) -> list[Outcome]:
+        now_s = asyncio.get_running_loop().time
+        until_s = now_s() + self._timeout_s
+        name = self._request.name
+        caller = endpoint.start_services().caller
+        step_s = PREPARATION_SHARE * self._timeout_s
+        await meet_peers(endpoint.topics, step_s, awaits_dials=self._min_count <= 1)
+        await caller.learn_members(min(step_s, CATCH_UP_S_MAX))
+        if len(caller.all_members(name)) < self._min_count:
+            await wait_until(lambda: len(caller.all_members(name)) >= self._min_count, until_s - now_s())
+            await caller.learn_members(min(step_s, CATCH_UP_S_MAX, (until_s - now_s()) / 2))
+        members = caller.all_members(name)
+        if len(members) < self._min_count:
+            raise NoMember(self._too_few(endpoint.scope, members))
+        left_s = None if until_s == inf else max(0.0, until_s - now_s())
+        requests = {member: PendingRequest(name, self._request.arguments, left_s, self.span) for member in members}
+        try:
+            for member, request in requests.items():
+                request.start(Balancer(current_scheduler(), PinnedCaller(caller, member, request), name))
+            return [(member, await self._outcome_of(request)) for member, request in requests.items()]
+        finally:
+            for request in requests.values():
+                request.cancel()
+
+    async def _outcome_of(self, request: PendingRequest) -> bytes | Exception:
+        if (completion := request.completion()) is not None:
+            await completion
+        try:
+            return request.result()
+        except CallTimeout:  # it names the time that was left
+            return CallTimeout(f"the service {request.name!r}", self._request.timeout_s)
+        except Exception as error:
+            return error.with_traceback(None)
+
+    def _too_few(self, scope: str, members: list[Pid]) -> str:
+        found = f"{len(members)} of {self._min_count} instances after {self._timeout_s:g} s"
+        names = sorted(program_name(member.node) for member in members)
+        if len(names) > NAMES_SHOWN_MAX:
+            names[NAMES_SHOWN_MAX:] = ["and others"]
+        listed = f" ({', '.join(names)})" if names else ""
+        problem = f"the service {self._request.name!r} on the Bus {scope!r} has {found}{listed}; no request was sent"
+        return "; ".join([problem, *node().reasons_to_be_alone()])
+
+
+class PinnedCaller:
+    """Stands in for the ServiceCaller of one request, whose balancer then knows only ``member``."""
+
+    def __init__(self, caller: ServiceCaller, member: Pid, request: PendingRequest) -> None:
+        self.requests = caller.requests
+        self.new_line = caller.new_line
+        self.withdraw = caller.withdraw
+        self.timeout_error = caller.timeout_error
+        self._caller = caller
+        self._member = member
+        self._request = request
+
+    def look_up(self, balancer: Balancer) -> None:
+        is_member = self._member in self._caller.all_members(balancer.name)
+        balancer.set_members([self._member] if is_member else [], 0, {})
+        if not is_member:  # it has left while the request waited for it. The request may be the caller of this method
+            current_scheduler().loop.call_soon(self._finish_unsent)
+
+    def stop_watching(self, balancer: Balancer) -> None:
+        """Nothing watches the group."""
+
+    def on_failure(self, request: PendingRequest, member: Pid, failure: Any) -> None:
+        if isinstance(failure, NoProcessError):
+            self._finish_unsent()
+        else:
+            self._caller.on_failure(request, member, failure)
+
+    def _finish_unsent(self) -> None:
+        instance = f"the instance of {self._request.name!r} in {program_name(self._member.node)}"
+        self._request.finish(NoMember(f"{instance} has stopped or is unreachable; the request did not run"))
+
+
+def _reply_of(member: Pid, outcome: bytes | Exception) -> ServiceReply:
+    program = program_name(member.node)
+    if isinstance(outcome, Exception):
+        return ServiceReply(program, None, outcome)
+    try:
+        return ServiceReply(program, REQUESTER.decoder.decode(outcome), None)
+    except DecodeError as error:
+        return ServiceReply(program, None, error)
