@@ -518,10 +518,10 @@ class AsyncBus:
         See ``Bus.request_all``.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.services.survey import Survey  # most programs never need it
+            from zmqcluster.bus.services.survey import ServiceSurvey  # most programs never need it
 
         require_await("bus.request_all(name, ...)")
-        survey = Survey(name, arguments, min_count, timeout_s)
+        survey = ServiceSurvey(name, arguments, min_count, timeout_s)
 
         async def ask_all() -> list[ServiceReply]:
             with survey.span or nullcontext():

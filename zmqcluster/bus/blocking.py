@@ -683,10 +683,10 @@ class Bus(GuardedBlock):
             NoMember: There were fewer than ``min_count`` instances after ``timeout_s``. No request was sent.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.services.survey import Survey  # most programs never need it
+            from zmqcluster.bus.services.survey import ServiceSurvey  # most programs never need it
 
         refuse_await("bus.request_all(name, ...)")
-        survey = Survey(name, arguments, min_count, timeout_s)
+        survey = ServiceSurvey(name, arguments, min_count, timeout_s)
         with survey.span or nullcontext():
             return survey.replies_of(survey.call_on(self._lifetime.attachment()).result())
 

@@ -27,7 +27,7 @@ from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 
-__all__ = ["Survey"]
+__all__ = ["ServiceSurvey"]
 
 CATCH_UP_S_MAX = 1.0  # for a peer that is frozen
 PREPARATION_SHARE = 0.25  # of the timeout, for each of the first two steps. The rest is left for the instances
@@ -35,7 +35,7 @@ PREPARATION_SHARE = 0.25  # of the timeout, for each of the first two steps. The
 Outcome = tuple[Pid, bytes | Exception]
 
 
-class Survey:
+class ServiceSurvey:
     """One call. Create it in the caller, which checks and encodes the arguments. Raises ConfigError and EncodeError."""
 
     def __init__(self, name: str, arguments: tuple[object, ...], min_count: object, timeout_s: float | None) -> None:
