@@ -108,7 +108,7 @@ async def withdraw_call(server: Pid | str, ticket: Ticket) -> tuple[float, bool]
 
 
 def _ticket_of(message: Any) -> Ticket | None:
-    if type(message) is not Call or message.method is None:
+    if type(message) is not Call or message.method is None or type(message.request) is not tuple:
         return None
     match (message.method, *message.request):
         case ("@once", name, _, ("message", *_) as packed) | (name, ("message", *_) as packed):
