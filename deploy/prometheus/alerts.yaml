@@ -103,6 +103,18 @@ groups:
         annotations:
           summary: "{{ $labels.supervisor }} on {{ $labels.instance }} restarted children {{ $value }} times in 10 minutes"
           runbook_url: docs/reference/metrics.md#zmqclusterchildrenrestart
+      - alert: ZmqclusterServerCrashes
+        expr: zmqcluster_server_recent_crashes >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.server }} on {{ $labels.instance }} has crashed {{ $value }} times in 5 minutes"
+          runbook_url: docs/reference/metrics.md#zmqclusterservercrashes
+      - alert: ZmqclusterServerDown
+        expr: max by (job, scope) (max_over_time(zmqcluster_children_down[1m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} children of the cluster supervisor {{ $labels.scope }} are down"
+          runbook_url: docs/reference/metrics.md#zmqclusterserverdown
       - alert: ZmqclusterJobsNeedRepair
         expr: max by (job, kind, status) (max_over_time(zmqcluster_jobs{status=~"failed|held"}[5m])) > 0
         labels: {severity: warning}

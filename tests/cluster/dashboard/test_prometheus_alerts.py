@@ -72,6 +72,10 @@ class Worker(zc.GenServer):
     def ping(self) -> None:
         pass
 
+    @zc.cast
+    def crash(self) -> None:
+        raise ZeroDivisionError
+
 
 def test_the_first_burst_of_each_counter_raises_its_alert(prometheus: Prometheus) -> None:
     """A series that appears with its first events has no increase, so each must have been scraped at 0."""
@@ -85,7 +89,11 @@ def test_the_first_burst_of_each_counter_raises_its_alert(prometheus: Prometheus
             zc.exit(worker, zc.Kill())
         zc.node().counters["auth_failed"] += 30
         report_overload(zc.node().scheduler, "call_refused", "Worker")
-        for alert in sorted(OF_COUNTERS):
+        servers = zc.ClusterSupervisor("servers")
+        await zc.Supervisor.start_link([servers])
+        for number in range(3):
+            (await servers.ensure(f"worker {number}", Worker, max_restarts=0)).crash()
+        for alert in [*sorted(OF_COUNTERS), "ZmqclusterServerCrashes", "ZmqclusterServerDown"]:
             await prometheus.wait_for(f'ALERTS{{alertname="{alert}"}}')
         assert await asyncio.to_thread(prometheus.query, "prometheus_rule_evaluation_failures_total > 0") == []
 

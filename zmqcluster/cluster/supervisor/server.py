@@ -29,7 +29,7 @@ from zmqcluster.cluster.supervisor.child_processes import (
 )
 from zmqcluster.cluster.supervisor.loading_children import StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MAX
-from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord, is_spec
+from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, WAITING, ChildRecord, is_spec
 from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate, UnsentMessages
@@ -248,6 +248,11 @@ class SupervisorServer(Replica):
     def restarts_count(self) -> int:
         """How often children have restarted on this node."""
         return self._supervisor.restarts.count
+
+    def down_children(self) -> list[ChildRecord]:
+        """In any thread: return the children of all nodes that have failed, or that no node can start."""
+        records = map(self._supervisor.table.children.get, sorted(self._supervisor.restarts.problems.copy()))
+        return [each for each in records if each is not None and each.state in (FAILED, WAITING)]
 
     def handle_call(self, request: Any, caller: Call) -> Any:
         if type(request) is Ensure and is_spec(spec := request.spec):

@@ -109,6 +109,7 @@ def _document(summary: Summary, found: list[Finding]) -> dict[str, Any]:
         subscription.update(subscription.pop("now"))
     for row in document["hangs"]:
         row.update(row.pop("hang"))
+    del document["crashes"], document["down_children"]  # the findings have them
     return {"findings": [asdict(each) for each in found], **document}
 
 

@@ -140,7 +140,7 @@ def _sentence(finding: Finding) -> Sentence:
     if not text.endswith((".", "?")):
         text += "."
     title = finding.kind.replace("_", " ").capitalize()
-    return Sentence("look", f"{title}:", text)
+    return Sentence("bad" if finding.kind == "server_down" else "look", f"{title}:", text)
 
 
 def _weight(flow: Flow | FlowRow) -> float:

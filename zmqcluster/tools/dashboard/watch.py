@@ -25,7 +25,7 @@ from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import NodeReport
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.collect import add_queues, store_at, traffic_at
+from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 
 __all__ = ["ANSWER_S_MAX", "ClusterWatch"]
@@ -133,6 +133,7 @@ class ClusterWatch:
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
         if is_traffic_due:
+            add_server_faults(traffic, dict(zip(names, stores, strict=True)))
             await add_queues(traffic, dict(zip(names, stores, strict=True)), ANSWER_S_MAX)
             self._add_blocked_loops(traffic)
             self._history.add_traffic(traffic)

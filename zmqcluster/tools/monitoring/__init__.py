@@ -4,6 +4,7 @@
     supervision_tree.py      its supervision trees
     node_overview.py         the node and its peers
     recent_events.py         what has changed lately
+    server_faults.py         the servers that crash or are down
     child_search.py          finds children of cluster supervisors by their ids
     traffic/                 the topics and services of Buses and PubSubs
     queue_readings.py        counts the stored queues

@@ -48,6 +48,7 @@ from zmqcluster.tools.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.tools.monitoring.connection_diagnosis import Diagnosis, diagnose
 from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview, unreached_nodes
 from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
+from zmqcluster.tools.monitoring.server_faults import fault_fields
 from zmqcluster.tools.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
@@ -543,6 +544,7 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         fields["enqueued"] = queue_readings.enqueued_topics(own_node())
         fields["consumers"] = queue_readings.consumer_reports(own_node())
         fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())
+        fields.update(fault_fields(current_scheduler()))
     reply(caller, fields)
 
 

@@ -47,6 +47,7 @@ from zmqcluster.tools.monitoring.open_work.survey import COUNTED, Survey
 from zmqcluster.tools.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
 from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.tools.monitoring.queue_readings import may_have_queues, members_of, queue_readings, surveys_any_kind
+from zmqcluster.tools.monitoring.server_faults import down_children, recent_crashes
 from zmqcluster.tools.monitoring.traffic import series
 from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, StoreCounts
@@ -273,6 +274,15 @@ def _restarts(node: Node) -> Iterator[Sample]:
 
 def _children(node: Node) -> Iterable[Sample]:
     return [Sample((scope,), server.children_count) for scope, server in _replicas(node)]
+
+
+def _down_children(node: Node) -> Iterable[Sample]:
+    counts = Counter(each.supervisor for each in down_children(node.scheduler))
+    return [Sample((scope,), counts[scope]) for scope, _ in _replicas(node)]
+
+
+def _recent_crashes(node: Node) -> Iterable[Sample]:
+    return [Sample((each.server,), each.recent_count) for each in recent_crashes(node.scheduler)]
 
 
 def _moved(node: Node) -> Iterable[Sample]:
@@ -636,6 +646,20 @@ METRICS: tuple[Metric, ...] = (
     ),
     Metric("zmqcluster_child_restarts_total", "counter", ("supervisor",), "Children restarted.", _restarts),
     Metric("zmqcluster_children", "gauge", ("scope",), "Children of a cluster supervisor that run here.", _children),
+    Metric(
+        "zmqcluster_children_down",
+        "gauge",
+        ("scope",),
+        "Children of a cluster supervisor that have failed or cannot start. All nodes report the same: take the max.",
+        _down_children,
+    ),
+    Metric(
+        "zmqcluster_server_recent_crashes",
+        "gauge",
+        ("server",),
+        "Crashes of the servers of one class on this node in the last five minutes.",
+        _recent_crashes,
+    ),
     Metric(
         "zmqcluster_children_moved_total",
         "counter",

@@ -25,6 +25,7 @@ from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
+from zmqcluster.tools.monitoring.server_faults import CRASH_HISTORY, CrashHistory
 from zmqcluster.tools.monitoring.worker_counts import directories
 
 __all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents"]
@@ -232,6 +233,9 @@ class RecentEvents:
             if abs(now_ms - self._full_ms) < FULL_MS:
                 return
             self._full_ms = now_ms
+        if kind == "gen_server.terminated":
+            scheduler = current_scheduler()
+            scheduler.node_local.setdefault(CRASH_HISTORY, CrashHistory(scheduler)).add(fields)
         if kind == OVERLOAD:
             self._add_overload(now_ms, fields)
         elif kind == "gen_server.terminated" and "state" in fields and (worker := _worker_of(fields)):

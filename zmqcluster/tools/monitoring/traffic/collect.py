@@ -13,6 +13,7 @@ from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to
+from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
 from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
@@ -21,7 +22,7 @@ from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 
-__all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "collect", "measure", "store_at", "traffic_at"]
+__all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "collect", "measure", "store_at", "traffic_at"]
 
 INTERVAL_S = 1.0
 TIMEOUT_S = 3.0
@@ -64,6 +65,14 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
     await asyncio.gather(*(ask(name) for name, store in stores.items() if store.get("counts_queues")))
 
 
+def add_server_faults(snapshot: Snapshot, stores: dict[str, dict[str, Any]]) -> None:
+    """Take them from the answers to ``store_at``. Nodes of 0.8 report none."""
+    for name, store in stores.items():
+        if name in snapshot.reports:
+            snapshot.crashes[name] = [ServerCrashes(*each) for each in store.get("crashes", ())]
+            snapshot.down_children[name] = [DownChild(*each) for each in store.get("down", ())]
+
+
 async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapshot:
     """Return the reports of ``seeds``, of their visible peers, and so on."""
     snapshot = Snapshot({}, {})
@@ -91,6 +100,7 @@ async def measure(seeds: Iterable[str], interval_s: float = INTERVAL_S, timeout_
     before = await collect(names, timeout_s)
     if not any(report.scopes for report in before.reports.values()):  # there are no rates to wait for
         await _add_unreached(before, timeout_s)
+        add_server_faults(before, await _stores_of(before, timeout_s))
         return summarize(None, before)
     await asyncio.sleep(interval_s)
     after = await collect(names, timeout_s)
@@ -98,9 +108,15 @@ async def measure(seeds: Iterable[str], interval_s: float = INTERVAL_S, timeout_
         if name not in own_node().nodes("connected"):
             after.silent[name] = HAS_LEFT
     await _add_unreached(after, timeout_s)
-    stores = await asyncio.gather(*(store_at(name, timeout_s) for name in after.reports))
-    await add_queues(after, dict(zip(after.reports, stores, strict=True)), timeout_s)
+    stores = await _stores_of(after, timeout_s)
+    add_server_faults(after, stores)
+    await add_queues(after, stores, timeout_s)
     return summarize(before, after)
+
+
+async def _stores_of(snapshot: Snapshot, timeout_s: float) -> dict[str, dict[str, Any]]:
+    stores = await asyncio.gather(*(store_at(name, timeout_s) for name in snapshot.reports))
+    return dict(zip(snapshot.reports, stores, strict=True))
 
 
 async def _add_unreached(snapshot: Snapshot, timeout_s: float) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, queues, subscribers
+from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, queues, servers, subscribers
 from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX, Finding
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
@@ -16,6 +16,8 @@ __all__ = ["Finding", "findings"]
 
 CHECKS = (
     links.unreached_nodes,
+    servers.down_servers,
+    servers.crashing_servers,
     queues.uncounted_queues,
     queues.failed_messages,
     queues.failing_consumers,

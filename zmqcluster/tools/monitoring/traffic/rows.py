@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from math import inf
 
+from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.details import Gaps, Hang, Silence
 from zmqcluster.tools.monitoring.traffic.report import Subscribed
 from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
@@ -160,6 +161,7 @@ class Summary:
         peers: of each node that has answered, in either snapshot.
         silent: why each other node has not answered.
         unreached: the nodes that a topology lists and that nobody reaches, each with the reason.
+        crashes: by node, for those at which a server has crashed.
     """
 
     programs: dict[str, str]
@@ -174,3 +176,5 @@ class Summary:
     silent: dict[str, str]
     unreached: dict[str, str] = field(default_factory=dict)
     stored_queues: QueueOverview = field(default_factory=QueueOverview)
+    crashes: dict[str, list[ServerCrashes]] = field(default_factory=dict)
+    down_children: list[DownChild] = field(default_factory=list)

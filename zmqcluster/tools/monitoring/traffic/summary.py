@@ -12,6 +12,7 @@ from itertools import accumulate
 
 from zmqcluster.core import REQUEST_DURATIONS_S
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
+from zmqcluster.tools.monitoring.server_faults import DownChild
 from zmqcluster.tools.monitoring.traffic.details import Details, ScopeDetails, ServerDetails, SubscriptionDetails
 from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
 from zmqcluster.tools.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic
@@ -281,6 +282,8 @@ class Rows:
             dict(sorted(self._snapshot.silent.items())),
             dict(sorted(self._snapshot.unreached.items())),
             stored_queues,
+            {node: crashes for node, crashes in sorted(self._snapshot.crashes.items()) if crashes},
+            _down_children(self._snapshot),
         )
 
     def _programs(self) -> dict[str, str]:
@@ -289,6 +292,12 @@ class Rows:
         former += [each.now.rejection.publisher for each in self._subscriptions if each.now.rejection is not None]
         former += [gaps.publisher for each in self._subscriptions for gaps in each.gaps or () if gaps.publisher]
         return program_names([*former, *self._running]) | program_names(self._running)
+
+
+def _down_children(snapshot: Snapshot) -> list[DownChild]:
+    """All members of a cluster supervisor report the same children."""
+    found = {(each.supervisor, each.child): each for down in snapshot.down_children.values() for each in down}
+    return sorted(found.values())
 
 
 def _add_details(row: SubscriptionRow, details: SubscriptionDetails, failed_before: int | None) -> None:

@@ -6,6 +6,7 @@
     subscribers.py  those that are slow or late, do not read, have had gaps, or get wrong types
     functions.py    served functions and handlers that are missing, hang, fail or time out
     queues.py       stored messages that have failed, or have no member or no queue
+    servers.py      servers that are down, or keep crashing
     names.py        topics and subscriptions that do not meet
     similarity.py   whether one name may be a slip for another
 """

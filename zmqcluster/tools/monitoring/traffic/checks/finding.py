@@ -44,6 +44,8 @@ Kind = Literal[
     "unmatched_messages",
     "bypassed_queue",
     "uncounted_queues",
+    "server_down",
+    "crashing_server",
 ]
 
 
