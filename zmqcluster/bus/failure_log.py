@@ -30,10 +30,7 @@ EXPLANATIONS = {
     "unreachable": "{} is unreachable",
     "crashed": "{} has crashed",
 }
-NO_BACK_PRESSURE = (
-    ". A queue group has no back-pressure. To distribute work without loss, use a stored queue or requests: "
-    "see docs/bus/pipelines.md"
-)
+USE_WAIT = ". To slow the publisher down instead, publish with wait=True: see docs/bus/pipelines.md"
 
 
 class FailureLog(FailureLimit):
@@ -69,12 +66,12 @@ class LossLog:
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
         self._rejections_lock = signal_safe_lock()
 
-    def add_gap(self, topic: str, gap: Gap, *, is_queue_group: bool) -> None:
+    def add_gap(self, topic: str, gap: Gap, *, can_slow_publisher: bool) -> None:
         if self._gaps.allows((gap.cause, gap.publisher)):
             loss = f"lost {gap.count} or more messages" if gap.count > 0 else "may have lost messages"
             why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
-            if is_queue_group and gap.cause == "slow":
-                why += NO_BACK_PRESSURE
+            if can_slow_publisher and gap.cause == "slow":
+                why += USE_WAIT
             log.warning("Bus(%r): the subscription to %r has lagged, and %s: %s", self._scope, topic, loss, why)
 
     def add_rejection(self, delivery: Delivery, error: DecodeError) -> None:

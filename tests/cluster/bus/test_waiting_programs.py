@@ -58,7 +58,7 @@ def test_the_only_worker_restarts_while_a_thread_publishes_at_full_speed(start):
     """)
     workers = start("""
         got = []
-        for queue in (None, None, "q", "q", "q"):
+        for queue in (None, None, None, None, "q", "q"):
             with zc.Bus("p") as bus:
                 wanted = len(got) + 2_000
                 bus.on("t", lambda message: got.append(message.value), queue=queue)

@@ -34,7 +34,7 @@ __all__ = ["Waiting"]
 TOPICS = ("tasks.small", "tasks.large")
 PATTERN = "tasks.*"
 QUEUE = "workers"
-SETTLED_S = 1.0  # after the start of a session, a publisher knows the subscriptions of its peer
+SETTLED_S = 0.3  # after the start of a session, a publisher knows the subscriptions of its peer
 
 
 @dataclass(eq=False)

@@ -11,6 +11,8 @@ from tests.support.bus.quiet_simulation import QuietSimulation
 from zmqcluster.bus.subscriptions import receiver
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, WindowState
+from zmqcluster.runtime.broadcasts.windows import Obstacle
 
 MIB = 2**20
 LAYOUTS = {
@@ -300,6 +302,24 @@ def test_the_only_handler_restarts_without_a_loss(trio, name, queue):
     assert got == list(range(400))
 
 
+def test_a_call_in_the_outbox_gets_no_gate_for_a_subscription_that_ends(trio):
+    """A thread may put its call there just before the node reads the notice of that end."""
+    trio.subscribe()
+    trio.publish(0, wait=True)
+    windows = addressing_of(trio.cluster.node("a").scheduler).windows
+    (window,) = windows._known(trio.name_of("b"), f"zmqcluster.pubsub:{SCOPE}").by_number.values()
+    (outbox,) = windows.outboxes
+    found = []
+
+    def end_subscription():
+        outbox.put(lambda: found.append(windows.gate_for(window.scope, "t", ())))
+        windows.on_notice(window.node, WindowState(window.scope, window.subscription, (), 1, CLOSED))
+
+    trio.cluster.loop.call_soon(end_subscription, context=trio.cluster.node("a").scheduler.context.copy())
+    trio.cluster.run_ms(1)
+    assert [type(each) for each in found] == [Obstacle]
+
+
 def test_a_queue_group_stays_required_while_it_is_empty(trio):
     got, monitor = [], trio.subscribe(name="c")
     handler = handle(trio, "b", got, queue="workers")
@@ -435,6 +455,36 @@ def test_pressure_passes_through_a_chain_that_closes(trio):
     assert got[:5] == list(range(5))
     producer.count_after(5_000)
     assert got == producer.sent
+
+
+@pytest.mark.parametrize("queue", [None, "workers"])
+def test_a_supervised_stage_restarts_without_a_loss(world, queue):  # noqa: F811
+    bus = zc.AsyncBus(SCOPE)
+
+    class Stage(zc.GenServer):
+        async def init(self):
+            await bus.on("t", self.pass_on, queue=queue, backlog_max=20)
+
+        @zc.call
+        async def pass_on(self, message):
+            await bus.publish("u", message.value, wait=True)
+
+    async def program():
+        await zc.Supervisor.start_link([bus, Stage])
+        await zc.forever()
+
+    got = []
+    for name in "ac":
+        world.start(name)
+    handle(world, "c", got, topic="u", work_s=0.01, backlog_max=2)
+    world.cluster.start("b", program)
+    producer = Producer(world, range(600))
+    for _ in range(2):
+        assert producer.count_after(1_500) < 600
+        world.cluster.stop("b")
+        world.cluster.restart("b")
+    producer.count_after(10_000)
+    assert got == list(range(600))
 
 
 def test_a_closing_bus_waits_10_s_in_all_for_a_subscriber(trio):

@@ -37,7 +37,7 @@ class SubscriptionBlock:
 
     def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it
-            self._log.add_gap(self.backlog.topic, gap, is_queue_group=self.backlog.queue is not None)
+            self._log.add_gap(self.backlog.topic, gap, can_slow_publisher=self.backlog.protects)
         return self._lagged(gap)
 
     def on_rejected(self, delivery: Delivery, error: DecodeError) -> Lagged:

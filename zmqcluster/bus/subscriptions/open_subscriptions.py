@@ -21,7 +21,7 @@ from typing import Any
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumer, Consumers
-from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.bus.subscriptions.queue_receiver import DRAIN_S_MAX, QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
@@ -57,7 +57,7 @@ class OpenSubscriptions:
             backlog.protect()
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
-            receiver = TopicReceiver(self._topics, backlog, self._retainer)
+            receiver = TopicReceiver(self._topics, backlog, self._retainer, min(DRAIN_S_MAX, self._shutdown_s / 4))
         else:
             receiver = QueueReceiver(self._topics, backlog, backlog.queue)
         if consumers is not None:

@@ -23,7 +23,6 @@ from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.barrier import Barrier
-from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, JOINING, OPEN, RetainedWanted
@@ -39,11 +38,13 @@ ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
 
 
 class TopicReceiver(Receiver):
-    """``own`` are the retained values of its node."""
+    """``own`` are the retained values of its node. ``close_s`` limits ``close_windows``."""
 
-    def __init__(self, topics: Topics, backlog: Backlog, own: Retainer) -> None:
+    def __init__(self, topics: Topics, backlog: Backlog, own: Retainer, close_s: float) -> None:
         super().__init__(topics, backlog)
         self._own = own
+        self._close_s = close_s
+        self._last_marks: dict[str, asyncio.Future[None]] = {}  # by waiting publisher, while its windows close
         self._takes_only_own = False
         self._own_window_state = self._window_state = JOINING  # for this node, and for the others
         self._asked_s = -inf
@@ -84,15 +85,17 @@ class TopicReceiver(Receiver):
         """Make the waiting publishers wait again, and return when what they have sent until then has arrived."""
         was_open = self._window_state == OPEN and self.backlog.protects
         self._set_window_states(own=OPEN if keeps_own else CLOSED, others=CLOSED)
-        links = self._addressing.links
-        publishers = [links[node] for node in self._addressing.credits.publishers_in(self.scope) if node in links]
-        if not was_open or not publishers:
+        if was_open:
+            links = self._addressing.links
+            publishers = [links[node] for node in self._addressing.credits.publishers_in(self.scope) if node in links]
+            self._last_marks = {link.node: self._mark(link, behind_queues=True) for link in publishers}
+        if not self._last_marks:
             return
-        marks = {link.node: self._mark(link, behind_queues=True) for link in publishers}
-        with Barrier({node: asyncio.shield(mark) for node, mark in marks.items()}) as barrier:
-            await barrier.wait(CONFIRMATION_S_MAX)
-        if late := [node for node, mark in marks.items() if not mark.done()]:
+        with Barrier({node: asyncio.shield(mark) for node, mark in self._last_marks.items()}) as barrier:
+            await barrier.wait(self._close_s)
+        if late := [node for node, mark in self._last_marks.items() if not mark.done()]:
             log.warning(UNCONFIRMED, self.backlog.topic, ", ".join(late))
+        self._last_marks = {}
 
     async def refuse_other_nodes(self) -> None:
         await self.close_windows(keeps_own=True)

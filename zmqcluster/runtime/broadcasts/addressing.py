@@ -152,6 +152,8 @@ class Addressing(BaseAddressing):
 
     def announce(self, notice: QueueMember) -> None:
         """A member on this node has joined, is leaving, or has left."""
+        if self.windows is not None:
+            self.windows.on_member_changing(self._scheduler.node, notice)
         self._update_member(self._scheduler.node, notice, self._now_s())
         self.tell_all(notice)
 
@@ -211,6 +213,10 @@ class Addressing(BaseAddressing):
                 self.addressees[scope].on_retained_wanted(link, notice)
 
     def _on_member(self, link: Link, notice: QueueMember) -> None:
+        if self.windows is not None:
+            self.windows.on_member_changing(link.node, notice)
+            if self.links.get(link.node) is not link:  # a booked message has found the connection broken
+                return
         has_lost_work = notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription)
         since_s = inf if notice.age_ms is None else link.up_s - notice.age_ms / 1000
         self._update_member(link.node, notice, since_s)
@@ -222,8 +228,6 @@ class Addressing(BaseAddressing):
     def _update_member(self, node: str, notice: QueueMember, since_s: float) -> None:
         if notice.state == LEAVING:
             self.assign_first_broadcasts()  # while it can still hand them over
-        if self.windows is not None:
-            self.windows.on_member_changing(node, notice)
         was_covered = self.table.is_covered(notice)
         self.table.on_notice(node, notice, since_s)
         if notice.state == JOINED and not was_covered:

@@ -137,11 +137,14 @@ class Windows(BaseWindows):
         self._by_node: dict[str, dict[str, NodeWindows]] = {}  # and then by scope
         self._questions: set[Question] = set()
         self._warned: set[str] = set()
+        self._is_changing = False  # a waiting call in the outbox must not get a gate that lacks the change
 
     # --- gates
 
     def gate_for(self, scope: str, topic: str, required_queues: Collection[str]) -> Gate | Obstacle:
         """Return the windows that a message needs now. This asks the nodes whose windows are not known yet."""
+        if self._is_changing:
+            return Obstacle("a subscription to begin or end", is_brief=True)
         queues = self._addressing.table.queues_of(scope, topic)
         member_nodes = {member.node for members in queues.values() for member in members}
         windows = self._own_windows(scope).matching(topic)
@@ -306,10 +309,15 @@ class Windows(BaseWindows):
 
     def send_bookings(self) -> None:
         """A subscription is about to begin or end. First route the messages that were booked before that."""
-        self.on_change()
-        if running_sender() == BUS_SENDER:  # the messages of a process would take their own queue in a link
-            for outbox in list(self.outboxes):
-                outbox.flush()
+        self.invalidate()
+        if running_sender() == BUS_SENDER and not self._is_changing:  # a process has its own queue in each link
+            self._is_changing = True
+            try:
+                for outbox in list(self.outboxes):
+                    outbox.flush()
+            finally:
+                self._is_changing = False
+        self._on_room()
 
     def on_member_changing(self, node: str, member: QueueMember) -> None:
         """The table of members is about to get this notice."""
