@@ -128,6 +128,7 @@ CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "direct_steady": 1.1,
 }
 FLOOD_GOALS = {"flood": 2, "flood_bytes": 3}  # likewise, of rates
+PIPELINE_GOALS = {"pipeline": 1.8, "pipeline_queue": 1.3, "pipeline_slow": 0.95, "pipeline_large": 0.95}  # over pyzmq
 VIEW_GOALS = {"views": 0.6, "views_4": 0.3}  # of CPU time, over pyzmq
 REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
@@ -149,6 +150,7 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
     *(shape(name, (*BROKERLESS, "iceoryx2")) for name in VIEW_GOALS),
     *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
+    *(shape(name, ("pyzmq",), ("rate",), RATE, "messages/s") for name in (*PIPELINE_GOALS, "pipeline_distant")),
     shape("request_100", (*WITH_REQUESTS, "pyzmq", LIMIT), ("rate", *COSTS), RATE, "requests/s"),
     shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
     shape("request", WITH_REQUESTS),
@@ -517,6 +519,7 @@ GOALS: dict[Pair, float] = {
     ("queues.postgres_enqueue_many", "release_0_7"): 25,
     **{(name, "empty_store"): goal for name, goal in GROWTH_GOALS.items()},
     **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in VIEW_GOALS.items()},
+    **{(f"bus.{name}_rate", "pyzmq"): goal for name, goal in PIPELINE_GOALS.items()},
     ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("bus.request_p50_us", "nats"): 0.7,

@@ -1,4 +1,4 @@
-"""zmqcluster in the rows ``bus.*``: Bus and AsyncBus with their defaults."""
+"""zmqcluster in the rows ``bus.*``: Bus and AsyncBus with their defaults, and in a pipeline with ``wait=True``."""
 
 from __future__ import annotations
 
@@ -40,7 +40,9 @@ def options_of(role: Role) -> dict[str, Any]:
         return {"direct_ipc": True}
     if not role.shape.is_encrypted:
         return {}
-    first = f"first@127.0.0.1:{role.port}"
+    first = f"first@127.0.0.1:{role.dialled_port}"
+    if role.number == 0 and role.dialled_port != role.port:
+        return {"name": first, "listen": f"127.0.0.1:{role.port}"}
     if role.number == 0:
         return {"name": first}
     return {"topologies": [zc.Static([first])]}
@@ -52,9 +54,10 @@ def refuse_gap(lagged: zc.Lagged) -> None:
 
 def subscription_of(role: Role) -> dict[str, Any]:
     """Return the arguments of ``subscribe``."""
+    kind = type(roles.burst_of(role.shape)[0]) if role.topic == FEED else Tick
     return {
         "topic": role.topic,
-        "kind": type(roles.burst_of(role.shape)[0]) if role.topic == FEED else Tick,
+        "kind": None if role.shape.payload_bytes else kind,
         "latest": role.shape.is_latest,
         "queue": "workers" if role.shape.is_queue else None,
         "on_lagged": refuse_gap,
@@ -72,7 +75,11 @@ async def async_echo(value: Tick) -> Tick:
 
 def run_blocking(role: Role) -> None:
     with zc.Bus(SCOPE, **options_of(role)) as bus:
-        if role.job == "publish":
+        if role.job == "publish" and role.shape.payload_bytes:
+            for burst in roles.bursts(role.shape):
+                for value in burst:
+                    bus.publish(FEED, value, wait=True)
+        elif role.job == "publish":
             for burst in roles.bursts(role.shape):
                 for value in burst:
                     bus.publish(FEED, value)

@@ -1,6 +1,6 @@
 """Baseline pyzmq: blocking sockets, over ipc or over TCP with CURVE.
 
-Messages use PUB and SUB, a queue PUSH and PULL, and requests DEALER and ROUTER.
+Messages use PUB and SUB, a queue or a pipeline PUSH and PULL, and requests DEALER and ROUTER.
 """
 
 from __future__ import annotations
@@ -37,13 +37,14 @@ def prepare(system: System) -> None:
 
 def address_of(role: Role, number: int = 0) -> str:
     if role.shape.is_encrypted:
-        return f"tcp://127.0.0.1:{role.port}"
+        return f"tcp://127.0.0.1:{role.port if role.number == 0 else role.dialled_port}"
     return f"ipc://{role.folder}/{number}"
 
 
 def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
     socket = zmq.Context.instance().socket(kind)
-    socket.hwm = 0
+    if not role.shape.payload_bytes:  # a pipeline keeps the default, which gives it back-pressure
+        socket.hwm = 0
     if role.shape.load == "frames":
         socket.sndbuf = SOCKET_BUFFER_BYTES
         socket.rcvbuf = SOCKET_BUFFER_BYTES
@@ -59,7 +60,7 @@ def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
 
 
 def publish(role: Role) -> None:
-    if role.shape.is_queue:
+    if role.shape.is_queue or role.shape.payload_bytes:
         socket = new_socket(role, zmq.PUSH)
         awaited_count = 0
     else:
@@ -75,13 +76,16 @@ def publish(role: Role) -> None:
             awaited_count -= 1
         if role.shape.load == "frames":
             socket.send_multipart([PREFIX, *burst], copy=False)
+        elif role.shape.payload_bytes:
+            for value in burst:
+                send(encode(value))
         else:
             for value in burst:
                 send(PREFIX + encode(value))
 
 
 def subscribe(role: Role) -> None:
-    if role.shape.is_queue:
+    if role.shape.is_queue or role.shape.payload_bytes:
         socket = new_socket(role, zmq.PULL)
     else:
         socket = new_socket(role, zmq.SUB)
@@ -96,6 +100,8 @@ def subscribe(role: Role) -> None:
             take(decode_image(socket.recv_multipart(copy=False)[1]))
     receive = socket.recv
     _, decode = roles.codec_of(role.shape)
+    while role.shape.payload_bytes:
+        take(decode(receive()))
     start = len(PREFIX)
     while True:
         take(decode(receive()[start:]))

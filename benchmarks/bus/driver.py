@@ -22,7 +22,7 @@ import msgspec
 
 from benchmarks.bus.roles import FEED, Role, Shape
 from benchmarks.harness.contender import Figures, answer, percentile, scaled
-from benchmarks.harness.peer import free_ports
+from benchmarks.harness.peer import free_ports, running_peer
 from benchmarks.messages.loads import ROUND_S, Requests, serve_rows
 from tests.support.process_usage import cpu_time_s
 
@@ -32,9 +32,11 @@ IDLE_ROUND_S = 60 * ROUND_S  # half a minute, so that it includes the rarest che
 SETTLING_S = 40 * ROUND_S  # for so long after their start, programs take more than when idle
 AFTERMATH_S = 8 * ROUND_S  # what programs take in this time after the end of a script counts as its cost
 SCRIPTS_COUNT = 3
+PROXY_BYTES_PER_S = 125e6  # 1 Gbit/s
 BURSTS = Shape("bursts", parts_count=2, bursts_count=15, burst_size=500, pause_s=0.01)
 STEADY = Shape("steady", bursts_count=250, pause_s=0.002)
 FLOOD = Shape("flood", bursts_count=1, burst_size=scaled(100_000), is_blocking=True)  # fits into a default backlog
+PIPELINE = Shape("flood", bursts_count=1, burst_size=scaled(200_000), payload_bytes=100, is_blocking=True)
 FRAMES = Shape("frames", parts_count=2, bursts_count=4, pause_s=0.05)
 REQUESTS = Shape("requests", callers_count=100)
 SHAPES = {
@@ -53,6 +55,11 @@ SHAPES = {
     "views_4": replace(FRAMES, has_views=True, subscribers_count=4),
     "flood": FLOOD,
     "flood_bytes": replace(FLOOD, is_bytes=True),
+    "pipeline": PIPELINE,
+    "pipeline_queue": replace(PIPELINE, is_queue=True),
+    "pipeline_slow": replace(PIPELINE, burst_size=scaled(100_000), work="spin"),
+    "pipeline_large": replace(PIPELINE, burst_size=scaled(2_000), payload_bytes=200_000, work="checksum"),
+    "pipeline_distant": replace(PIPELINE, is_encrypted=True, round_trip_s=0.05),
     "request_100": REQUESTS,
     "request_100_servers": replace(REQUESTS, servers_count=3),
     "request": Shape("requests"),
@@ -105,13 +112,18 @@ class System:
         self.shape = shape
         self.stack = stack
         self.folder = stack.enter_context(tempfile.TemporaryDirectory())
-        self.port = free_ports(1)[0]
+        self.port, self.dialled_port = free_ports(2)
+        if shape.round_trip_s:
+            arguments = map(str, (self.dialled_port, self.port, PROXY_BYTES_PER_S, shape.round_trip_s / 2))
+            stack.enter_context(running_peer("benchmarks.routing.slow_link", *arguments))
+        else:
+            self.dialled_port = self.port
         self.programs: list[Program] = []
         for package in ("benchmarks", "tests"):  # in ROOT, another release would import this one
             Path(self.folder, package).symlink_to(ROOT / package)
 
     def start(self, job: str, topic: str = FEED) -> Program:
-        role = Role(job, topic, len(self.programs), self.shape, self.folder, self.port)
+        role = Role(job, topic, len(self.programs), self.shape, self.folder, self.port, self.dialled_port)
         command = [self.library.python, "-m", self.library.module, msgspec.json.encode(role).decode()]
         program = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self.stack.enter_context(program)

@@ -10,6 +10,7 @@ import asyncio
 import itertools
 import sys
 import time
+import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
@@ -25,6 +26,8 @@ IMAGE_BYTES = 1080 * 1920 * 3
 TICK = BATCH[0]
 SMALL_BYTES = bytes(range(64))
 FIRST_CLOSING_ID = 1_000_000  # above the ids of BATCH
+SPIN_S = 10e-6
+NAP_S = 200e-6
 
 encode_tick = msgspec.msgpack.Encoder().encode
 decode_tick = msgspec.msgpack.Decoder(Tick).decode
@@ -44,6 +47,9 @@ class Shape:
     starting_max: int = 16  # so many subscribers and bystanders start at once
     callers_count: int = 1
     servers_count: int = 1
+    payload_bytes: int = 0  # of a pipeline, whose messages are a number and these bytes, and whose publisher waits
+    work: str = ""  # what the subscriber does with each message: see WORK
+    round_trip_s: float = 0.0  # of a proxy between the programs
     is_bytes: bool = False  # a message is 64 bytes, and not a dataclass
     is_queue: bool = False  # the subscriber is the only member of a queue
     is_latest: bool = False  # the subscriber needs only the newest message
@@ -63,6 +69,7 @@ class Role:
     shape: Shape
     folder: str
     port: int
+    dialled_port: int  # that of a proxy, or else ``port``
 
 
 def own_role() -> Role:
@@ -98,12 +105,16 @@ def image_decoder() -> Callable[[Any], Any]:
 
 def codec_of(shape: Shape) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
     """Return the functions with which a peer encodes and decodes a small message."""
+    if shape.payload_bytes:
+        return encode_tick, msgspec.msgpack.Decoder(tuple[int, bytes]).decode
     return (bytes, bytes) if shape.is_bytes else (encode_tick, decode_tick)
 
 
 def burst_of(shape: Shape) -> list[Any]:
     if shape.load == "frames":
         return [image_decoder()(bytearray(b"\x01" * IMAGE_BYTES))]
+    if shape.payload_bytes:
+        return list(zip(range(shape.burst_size), itertools.repeat(bytes(shape.payload_bytes))))
     values = [SMALL_BYTES] if shape.is_bytes else BATCH
     return list(itertools.islice(itertools.cycle(values), shape.burst_size))
 
@@ -144,6 +155,20 @@ async def async_bursts(shape: Shape) -> AsyncIterator[list[Any]]:
         report(times_s)
 
 
+def spin(_: tuple[int, bytes]) -> None:
+    until_s = time.perf_counter() + SPIN_S
+    while time.perf_counter() < until_s:
+        pass
+
+
+def checksum(value: tuple[int, bytes]) -> None:
+    zlib.crc32(value[1])
+    time.sleep(NAP_S)
+
+
+WORK = {"spin": spin, "checksum": checksum}
+
+
 def new_counter(shape: Shape) -> Callable[[Any], None]:
     """Return the function that takes each decoded message. It reports when each burst of a part was complete.
 
@@ -177,6 +202,12 @@ def new_counter(shape: Shape) -> Callable[[Any], None]:
             closing_id += 1
             end_burst()
 
+    def work_and_take(value: Any) -> None:
+        WORK[shape.work](value)
+        take(value)
+
+    if shape.work:
+        return work_and_take
     return take_latest if shape.is_latest else take
 
 
