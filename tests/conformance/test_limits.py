@@ -104,6 +104,7 @@ def figures() -> dict[str, list[float]]:
             of("bus.subscriptions.backlog.BACKLOG_MAX"),
             of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB,
         ],
+        "messages with `wait=True`": [of("core.CREDIT_WINDOW_BYTES") / MIB],
         "unread messages of all Buses": [of("bus.subscriptions.receiver.BUDGET_BYTES") / MIB],
         "the headers of a message": [of("bus.headers.HEADERS_BYTES_MAX") / 1024],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],

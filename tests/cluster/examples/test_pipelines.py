@@ -17,9 +17,16 @@ TASKS_COUNT = 2_000
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    names = ("ventilator", "worker", "sink", "service", "caller")
+    names = ("source", "stage", "drain", "ventilator", "worker", "sink", "service", "caller")
     saved("bus/pipelines.md", *[tmp_path / f"{name}.py" for name in names])
     return tmp_path
+
+
+def test_pipeline_that_waits_has_each_result_once(folder: Path) -> None:
+    with terminal(folder / "source.py") as source, terminal(folder / "stage.py"), terminal(folder / "stage.py"):
+        with terminal(folder / "drain.py") as drain:
+            assert sorted(int(line.split()[0]) for line in drain.stdout) == list(range(TASKS_COUNT))
+        assert source.wait() == 0
 
 
 def test_stored_pipeline_has_each_result_once_although_a_worker_is_killed(folder: Path) -> None:
@@ -39,7 +46,7 @@ def test_pipeline_of_requests_has_each_result_in_order(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("queue", ["workers", None])
-async def test_only_the_overflow_of_a_queue_group_points_to_the_page(
+async def test_the_warning_about_an_overflow_names_the_remedy(
     node: object, caplog: pytest.LogCaptureFixture, queue: str | None
 ) -> None:
     async with zc.AsyncBus("pipeline") as bus:
@@ -48,7 +55,7 @@ async def test_only_the_overflow_of_a_queue_group_points_to_the_page(
             await bus.publish("tasks", number)
         await asyncio.sleep(10)
     assert "has lagged" in caplog.text
-    assert ("docs/bus/pipelines.md" in caplog.text) == (queue is not None)
+    assert "publish with wait=True: see docs/bus/pipelines.md" in caplog.text
 
 
 async def sleep_a_second(_: zc.Message[int]) -> None:
