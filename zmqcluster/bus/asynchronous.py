@@ -10,7 +10,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager, nullcontext
 from copy import copy
-from functools import partial
+from functools import cache, partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
@@ -329,12 +329,10 @@ class AsyncBus:
 
         See ``Bus.enqueue``.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall, EnqueueOptions  # slow to import
-
+        checked_options, enqueue_in_task = _import_enqueue()
         require_await("bus.enqueue(topic, value)")
-        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
-        return MustAwait(EnqueueCall(self._lifetime, options, value, id).outcome(), "bus.enqueue(topic, value)")
+        options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return MustAwait(enqueue_in_task(self._lifetime, options, value, id), "bus.enqueue(topic, value)")
 
     @mark_async
     def enqueue_many(
@@ -360,11 +358,11 @@ class AsyncBus:
         See ``Bus.enqueue_many``.
         """
         with fork_lock:
-            from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions
+            from zmqcluster.bus.stored_queues.enqueue import checked_options
             from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall
 
         require_await("bus.enqueue_many(topic, values)")
-        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
         call = EnqueueManyCall(self._lifetime, options, values, ids)
         return MustAwait(call.outcome(), "bus.enqueue_many(topic, values)")
 
@@ -626,3 +624,10 @@ def use_from_threads(bus: AsyncBus) -> None:
 def use_across_loops(bus: AsyncBus) -> None:
     """Before its start: a node of its own runs in the background thread, where it outlives its first caller's loop."""
     bus._lifetime.prefer_thread()
+
+
+@cache  # an import statement in each call would slow concurrent producers
+def _import_enqueue() -> tuple[Callable[..., object], Callable[..., Coroutine[Any, Any, str]]]:
+    with fork_lock:  # a child would wait forever for an import that is half done
+        from zmqcluster.bus.stored_queues.enqueue import checked_options, enqueue_in_task  # slow to import
+    return checked_options, enqueue_in_task

@@ -402,6 +402,7 @@ class Bus(GuardedBlock):
             delay_s: Time before a consumer may get the message, in seconds, by the database's clock. Defaults to 0.
                 The call still returns at the commit, and subscribers get their copy then. A delayed message does not
                 block an ordered queue while it waits. For a consumer, ``message.time_s`` is the time when it was due.
+                A negative delay means no delay. A number within five years of the current Unix time is refused.
             keep_s: Minimum time to retain the message, in seconds, counted from when it is due. Defaults to one day,
                 and is never less than ``timeout_s``. A message is not deleted until every matching queue has
                 acknowledged it.
@@ -417,11 +418,11 @@ class Bus(GuardedBlock):
                 ``id=error.id``.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.enqueue import EnqueueCall, EnqueueOptions  # slow to import
+            from zmqcluster.bus.stored_queues.enqueue import checked_options, enqueue_in_thread  # slow to import
 
         refuse_await("bus.enqueue(topic, value)")
-        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
-        return EnqueueCall(self._lifetime, options, value, id).result()
+        options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return enqueue_in_thread(self._lifetime, options, value, id)
 
     def enqueue_many(
         self,
@@ -447,12 +448,13 @@ class Bus(GuardedBlock):
 
         Args:
             topic: The topic of all the messages: at most 256 characters, without wildcards.
-            values: The payloads: any iterable except a string, bytes or a mapping. A list, tuple, set or range is
-                checked completely before anything is stored. A generator is checked chunk by chunk, and a chunk is
-                stored only when it is full or the generator has ended.
+            values: The payloads: any iterable except a string, bytes, a mapping or a table such as a DataFrame. A
+                list, tuple, set, range, array, Series or QuerySet is checked completely before anything is stored. A
+                generator is checked chunk by chunk, and a chunk is stored only when it is full or the generator has
+                ended.
             headers: Optional strings that consumers find in ``message.headers``, the same for all the messages.
-            ids: One id for each value, as ``id`` of ``enqueue``: a message whose id is in use is dropped. By default
-                unique ids are generated.
+            ids: One id for each value, as ``id`` of ``enqueue``: a message whose id is in use is dropped. Ids and
+                values are paired by position. By default unique ids are generated.
             delay_s: Time before a consumer may get a message, in seconds from the commit of its chunk. Defaults to 0.
             keep_s: Minimum time to retain each message, in seconds, counted from when it is due. Defaults to one day.
             timeout_s: How long to keep retrying each chunk while the store is unreachable, in seconds. Defaults to 30.
@@ -467,11 +469,11 @@ class Bus(GuardedBlock):
                 that it has confirmed. Any other exception has that number in a note, unless it is 0.
         """
         with fork_lock:
-            from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions
+            from zmqcluster.bus.stored_queues.enqueue import checked_options
             from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall
 
         refuse_await("bus.enqueue_many(topic, values)")
-        options = EnqueueOptions(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
         return EnqueueManyCall(self._lifetime, options, values, ids).result()
 
     @overload

@@ -3,6 +3,7 @@
 import asyncio
 import queue
 import threading
+from contextlib import ExitStack
 
 import psycopg
 import pytest
@@ -91,6 +92,26 @@ def test_message_that_always_times_out_does_not_hold_up_other_callers():
             assert await slow == "slow"
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("has_own_thread", [False, True])
+def test_refused_message_fails_only_its_own_call_among_concurrent_tasks(has_own_thread):
+    async def main():
+        async with zc.AsyncBus("docs", store=url) as bus:
+            await bus.enqueue("t", 0, id="first")
+            sql(url, "ALTER TABLE zmqcluster_messages ADD CHECK (id <> '7')")
+            return await asyncio.gather(*(bus.enqueue("t", 0, id=each) for each in ids), return_exceptions=True)
+
+    url = new_database()
+    ids = [str(number) for number in range(20)]
+    with ExitStack() as stack:
+        if has_own_thread:  # the tasks then run on another loop than the node
+            stack.enter_context(zc.Bus("docs", store=url)).publish("t", 0)
+        results = asyncio.run(main())
+    assert isinstance(results.pop(7), zc.ConfigError)
+    ids.remove("7")
+    assert results == ids
+    assert sql(url, "SELECT id FROM zmqcluster_messages ORDER BY number") == [(each,) for each in ["first", *ids]]
 
 
 def test_locked_task_delays_only_its_own_acknowledgement():

@@ -75,17 +75,22 @@ class Appender:
 
     def add(self, pending: PendingMessages) -> None:
         """On the node's loop, unless it ``has_thread``."""
+        if self.has_thread and pending.is_async and self._portal.is_on_loop():
+            self.add_to_turn(pending)
+            return
         self._calls.add(pending)
-        if not self.has_thread:
-            self._waiting.append(pending)
-            self._start_task()
-        elif pending.is_async and self._portal.is_on_loop():  # the tasks of one turn of the loop share a commit
-            if not self._calls_of_turn:
-                self._portal.call_soon(self._hand_over_turn)
-            self._calls_of_turn.append(pending)
-        else:
-            self._waiting.append(pending)
+        self._waiting.append(pending)
+        if self.has_thread:
             self._signal_thread()
+        else:
+            self._start_task()
+
+    def add_to_turn(self, pending: PendingMessages) -> None:
+        """``add`` on the node's loop, once it ``has_thread``. The tasks of one turn of the loop share a commit."""
+        self._calls.add(pending)
+        if not self._calls_of_turn:
+            self._portal.call_soon(self._hand_over_turn)
+        self._calls_of_turn.append(pending)
 
     def discard(self, pending: PendingMessages) -> None:
         self._calls.discard(pending)
@@ -256,5 +261,6 @@ class Appender:
 
     def _wake(self, calls: Iterable[PendingMessages]) -> None:
         for pending in calls:
-            self.discard(pending)
+            self._calls.discard(pending)
+            pending.is_finished = True
             pending.wake()

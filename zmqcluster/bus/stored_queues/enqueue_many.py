@@ -11,7 +11,9 @@ from itertools import chain, islice, tee
 from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.stored_queues.enqueue import CommitWait, EnqueueOptions, checked_value
+from zmqcluster.bus.stored_queues.chunk import store_in_task, store_in_thread
+from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions, checked_value
+from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.iterables import (
     can_read_twice,
     check_pairs,
@@ -63,9 +65,10 @@ class EnqueueManyCall:
         """Block until all messages are stored, and return their ids."""
         for _ in self._check_ahead():
             pass
-        with self._options.start_span(), self._counted_errors():
-            for ids, wait in self._commits():
-                wait.in_thread(self._lifetime.attachment())
+        span, self._options = self._options.start_span()
+        with span, self._counted_errors():
+            for ids, chunk in self._commits():
+                store_in_thread(self._lifetime, chunk)
                 self._confirmed_ids += ids
         return self._confirmed_ids
 
@@ -73,9 +76,10 @@ class EnqueueManyCall:
         """``result`` on any loop."""
         for _ in self._check_ahead():
             await asyncio.sleep(0)
-        with self._options.start_span(), self._counted_errors():
-            for ids, wait in self._commits():
-                await wait.in_task(await self._lifetime.async_attachment())
+        span, self._options = self._options.start_span()
+        with span, self._counted_errors():
+            for ids, chunk in self._commits():
+                await store_in_task(self._lifetime, chunk)
                 self._confirmed_ids += ids
         return self._confirmed_ids
 
@@ -133,10 +137,10 @@ class EnqueueManyCall:
             yield
         self._begun_chunks = chain(ahead, chunks)
 
-    def _commits(self) -> Iterator[tuple[list[str], CommitWait]]:
+    def _commits(self) -> Iterator[tuple[list[str], PendingMessages]]:
         for given_ids, values in self._begun_chunks or _chunks(self._values, self._ids):
             ids = given_ids or new_ids(len(values))
-            yield ids, CommitWait(self._options.pending(ids, values), self._options.timeout_s)
+            yield ids, self._options.chunk(zip(ids, values, strict=True))
 
     @contextmanager
     def _counted_errors(self) -> Iterator[None]:

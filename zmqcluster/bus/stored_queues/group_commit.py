@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from zmqcluster.bus.stored_queues.announcer import Announcement
 from zmqcluster.core import Delivery
@@ -30,13 +30,15 @@ class PendingMessages:
     messages: list[NewMessage]
     copies: list[Delivery]  # for subscribers, one of each message
     size_bytes: int
+    timeout_s: float
     wake: Callable[[], None] = lambda: None
     is_async: bool = False
     is_stored: bool = False
+    is_finished: bool = False  # the caller may return: it is stored and announced, or it has an error
     is_withdrawn: bool = False
     open_commits_count: int = 0  # they have had it, and their outcome is unknown
     error: Exception | None = None  # it is not retried
-    cancelled_ids: list[str] = field(default_factory=list)  # dropped, because a cancelled message has that id
+    cancelled_ids: list[str] | None = None  # dropped, because a cancelled message has that id
 
 
 class QueueMatcher:
@@ -140,6 +142,7 @@ class GroupCommit:
                 for message, copy in zip(pending.messages, pending.copies, strict=True):
                     key = (message.id, message.topic)
                     if key in cancelled:
+                        pending.cancelled_ids = pending.cancelled_ids or []
                         pending.cancelled_ids.append(message.id)
                     elif key in new or has_lost_answer:
                         new.discard(key)

@@ -12,13 +12,18 @@ from uuid import UUID
 from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_name
 from zmqcluster.errors import ConfigError
 
-__all__ = ["check_storable", "checked_id", "checked_ids", "new_ids"]
+__all__ = ["check_storable", "checked_id", "checked_ids", "new_id", "new_ids"]
+
+
+def new_id() -> str:
+    """Return a unique id. It begins with the time, so that new ids are neighbours in the store's index."""
+    return (time.time_ns() // 1_000_000).to_bytes(6).hex() + os.urandom(10).hex()
 
 
 def new_ids(count: int) -> list[str]:
-    """Return up to 65,536 unique ids. They begin with the time, so that they are neighbours in the store's index."""
-    prefix = f"{time.time_ns() // 1_000_000:012x}{os.urandom(8).hex()}"
-    return [f"{prefix}{position:04x}" for position in range(count)]
+    """Return unique ids, which count upwards from a new one."""
+    first = int(new_id(), 16)
+    return [f"{number:032x}" for number in range(first, first + count)]
 
 
 def check_storable(*names: str) -> None:

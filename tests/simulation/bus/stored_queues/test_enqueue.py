@@ -29,6 +29,44 @@ def test_concurrent_calls_share_a_commit(world):
     assert 1 <= len(commits) <= 2
 
 
+def test_concurrent_calls_keep_their_own_options_timeouts_and_cancellations(world):
+    async def timed(bus, name, after_s=0, **options):
+        await asyncio.sleep(after_s)
+        began_s = world.now_s()
+        try:
+            return await bus.enqueue("t", name, {"of": name}, id=name, **options)
+        except zc.EnqueueError as error:
+            return error.id, error.may_be_stored, round(world.now_s() - began_s, 2)
+
+    async def calls(bus):
+        return await asyncio.gather(
+            asyncio.wait_for(timed(bus, "cancelled"), 0.1),
+            timed(bus, "brief", timeout_s=0.2),
+            timed(bus, "short", timeout_s=2),
+            timed(bus, "staggered", after_s=0.2, timeout_s=2),
+            timed(bus, "patient", timeout_s=None),
+            timed(bus, "delayed", delay_s=20),
+            return_exceptions=True,
+        )
+
+    world.consume("b")
+    world.enqueue("first")
+    world.store.away.add("a")
+    world.cluster.loop.call_later(5, world.store.away.clear)
+    cancelled, *results = world.run("a", calls, world.buses["a"])
+    assert isinstance(cancelled, TimeoutError)
+    assert results == [("brief", False, 0.2), ("short", False, 2), ("staggered", False, 2), "patient", "delayed"]
+    world.pass_s(1)
+    assert world.store.ids() == ["first", "patient", "delayed"]
+    assert [each.message.headers for each in world.tries] == [{}, {"of": "patient"}]
+
+
+def test_generated_ids_differ_in_their_last_characters(world):
+    ids = world.run("a", lambda: asyncio.gather(*[world.buses["a"].enqueue("t", each) for each in range(50)]))
+    assert len({each[-4:] for each in ids}) > 40
+    assert {len(each) for each in ids} == {32}
+
+
 def test_same_id_and_topic_is_dropped_while_the_first_is_kept(world):
     world.consume("b", topic=["t", "u"])
     world.enqueue("m", "m", keep_s=40)

@@ -100,6 +100,7 @@ def test_generator_is_read_one_chunk_at_a_time(world, value, expected):
         ({"delay_s": float("inf")}, zc.ConfigError),
         ({"delay_s": 1_800_000_000_000}, zc.ConfigError),  # a Unix time in ms
         ({"delay_s": "1"}, zc.ConfigError),
+        ({"keep_s": [1]}, zc.ConfigError),
         ({"keep_s": None}, zc.ConfigError),
         ({"timeout_s": 0}, zc.ConfigError),
         ({"headers": {"a": 1}}, zc.ConfigError),
