@@ -23,7 +23,7 @@ export function showBus({ bus, names, sentences }) {
   showTable("services", bus.services_count, ["service", "#mean", "-p99", "#running", "-waiting", "-failed", "#timeouts"], bus.services.map(each => [
     named(each), each.mean || "–", each.p99 || "–", marked(each.running ?? "–", each.is_hung), each.backlog, each.failed, marked(each.timeouts),
   ]))
-  showTable("stored-queues", bus.stored_queues_count, ["queue", "#programs", "#waiting", "#delayed", "-running", "#failed", "-oldest"], bus.stored_queues.map(each => [
+  showTable("stored-queues", bus.stored_queues_count, ["queue", "#programs", "#waiting", "-delayed", "-running", "#failed", "-oldest"], bus.stored_queues.map(each => [
     named(each), marked(each.programs, !each.programs), each.waiting, each.delayed || "–", each.running, marked(each.failed, each.failed !== "0"), each.oldest || "–",
   ]))
   showTable("gaps", bus.gaps_count, ["subscription", "program", "#lost", "-gaps", "#the last"], bus.gaps.map(each => [
