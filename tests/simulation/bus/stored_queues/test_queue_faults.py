@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.bus.stored_queues.queue_faults import LONG_KEEP_S, run_seed
 from tests.simulation.planted_bugs import search_from
-from zmqcluster.bus.stored_queues import enqueue, reclaiming
+from zmqcluster.bus.stored_queues import chunk, reclaiming
 from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
@@ -60,7 +60,7 @@ BUGS = {
     "no order": (exchange_sqlite, "BLOCKING_TASK", "SELECT ?, ? WHERE 0", "out of order", 1),
     "early delivery": (exchange_sqlite, "NEXT_TASKS", IGNORES_DUE_TIMES, "^early", 1),
     "false cancel": (cancelling, "cancel", claims_every_cancel, "^not removed", 1),
-    "false certainty": (enqueue, "EnqueueError", denies_each_commit, "stored after all", 2),
+    "false certainty": (chunk, "EnqueueError", denies_each_commit, "stored after all", 2),
 }
 
 
