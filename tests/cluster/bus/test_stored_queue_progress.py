@@ -304,7 +304,7 @@ def test_one_kill_leaves_the_healthy_consumer_its_throughput(tmp_path: Path) -> 
 @pytest.mark.parametrize("company", ["alone", pytest.param("mixed", marks=needs_release)])
 @pytest.mark.parametrize("database", ["sqlite", "postgres", "pgbouncer"])
 def test_healthy_consumer_keeps_its_throughput(tmp_path: Path, database: str, company: str, seed: int) -> None:
-    """In mixed company, the queue also has a consumer of the last release, and only has to keep moving."""
+    """In mixed company, the queue also has a consumer of the last release."""
     with ExitStack() as stack:
         store = str(tmp_path / "queues.db") if database == "sqlite" else new_database()
         if database == "pgbouncer":

@@ -17,7 +17,7 @@ import pytest
 from tests.support.logged_program import Program
 from tests.support.node_process import free_port
 from tests.support.readme import ROOT, run_python
-from tests.support.web.auction import WITHIN_S, bidding, copy_example
+from tests.support.web.auction import ROOMS, WITHIN_S, bidding, copy_example, plant_bugs
 from tests.support.web.browser import chromium, expect, open_page
 
 pytestmark = pytest.mark.cluster
@@ -70,6 +70,38 @@ def test_each_sale_is_settled_once_through_kills_and_a_deploy(tmp_path) -> None:
                     os.kill(pid, number)
                     script.expect("(?s)listens at.* is up")
         bidders.check_ledger(str(folder / "auction.db"))
+
+
+@pytest.mark.always
+@pytest.mark.timeout(300)
+def test_each_sale_is_settled_once_through_crashes_a_hang_and_a_deploy(tmp_path) -> None:
+    """tests/simulation/bus/server_handlers/test_auction_throughput.py asserts the throughput, in virtual time."""
+    folder = copy_example(tmp_path)
+    plant_bugs(folder)
+    hung, *others = ROOMS
+    with (
+        auction_house(folder, 0.2) as (script, address),
+        httpx.Client(base_url=address, trust_env=False, timeout=WITHIN_S) as client,
+    ):
+        pids = node_pids(script)
+        with bidding(client) as bidders:
+            bidders.wait_for_sales()
+            hang = client.post(f"/rooms/{hung}/bids", json={"lot": 1, "bidder": "hang", "price": 1})
+            assert hang.status_code == 503
+            bidders.sends_bad_bids = True
+            hung_count = len(bidders.prices[hung])
+            bidders.wait_for_sales(others, lots_count=10)
+            assert len(bidders.prices[hung]) == hung_count
+            assert node_pids(script) == pids
+            for pid in pids:
+                script.skip_output()
+                os.kill(pid, signal.SIGTERM)
+                script.expect("(?s)listens at.* is up")
+                bidders.wait_for_sales(others)
+            bidders.wait_for_sales()
+        bidders.check_ledger(str(folder / "auction.db"))
+    assert "Room <" in script.output() and "Ledger <" in script.output()  # their crash reports
+    assert "exceeded its restart limit" not in script.output()
 
 
 def test_browser_sees_a_bid_its_sale_and_the_settlement(tmp_path) -> None:

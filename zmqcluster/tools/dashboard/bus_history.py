@@ -117,7 +117,9 @@ class BusHistory:
         """By scope and name. The problem of a pattern is also one of the topics that it matches."""
         troubled: dict[tuple[str | None, str | None], set[str]] = {}
         for problem in filter(_is_problem, self._findings):
-            troubled.setdefault((problem.scope, problem.name), set()).update(problem.nodes)
+            # A server does not know the scope of the message that has crashed it.
+            for scope in self._summary.scopes if problem.kind == "crashing_server" else [problem.scope]:
+                troubled.setdefault((scope, problem.name), set()).update(problem.nodes)
         for each in self._summary.subscriptions:
             if each.node in troubled.get((each.scope, each.now.topic), ()):
                 for topic in each.topics:

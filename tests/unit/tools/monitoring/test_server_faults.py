@@ -78,6 +78,8 @@ def found(cluster):
     about_servers = [each for each in findings(summary) if each.kind in ("server_down", "crashing_server")]
     shown = [each.what for each in history.bus.view().problems if "server" in each.what.lower()]
     assert shown == [f"{each.kind.replace('_', ' ').capitalize()}:" for each in about_servers if each.is_problem]
+    marked = [each.name for each in history.bus.view().flows if each.troubled]
+    assert marked == [each.name for each in about_servers if each.is_problem and each.name == "sensor.annex"]
     assert not any("private" in each.text for each in about_servers)
     return about_servers
 
