@@ -552,11 +552,12 @@ class Bus(GuardedBlock):
                 dead letter (state ``failed``), which you can retry or drop with ``zmqcluster queues``.
             retry_on: Which exceptions of the handler are retried: a class, a tuple of classes, or a function that gets
                 the exception. Any other exception makes the message a dead letter at once. Defaults to ``Exception``.
-                Lost leases, timeouts, values of the wrong type, a ``BrokenExecutor`` and failures to reach a server are
-                always retried.
+                Lost leases, timeouts, values of the wrong type, a ``BrokenExecutor`` and failures to reach a server,
+                a service or the store are always retried.
             timeout_s: Time limit for one attempt, in seconds. The default, None, means no limit. At the limit, an async
                 handler is cancelled and the message is retried. A plain function cannot be cancelled, so its message
-                becomes a dead letter.
+                becomes a dead letter. A server's method keeps running while its message is retried by other consumers,
+                and its time in the mailbox does not count. A late success of either acknowledges the message.
             past_s: A new queue starts with the stored messages of the last ``past_s`` seconds. The default, None,
                 includes all stored messages that match. Ignored if the queue already exists.
         Returns:
