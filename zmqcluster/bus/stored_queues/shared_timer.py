@@ -59,6 +59,8 @@ class SharedTimer:
     def _fire(self) -> None:
         self._close()
         self._resume_all()
+        if not self._futures:  # Ctrl-C has interrupted the task that created it
+            self._portal.forget_at_end(self._resume_all)
 
     def _close(self) -> None:
         if self._timers.get(self._loop) is self:
