@@ -116,8 +116,9 @@ class BackgroundCalls(ABC):
     def on_bus_closing(self) -> None:
         self._is_bus_closing = True
 
-    def on_node_stopping(self) -> None:  # noqa: B027 - optional
-        """The node begins its shutdown, and this handler continues until the turn of its server."""
+    def shares_work(self) -> bool:
+        """Return whether the messages that it does not take are kept in a store, or go to another node."""
+        return False
 
     def stop_with_server(self) -> None:
         """Its server has exited."""

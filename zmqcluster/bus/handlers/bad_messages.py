@@ -1,8 +1,8 @@
 """``BadMessages``: the publications that have crashed servers which subscribe in ``init``.
 
 The restarted server subscribes again, and gets a retained or past message again. It would crash for ever, so a message
-that has crashed three instances in a row is skipped. One crash is not enough, because its cause may be transient, and
-the server may need that retained value as its settings.
+that has crashed three instances is skipped. One crash is not enough, because its cause may be transient, and
+the server may need that retained value as its settings. A success after two crashes clears the count.
 """
 
 from __future__ import annotations
@@ -46,13 +46,21 @@ class BadMessages:
         self.log_limit = FailureLimit("restarted servers", REPEATS_MAX, current_scheduler().loop, "skipped messages")
         self._serials = count(1)
         self._crashes: dict[tuple[Hashable, MessageKey], Crashes] = {}  # the least recent first
-        self._skipped: dict[Hashable, set[MessageKey]] = {}
+        self._repeated: dict[Hashable, set[MessageKey]] = {}  # those with more than one crash
 
     def next_serial(self) -> int:
         return next(self._serials)
 
     def skipped_by(self, identity: Hashable) -> set[MessageKey]:
-        return set(self._skipped.get(identity, ()))
+        return {key for key in self._repeated.get(identity, ()) if self._crashes[identity, key].total >= CRASHES_MAX}
+
+    def has_repeated_crashes(self, identity: Hashable) -> bool:
+        """Only then does a handler leave the core's fast path, to skip messages and to report its successes."""
+        return identity in self._repeated
+
+    def on_success(self, identity: Hashable, message: Message[Any]) -> None:
+        if (identity, key := key_of(message)) in self._crashes:
+            self._forget(identity, key)
 
     def on_crash(self, identity: Hashable, registration_serial: int, message: Message[Any]) -> None:
         if message.number is None:  # it is neither retained nor in a history
@@ -62,16 +70,16 @@ class BadMessages:
         if registration_serial > crashes.serial:
             crashes = Crashes(crashes.total + 1, self.next_serial())
         self._crashes[identity, key] = crashes
-        if crashes.total >= CRASHES_MAX:
-            self._skipped.setdefault(identity, set()).add(key)
+        if crashes.total > 1:
+            self._repeated.setdefault(identity, set()).add(key)
         if len(self._crashes) > MESSAGES_MAX:
             self._forget(*next(iter(self._crashes)))
 
     def _forget(self, identity: Hashable, key: MessageKey) -> None:
-        if self._crashes.pop((identity, key)).total >= CRASHES_MAX:
-            self._skipped[identity].remove(key)
-            if not self._skipped[identity]:
-                del self._skipped[identity]
+        if self._crashes.pop((identity, key)).total > 1:
+            self._repeated[identity].remove(key)
+            if not self._repeated[identity]:
+                del self._repeated[identity]
 
 
 def bad_messages() -> BadMessages:

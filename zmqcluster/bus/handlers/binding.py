@@ -25,7 +25,7 @@ from zmqcluster.bus.handlers.ownership import (
     start_worker_again,
     warn_once,
 )
-from zmqcluster.bus.handlers.server_errors import HandlerLacksRoom, HandlerNotStarted, HandlerStopped, ServerFailure
+from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailure
 from zmqcluster.bus.handlers.server_method import CALL_ERRORS, ServerMethod, is_server_state, server_method_of
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
@@ -35,7 +35,6 @@ from zmqcluster.errors import ConfigError, ServerExited, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.otp.server.message_crashes import is_crash_in
-from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["HandlerBinding", "Start"]
@@ -62,7 +61,6 @@ UNDECORATED = (
 )
 WAITING = "A handler of a Bus is waiting for its server, and keeps trying. %s"
 STOPPING = "the Bus {!r} is closed, so it cannot start a handler"
-RETURNED = "%s has failed while the servers of its program were stopping. Its message returns to its queue: %r"
 DROPPED = "A handler of a Bus stops without delivering its %d remaining messages. %s"
 
 
@@ -84,6 +82,7 @@ class HandlerBinding:
         self.identity: Hashable | None = None
         self._calls: BackgroundCalls | None = None
         self._serial = 0  # see bad_messages.py
+        self._has_repeated_crashes = False
         self._server: Pid | None = None  # which registers its own method, on the node of the Bus
         self._warnings = RateLimit()
         self._pid: Pid | None = None
@@ -154,6 +153,7 @@ class HandlerBinding:
             self._server = self.method.dest
             self._serial = bad_messages().next_serial()
             self.identity = (restart_identity(self.method.dest), self._name)
+            self._has_repeated_crashes = bad_messages().has_repeated_crashes(self.identity)
         elif self._is_undecorated and self._pid is not None and scheduler.server_of(self._pid) is self._bound_to:
             self._server = self._pid
 
@@ -187,17 +187,7 @@ class HandlerBinding:
             return self._function
 
         async def consume(message: Message[Any], timed: TimedCall | None = None) -> None:
-            try:
-                await method.consume(message, scope, queue, timed)
-            except (HandlerNotStarted, HandlerStopped, HandlerLacksRoom):
-                raise
-            except Exception as error:
-                if method.owner is None or not server_drains().is_tree_stopping:
-                    raise
-                # The method may have needed a server that has already stopped, so the attempt does not count.
-                if self._warnings.allows(RETURNED, _now_ms()):
-                    log.warning(RETURNED, method.name, error)
-                raise HandlerNotStarted(str(error)) from error
+            await method.consume(message, scope, queue, timed)
 
         return _named(consume, method)
 
@@ -227,6 +217,8 @@ class HandlerBinding:
                     if sent is None:
                         sent = method.send_notice(arguments)
                     await sent
+                    if self._has_repeated_crashes and type(arguments[0]) is Message:
+                        bad_messages().on_success(self.identity, arguments[0])
                     return
                 except CALL_ERRORS as error:
                     problem = method.explained(error, sent)

@@ -3,8 +3,10 @@
 A handler may publish to another one. So at the end of their Bus, they first take only the messages of their own node,
 and stop when none of them has anything left to do.
 
-At the shutdown of a node, the handlers that servers have registered for themselves take part in that, so that what has
-arrived is handled while all servers still run. But they keep taking messages: see runtime/lifecycle/server_drains.py.
+At the shutdown of a node, the handlers that servers have registered for themselves keep working while the functions
+finish. Those that share their work then stop with the functions, because their results may need those functions, later
+servers, or the resources of ``main``. Any other would miss messages, so it only catches up, and continues until the
+turn of its server: see runtime/lifecycle/server_drains.py.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ __all__ = ["AsyncHandler", "Handler", "Handlers"]
 log = logging.getLogger("zmqcluster.bus")
 
 STAGES_MAX = 10  # of a chain of handlers that is finished at a close. A longer one is taken for a loop
+SERVERS_SHARE = 0.25  # of the time of a shutdown, for the consumers of servers if the functions take longer
 ENDLESS = "Bus(%r) closes while this program keeps publishing to %s, which gets no further messages"
 
 
@@ -80,28 +83,39 @@ class Handlers:
 
         In that case they go on handling the messages of their own node, unless their time is over. A handler that has
         never called those workers also keeps hearing other programs, because a server's ``terminate`` may need that.
-        With ``spares_servers``, the handlers of servers only catch up with what has arrived.
+        ``spares_servers`` is for the shutdown of the node.
         """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
-
-        def ending() -> list[BackgroundCalls]:
-            return [each for each in self._running if not (spares_servers and each.is_of_server)]
-
-        for each in ending():
-            each.on_bus_closing()
-        for each in self._running if spares_servers else ():
-            each.on_node_stopping()
         hearing = {each for each in self._running if keeps_own and each.MAY_OUTLAST and each not in self._using_workers}
-        await asyncio.gather(*[each.refuse_other_nodes(limit_s) for each in ending() if each not in hearing])
-        arrived = await self._finish_chains(until_s, spares_servers)
-        if endless := [each.name for each in ending() if each in arrived and each not in hearing]:
+
+        def is_spared(each: BackgroundCalls) -> bool:
+            return spares_servers and each.is_of_server and not each.shares_work()
+
+        async def refuse_work(handlers: list[BackgroundCalls]) -> None:
+            for each in handlers:
+                each.on_bus_closing()
+            left_s = max(0.0, until_s - loop.time())
+            await asyncio.gather(*[each.refuse_other_nodes(left_s) for each in handlers if each not in hearing])
+
+        functions = [each for each in self._running if not (spares_servers and each.is_of_server)]
+        has_servers = len(functions) < len(self._running)
+        await refuse_work(functions)
+        if has_servers:
+            checks = [each.backlog_check() for each in functions]
+            await wait_until(partial(_all_hold, checks), until_s - SERVERS_SHARE * limit_s - loop.time())
+            await refuse_work([each for each in self._running if each.is_of_server and not is_spared(each)])
+        arrived = await self._finish_chains(until_s, is_spared)
+        ending = [each for each in self._running if not is_spared(each)]
+        if endless := [each.name for each in ending if each in arrived and each not in hearing]:
             log.warning(ENDLESS, self._scope, ", ".join(endless))
         if keeps_own and loop.time() < until_s:
             return
-        await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in ending()])
+        await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in ending])
 
-    async def _finish_chains(self, until_s: float, spares_servers: bool) -> set[BackgroundCalls]:
+    async def _finish_chains(
+        self, until_s: float, is_spared: Callable[[BackgroundCalls], bool]
+    ) -> set[BackgroundCalls]:
         """Return the handlers that keep getting messages.
 
         Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload. A spared
@@ -116,8 +130,8 @@ class Handlers:
             await wait_until(partial(_all_hold, [each.backlog_check() for each in before]), until_s - loop.time())
             self._flush_outbox()
             arrived = {each: each.arrived_count - count for each, count in before.items() if each.arrived_count > count}
-            if spares_servers and stage >= len(before):
-                arrived = {each: count for each, count in arrived.items() if not each.is_of_server}
+            if stage >= len(before):
+                arrived = {each: count for each, count in arrived.items() if not is_spared(each)}
             if not arrived:
                 break
             if stage >= len(before) and sum(arrived.values()) > last_count:

@@ -127,7 +127,7 @@ class MessageHandler(BackgroundCalls):
         self._unread_count: int | None = None  # when it has stopped calling
         self._skipped = bad_messages().skipped_by(binding.identity)
         self._unreported = self._skipped.copy()
-        if self._skipped:
+        if bad_messages().has_repeated_crashes(binding.identity):
             self._function = partial(self._call_unless_skipped, function)
             self._send = None
 
@@ -255,6 +255,9 @@ class MessageHandler(BackgroundCalls):
     async def refuse_other_nodes(self, limit_s: float) -> None:
         if self._stopping is None and not await self._subscriptions.refuse_other_nodes(self._backlog):
             self.start_stopping(limit_s)
+
+    def shares_work(self) -> bool:
+        return self._subscriptions.has_member_elsewhere(self._backlog)
 
     def backlog_check(self) -> Callable[[], bool]:
         backlog = self._backlog

@@ -13,7 +13,16 @@ from typing import Any
 from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, RequestExpired, ServerFailure
 from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.services.function import Failure, ServiceFunction
-from zmqcluster.errors import CallTimeout, NoProcessError, Overloaded, StartFailed, UsageError
+from zmqcluster.errors import (
+    CallTimeout,
+    NoProcessError,
+    Overloaded,
+    RemoteError,
+    ServerExited,
+    StartFailed,
+    UsageError,
+)
+from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.support.node_log import RateLimit
 
@@ -62,7 +71,11 @@ class ServiceMethod(ServiceFunction):
             return super().failure(error, arguments)
         cause = error.__cause__ or error
         if isinstance(error, ServerFailure) or isinstance(cause, StartFailed | Overloaded):
-            return super().failure(cause)
+            failure = super().failure(cause)
+            has_crashed = isinstance(cause, ServerExited) and is_crash_by_message(cause.reason)
+            if has_crashed and self._method.owner is not None and isinstance(failure, RemoteError):
+                self.declared_failures.add(failure)  # the crash has a bounded log, which outlasts this member
+            return failure
         if self._method.has_wrong_node or (isinstance(cause, UsageError) and not is_stopping()):
             return super().failure(UsageError(str(error)))
         is_expected = self._method.owner is not None or is_stopping()

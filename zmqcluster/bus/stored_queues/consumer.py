@@ -36,7 +36,7 @@ from zmqcluster.bus.stored_queues.options import ConsumerOptions, continue_backf
 from zmqcluster.bus.stored_queues.planner import ExchangePlanner
 from zmqcluster.bus.stored_queues.reclaiming import LeaseReclaimer
 from zmqcluster.bus.stored_queues.retries import RetryPolicy
-from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN
+from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FREE_STOPS_MAX
 from zmqcluster.errors import ConfigError, TooManyJobs
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
@@ -50,7 +50,6 @@ __all__ = ["prepare_consumer"]
 log = logging.getLogger("zmqcluster.bus")
 
 LOCK_RELEASE_S = 0.2  # a process that dies may close its sockets before its locks
-TURN_S = 1.0  # in a shutdown, the turn of a server usually comes so soon after its handlers have caught up
 LAST_EXCHANGE_S_MAX = 3.0  # of the time for a stop
 NOT_STARTED_QUIET_COUNT = 5  # so many backoffs, about 0.6 s, are usual while a server restarts
 
@@ -121,15 +120,14 @@ class StoredQueueConsumer(BackgroundCalls):
         )
         self._exchanges_in_threads = self._database.can_block and not (options.is_async or self._scheduler.virtual)
         command = queues.store.command(f"--scope={definition.scope}", f"--queue={definition.name}")
-        self._retries = RetryPolicy(self._callback.name, options.retries, options.retry_on, command)
+        self._throttle, log_limit = queues.record_for(self._queue, binding.identity, self._callback.name)
+        self._retries = RetryPolicy(self._callback.name, options.retries, options.retry_on, command, log_limit)
         self._reclaimer = LeaseReclaimer(queues, self._queue, options.retries, self._retries.log_lost_lease)
         self._warnings = RateLimit()
         self._is_cut_off = False
-        self._holding: asyncio.Task[None] | None = None
         self._loop_watch: Future[object] | None = None
 
-        self._lock = threading.RLock()  # for the following attributes
-        self._throttle = queues.throttle_for(self._queue, binding.identity)
+        self._lock = threading.RLock()  # for the throttle, and the following attributes
         self._planner = ExchangePlanner(definition, new_holder(queues.node), options.concurrency, self._throttle)
         self._attempts: dict[HandlerAttempt, None] = {}  # the oldest first
         self._activity = ConsumerActivity(self._clock())
@@ -402,7 +400,13 @@ class StoredQueueConsumer(BackgroundCalls):
                 wait_s = self._throttle.on_no_room(self._clock(), holds_back=self._handler.method is not None)
             self._warn(NO_ROOM, lease.id, wait_s, error)
             return TaskOutcome(lease, RELEASED, round(wait_s * 1000))
-        if isinstance(error, HandlerNotStarted | HandlerStopped):
+        if isinstance(error, HandlerStopped):
+            with self._lock:
+                pause_s = self._throttle.on_server_stopped(lease)
+            if pause_s is not None:
+                return TaskOutcome(lease, RELEASED, round(pause_s * 1000))
+            error = ServerFailure(f"{error}, more than {FREE_STOPS_MAX} times. The message may be crashing a sibling")
+        if isinstance(error, HandlerNotStarted):
             with self._lock:
                 self._throttle.on_not_started(self._clock())
             if self._throttle.not_started_count > NOT_STARTED_QUIET_COUNT:
@@ -458,30 +462,10 @@ class StoredQueueConsumer(BackgroundCalls):
     # --- stopping
 
     def backlog_check(self) -> Callable[[], bool]:
-        """A consumer that is not stopping has caught up when the attempts that are running now have ended."""
-        with self._lock:
-            running = set(self._planner.running)
+        return lambda: self._stopping is None or self._driver.done()
 
-        def has_handled() -> bool:
-            with self._lock:
-                return self._driver.done() or (self._stopping is None and running.isdisjoint(self._planner.running))
-
-        return has_handled
-
-    def on_node_stopping(self) -> None:
-        if self.is_of_server and self._holding is None:
-            self._hold(inf)
-            self._holding = self._loop.create_task(self._hold_until_caught_up(self.backlog_check()))
-
-    async def _hold_until_caught_up(self, has_handled: Callable[[], bool]) -> None:
-        """Otherwise the consumer would begin another long message just before the turn of its server."""
-        await wait_until(has_handled, None)
-        self._hold(self._clock() + TURN_S)
-
-    def _hold(self, until_s: float) -> None:
-        with self._lock:
-            self._throttle.hold(until_s)
-        self._changed.set()
+    def shares_work(self) -> bool:
+        return True
 
     def stop_calling(self) -> None:
         self._planner.stop_fetching()
@@ -538,6 +522,7 @@ class StoredQueueConsumer(BackgroundCalls):
         self._queues.wakeups.remove_consumer(self)
         self._queues.wakeups.wake([self._queue])  # it may have released messages, or been the one on duty
         self._runner.close()
-        self._retries.close()
+        if not self.is_of_server or self._is_bus_closing:  # else the restarted server continues that log
+            self._retries.close()
         if self._loop_watch is not None and not (self._options.is_async and self._runner.loop.is_closed()):
             self._loop_watch.cancel()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Hashable, Iterable
+from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.own_node import has_addresses
 from zmqcluster.bus.stored_queues.throttle import FetchThrottle, QueuePause
@@ -13,6 +14,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
+from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 
@@ -24,9 +26,17 @@ NODE_QUEUES: NodeKey[NodeQueues] = NodeKey("bus.stored_queues")
 # Scopes with topics, by which the tools tell ``enqueue`` from ``publish``; None once they were too many.
 ENQUEUED: NodeKey[set[tuple[str, str]] | None] = NodeKey("bus.enqueued_topics")
 ENQUEUED_MAX = 100
-THROTTLES_MAX = 1_000
+RECORDS_MAX = 1_000
+REPEATS_MAX = 3  # the failures of one kind that a consumer logs in a minute
 REST_FACTOR = 4  # after each step of the deletion, the store is left to others for so much longer
 NOT_DELETED = "the expired messages of stored queues are not deleted, which is tried again later: %s"
+
+
+class FailureRecord(NamedTuple):
+    """What a consumer remembers of its failures."""
+
+    throttle: FetchThrottle
+    log_limit: FailureLimit
 
 
 def acquire_queues() -> NodeQueues:
@@ -48,7 +58,7 @@ class NodeQueues:
         self.wakeups = Wakeups(self.node, self.store)
         self.users_count = 0
         self._pauses: dict[int, QueuePause] = {}
-        self._throttles: dict[tuple[int, Hashable], FetchThrottle] = {}  # the least recently started first
+        self._records: dict[tuple[int, Hashable], FailureRecord] = {}  # the least recently started first
         self._deleting: asyncio.Task[None] | None = None
         self._warnings = RateLimit()
         if self.node.is_of_bus and not has_addresses(self.node):
@@ -69,16 +79,17 @@ class NodeQueues:
             self._deleting.cancel()
         await self.store.close()
 
-    def throttle_for(self, queue: int, server_identity: Hashable | None) -> FetchThrottle:
-        """Return the throttle for a new consumer. A server that registers its own method keeps it across restarts."""
-        new = FetchThrottle(self._pauses.setdefault(queue, QueuePause()))
+    def record_for(self, queue: int, server_identity: Hashable | None, consumer_name: str) -> FailureRecord:
+        """Return the record for a new consumer. A server that registers its own method keeps it across restarts."""
+        throttle = FetchThrottle(self._pauses.setdefault(queue, QueuePause()))
+        new = FailureRecord(throttle, FailureLimit(consumer_name, REPEATS_MAX, asyncio.get_running_loop()))
         if server_identity is None:
             return new
         key = (queue, server_identity)
-        throttle = self._throttles[key] = self._throttles.pop(key, new)
-        if len(self._throttles) > THROTTLES_MAX:
-            del self._throttles[next(iter(self._throttles))]
-        return throttle
+        record = self._records[key] = self._records.pop(key, new)
+        if len(self._records) > RECORDS_MAX:
+            del self._records[next(iter(self._records))]
+        return record
 
     def note_enqueued(self, scope: str, topics: Iterable[str]) -> None:
         node_local = self.node.scheduler.node_local

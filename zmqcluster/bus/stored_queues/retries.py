@@ -5,7 +5,6 @@ The rate of the log is bounded. poison.py makes the same decision for an attempt
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import traceback
 from concurrent.futures import BrokenExecutor
@@ -45,7 +44,6 @@ __all__ = ["RetryPolicy"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-REPEATS_MAX = 3  # the failures of one kind that are logged in a minute
 # These say nothing against the message, because another consumer or a later attempt may not meet them.
 UNREACHABLE = (ConnectionFailed, CallTimeout, NoMember, NoProcessError, NoQuorum, StartFailed, StateTooNew)
 INTERRUPTED = (ServerFailure, ServerExited, RemoteExit, NotSaved, BrokenExecutor)
@@ -67,13 +65,13 @@ class RetryPolicy:
         command: Lists the errors of its queue.
     """
 
-    def __init__(self, subject: str, retries: int, retry_on: RetryOn, command: str) -> None:
+    def __init__(self, subject: str, retries: int, retry_on: RetryOn, command: str, log_limit: FailureLimit) -> None:
         self._subject = subject
         self._retries = retries
         self._retry_on = retry_on
         self._command = command
         self._clock = wall_clock()
-        self._limit = FailureLimit(subject, REPEATS_MAX, asyncio.get_running_loop())
+        self._limit = log_limit
 
     def close(self) -> None:
         self._limit.report_left_out()

@@ -18,11 +18,13 @@ from math import inf
 from zmqcluster.runtime.backoff import backoff_ms, retry_pause_s
 from zmqcluster.stores.queues.records import TaskLease
 
-__all__ = ["FAILURES_MIN", "FetchThrottle", "QueuePause"]
+__all__ = ["FAILURES_MIN", "FREE_STOPS_MAX", "FetchThrottle", "QueuePause"]
 
 FAILURES_MIN = 20  # of different messages, without a success between them
 RETRY_INTERVAL_S = 1.0
 ROOM_WAIT_S_MAX = 30.0
+FREE_STOPS_MAX = 10  # of its server during one message, before each further stop costs that message an attempt
+STOPPED_MESSAGES_MAX = 1_000
 
 
 class QueuePause:
@@ -46,7 +48,7 @@ class FetchThrottle:
         self.not_started_count = 0
         self._pause = pause
         self._backoff_until_s = -inf
-        self._held_until_s = -inf
+        self._stops: dict[tuple[str, str], int] = {}  # by message, the least recent first
         self._room_waits_count = 0
         self._room_wait_until_s = -inf
         self._failed_messages: set[tuple[str, str]] = set()
@@ -58,15 +60,11 @@ class FetchThrottle:
 
     @property
     def fetches_from_s(self) -> float:
-        return max(self._pause.until_s, self._backoff_until_s, self._held_until_s)
+        return max(self._pause.until_s, self._backoff_until_s)
 
     @property
     def retries_from_s(self) -> float:
         return self._last_retry_s + RETRY_INTERVAL_S if self.is_failing else -inf
-
-    def hold(self, until_s: float) -> None:
-        """Fetch nothing until this time, which replaces that of an earlier call."""
-        self._held_until_s = until_s
 
     def on_retry_fetched(self, now_s: float) -> None:
         self._last_retry_s = now_s
@@ -85,6 +83,20 @@ class FetchThrottle:
         if now_s >= self._backoff_until_s:  # the messages of one fetch count once
             self.not_started_count += 1
             self._backoff_until_s = now_s + retry_pause_s(self.not_started_count)
+
+    def on_server_stopped(self, lease: TaskLease) -> float | None:
+        """Return how long the message waits, in seconds, or None if this stop by a supervisor counts as a failure.
+
+        Under ``one_for_all``, the message itself may cause each stop, by passing a bad value to a sibling. Such a
+        message must let the others pass, and must become a dead letter in the end.
+        """
+        key = (lease.id, lease.topic)
+        count = self._stops[key] = self._stops.pop(key, 0) + 1
+        if len(self._stops) > STOPPED_MESSAGES_MAX:
+            del self._stops[next(iter(self._stops))]
+        if count > FREE_STOPS_MAX:
+            return None
+        return 0.0 if count == 1 else retry_pause_s(count)
 
     def on_no_room(self, now_s: float, *, holds_back: bool) -> float:
         """Return how long the message waits for room, in seconds. With ``holds_back``, all others wait behind it."""

@@ -99,10 +99,15 @@ class OpenSubscriptions:
             backlog.close()
             self._remove(backlog, receiver)
 
+    def has_member_elsewhere(self, backlog: Backlog) -> bool:
+        """Return whether the subscription is in a queue group that also has a member on another node."""
+        receiver = self._receivers.get(backlog)
+        return isinstance(receiver, QueueReceiver) and receiver.has_member_elsewhere()
+
     async def refuse_other_nodes(self, backlog: Backlog) -> bool:
         """Let a subscription get only the messages of this node. Return False if the caller should end it now."""
         receiver = self._receivers.get(backlog)
-        if receiver is None or (isinstance(receiver, QueueReceiver) and receiver.has_member_elsewhere()):
+        if receiver is None or self.has_member_elsewhere(backlog):
             return False
         receiver.count_as(None)
         await receiver.refuse_other_nodes()

@@ -61,14 +61,12 @@ def _heading(method: str) -> str:
 
 
 def _restart_repeats_registration() -> bool:
-    """Check the running server, the siblings that its supervisor restarts with it, and their descendants."""
+    """Check the processes that are restarted because the running server crashes, and their descendants."""
     scheduler = current_scheduler()
     registrants = scheduler.node_local.get(LASTING_REGISTRATIONS)
     if not registrants:
         return False
-    pid, parent = core.self(), core.parent()
-    supervisor: Any = None if parent is None else scheduler.server_of(parent)
-    restarted = {pid, *(supervisor._restarted_with(pid) if hasattr(supervisor, "_restarted_with") else ())}
+    restarted = _restarted_with(core.self())
     for registrant in registrants:
         ancestor: Pid | None = registrant
         while ancestor is not None and ancestor not in restarted:
@@ -76,3 +74,22 @@ def _restart_repeats_registration() -> bool:
         if ancestor is not None:
             return True
     return False
+
+
+def _restarted_with(crashed: Pid) -> set[Pid]:
+    """Follow the links, which pass the exit reason on, and the strategies of the supervisors."""
+    scheduler = current_scheduler()
+    exiting, unvisited, siblings = {crashed}, [crashed], set[Pid]()
+    while unvisited:
+        pid = unvisited.pop()
+        described = scheduler.describe(pid) or {}
+        for link in described.get("links", ()):
+            if link in exiting or link.node != scheduler.node:
+                continue
+            server: Any = scheduler.server_of(link)
+            if hasattr(server, "_restarted_with") and link == described.get("parent"):
+                siblings.update(server._restarted_with(pid))
+            elif not (scheduler.describe(link) or {}).get("trap_exits"):
+                exiting.add(link)
+                unvisited.append(link)
+    return exiting | siblings

@@ -1,7 +1,7 @@
 """Drains that wait for the turn of their server in a graceful shutdown.
 
-A server's own handlers on a Bus keep working during step 1 of phase.py. Otherwise a Singleton would hear nothing until
-it has moved. They are drained just before their server gets its exit signal:
+A server's own subscriptions and services keep working after step 1 of phase.py, because nobody can take over a
+Singleton's before it has moved. They are drained just before their server gets its exit signal:
 
     a child of a supervisor, or a server that such a child has started    when that supervisor stops the child
     any other server                                                      at the end of step 1
@@ -22,7 +22,7 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["ServerDrains", "drain_children", "needs_drain", "server_drains"]
 
-LATE_SHARE = 0.04  # of the time of step 1, for a drain that begins at the deadline: a consumer still has to acknowledge
+LATE_SHARE = 0.04  # of the time of step 1, for a drain that begins at the deadline
 
 Drain = Callable[[float], asyncio.Future[None]]  # takes a time limit, and may be called several times
 
@@ -30,14 +30,9 @@ SERVER_DRAINS: NodeKey[ServerDrains] = NodeKey("runtime.server_drains")
 
 
 class ServerDrains:
-    """The drains of one node, by the supervised child whose stop ends their server. None stands for no such child.
-
-    Attributes:
-        is_tree_stopping: Whether a supervisor has begun to stop its children in the shutdown.
-    """
+    """The drains of one node, by the supervised child whose stop ends their server, or by None if there is none."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self.is_tree_stopping = False
         self._scheduler = scheduler
         self._by_child: dict[Pid | None, dict[Drain, None]] = {}
         self._deadline_s: float | None = None
@@ -80,7 +75,6 @@ class ServerDrains:
         """Return a future of the end of these drains, or None if there are none, or the node is not shutting down."""
         if self._deadline_s is None:
             return None
-        self.is_tree_stopping = True
         limit_s = max(self._deadline_s - self._scheduler.loop.time(), self._late_s)
         drains = [drain for child in children for drain in self._by_child.get(child, ())]
         if not drains:

@@ -1,5 +1,7 @@
 """Which crashes count towards a restart limit, and what a crash by a message leaves behind."""
 
+import asyncio
+
 import pytest
 
 import zmqcluster as zc
@@ -135,6 +137,37 @@ def test_crash_counts_if_the_restart_repeats_a_lasting_registration(world, child
     assert is_running(world, program) != counts
 
 
+def test_crash_counts_if_a_linked_parent_has_a_lasting_registration(world):
+    class Parent(Bystander):
+        async def init(self):
+            await super().init()
+            await Till.start_link()
+
+    world.in_init = listening
+    program = world.supervise("b", Parent)
+    crash_by_messages(world)
+    assert not is_running(world, program)
+
+
+def test_message_that_crashes_a_sibling_becomes_a_dead_letter(world):
+    class Clerk(zc.GenServer):
+        async def init(self):
+            await world.buses["b"].consume("orders", self.take, queue="q", retries=0)
+
+        @zc.call
+        async def take(self, message):
+            await world.buses["b"].publish("t", message.value)
+            await asyncio.sleep(0.1)
+
+    world.in_init = listening
+    world.supervise("b", TILL, Clerk, strategy="one_for_all")
+    world.enqueue("crash", "good", topic="orders")
+    world.pass_s(30)
+    assert world.values().index("good") < 4
+    assert world.values().count("crash") == 11
+    assert world.store.tasks() == {"crash": "failed"}
+
+
 def test_crash_that_counts_pauses_its_queue(world):
     """A program of 0.8 with a lambda in ``init`` has relied on that pause."""
     async def register(till, bus):
@@ -165,6 +198,20 @@ def test_log_is_bounded_and_counts_the_rest(world, caplog):
     assert [each.levelname for each in caplog.records] == ["ERROR"] * 5 + ["WARNING"]
     assert "raises=" in caplog.messages[0]
     assert caplog.messages[-1] == "Till: 45 more crashes by messages were not logged"
+
+
+@pytest.mark.parametrize("verb", ["serve", "consume"])
+def test_log_of_failed_work_is_bounded_across_restarts(world, caplog, verb):
+    options = {"queue": "q", "retries": 0} if verb == "consume" else {}
+    world.register("self", lambda till, bus: getattr(bus, verb)("s", till.take if options else till.answer, **options))
+    for _ in range(15):
+        if verb == "serve":
+            with pytest.raises(zc.RemoteError):
+                world.request("crash")
+        else:
+            world.run("a", world.buses["a"].enqueue, "s", "crash")
+        world.pass_s(0.2)
+    assert len(caplog.records) == (8 if verb == "consume" else 5)
 
 
 def test_log_counts_the_unread_publications(world, caplog):
@@ -205,6 +252,17 @@ def test_transient_error_leaves_the_server_its_settings(world, monkeypatch):
     assert world.seen == [(2, "settings")]
 
 
+def test_success_clears_the_crashes_of_a_retained_value(world, monkeypatch):
+    world.in_init = listening
+    world.publish("settings", retain=True)
+    world.supervise("b", Flaky)
+    for _ in range(3):
+        monkeypatch.setattr(Flaky, "failing_count", len(world.servers) + 2)
+        world.cluster.run_on("b", lambda: Flaky.at(world.servers[-1]).crash_after(0))
+        world.pass_s(10)
+    assert world.values() == ["settings"] * 4
+
+
 def test_crashes_of_siblings_without_names_do_not_add_up(world, monkeypatch):
     async def main():
         await (await zc.DynamicSupervisor.start_link()).start_children([Flaky] * 4)
@@ -236,7 +294,7 @@ def test_memory_of_bad_messages_is_bounded(world, monkeypatch):
     world.register("self", listening)
     world.publish(*["crash"] * 5, retain=True, every_ms=1_000)
     known = world.cluster.run_on("b", bad_messages.bad_messages)
-    assert len(known._crashes) == sum(map(len, known._skipped.values())) == 2
+    assert len(known._crashes) == sum(map(len, known._repeated.values())) == 2
 
 
 # --- workers that register in init

@@ -21,7 +21,10 @@ class Clerk(zc.GenServer):
 
     async def init(self, verb="on"):
         zc.trap_exits()
-        await (bus.on("t", self.take) if verb == "on" else bus.consume("t", self.take, queue="q", retries=0))
+        if verb == "consume":
+            await bus.consume("t", self.take, queue="q", retries=0)
+        else:
+            await bus.on("t", self.take, queue=None if verb == "on" else "group")
 
     @zc.call
     async def take(self, message):
@@ -32,6 +35,7 @@ class Clerk(zc.GenServer):
         if name.startswith("ask"):
             await Lingering.at("lingering").ping()
         events.append(name)
+        await bus.publish("results", name)
 
     async def terminate(self, reason):
         await asyncio.sleep(0.5)
@@ -71,7 +75,7 @@ class Shop:
         self.cluster.run_ms(3_000)
 
     def send(self, verb, name, seconds=0.0, topic="t"):
-        self.cluster.run_on("user", lambda: (bus.publish if verb == "on" else bus.enqueue)(topic, (name, seconds)))
+        self.cluster.run_on("user", lambda: (bus.enqueue if verb == "consume" else bus.publish)(topic, (name, seconds)))
         self.cluster.run_ms(200)
 
     def stop_s(self):
@@ -93,7 +97,7 @@ def shop():
 each_verb = pytest.mark.parametrize("verb", ["on", "consume"])
 
 
-@each_verb
+@pytest.mark.parametrize("verb", ["on", "only member"])
 @pytest.mark.parametrize("is_dynamic", [False, True])
 def test_server_drains_at_its_turn_and_then_gets_its_own_time(shop, verb, is_dynamic):
     clerk = zc.ChildSpec("clerk", Clerk, (verb,), shutdown_s=1)
@@ -128,14 +132,32 @@ def test_consumer_begins_no_further_long_message_if_its_turn_comes_at_once(shop)
     assert (events, shop.failures()) == (["first", "terminated by Shutdown"], [0])
 
 
-def test_message_that_needs_a_stopped_server_loses_no_attempt(shop, caplog):
-    shop.start((Clerk, "consume"), lingering(5))
+@pytest.mark.parametrize("verb", ["consume", "member"])
+def test_shared_work_stops_while_its_results_still_reach_a_function(shop, verb):
+    """Programs of 0.8 rely on that. The store, or the other member, gets the rest."""
+    results = []
+
+    async def write(message):
+        results.append(message.value)
+
+    async def start_functions():
+        await bus.on("results", write)
+        await bus.on("slow", take_time)
+
+    async def take_elsewhere(message):
+        elsewhere.append(message.value[0])
+
+    elsewhere = []
+    shop.start((Clerk, verb), lingering(3), also=start_functions)
+    if verb == "member":
+        shop.cluster.run_on("user", lambda: bus.on("t", take_elsewhere, queue="group"))
+    shop.send("on", "x", 3.0, topic="slow")
     shop.cluster.stop("a", wait=False)
-    shop.cluster.run_ms(3_000)
-    shop.send("consume", "ask", 5.0)
-    shop.cluster.run_ms(20_000)
-    assert shop.failures() == [0]
-    assert "Clerk.take has failed while the servers of its program were stopping" in caplog.text
+    for number in range(40):
+        shop.send(verb, str(number), 0.1)
+    assert len(results) > 3
+    assert events == [*results, "terminated by Shutdown"]
+    assert len(results) + len(elsewhere) + len(shop.failures()) == 40
 
 
 @each_verb
