@@ -48,6 +48,7 @@ class Row:
     is_blocking: bool = False
     topic: str = "feed"  # each kind of subscription has its own, because a node's interest in a topic lingers
     options: dict[str, Any] = field(default_factory=dict)  # of the subscription
+    waits: bool = False  # the sender passes wait=True
     callers_count: int = 0  # without callers, the sender publishes
     bursts_count: int = 10
     tolerance: float = 0.25  # with queue=, latest=True or requests, the order of threads changes the size of a batch
@@ -65,6 +66,8 @@ ROWS = {  # the async rows come first
     "bus.blocking": Row(is_blocking=True, tolerance=0.1),
     "bus.blocking_queue": Row(is_blocking=True, topic="work", options={"queue": "workers"}),
     "bus.blocking_latest": Row(is_blocking=True, topic="last", options={"latest": True}),
+    "bus.blocking_wait": Row(is_blocking=True, topic="stage", waits=True),
+    "bus.blocking_wait_queue": Row(is_blocking=True, topic="tasks", options={"queue": "workers"}, waits=True),
     "bus.blocking_request": Row(is_blocking=True, callers_count=1, bursts_count=1),
 }
 
@@ -146,6 +149,10 @@ def send(bus: zc.Bus, row: Row) -> None:
             if row.callers_count:
                 for tick in BURST:
                     bus.request(SERVICE, tick, timeout_s=TIMEOUT_S)
+            elif row.waits:
+                for tick in BURST:
+                    bus.publish(row.topic, tick, wait=True)
+                wait_for_other()
             else:
                 for tick in BURST:
                     bus.publish(row.topic, tick)
