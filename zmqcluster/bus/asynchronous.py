@@ -30,7 +30,7 @@ from zmqcluster.bus.lifecycle.service_loop import stop_with_loop
 from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
-from zmqcluster.bus.publisher import BusPublisher
+from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
@@ -163,13 +163,14 @@ class AsyncBus:
         return self._lifetime.until_closed(self._lifetime.begin_close(), may_raise=True)
 
     @mark_async
+    @with_keyword_options
     def publish(
         self,
         topic: str,
         value: object,
         headers: Mapping[str, str] | None = None,
         retain: bool = False,
-        *,
+        _: None = None,
         wait: bool = False,
         timeout_s: float | None = None,
     ) -> Coroutine[Any, Any, None]:
@@ -181,7 +182,7 @@ class AsyncBus:
 
         See ``Bus.publish``.
         """
-        return self._publisher.prepare(topic, value, retain, headers, wait, timeout_s)
+        return self._publisher.prepare(topic, value, retain, headers, _, wait, timeout_s)
 
     def unretain(self, topic: str) -> Done:
         """Drop a retained value, so that later subscribers no longer receive it.

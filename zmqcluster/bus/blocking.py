@@ -23,7 +23,7 @@ from zmqcluster.bus.lifecycle.own_node import BusOptions
 from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
-from zmqcluster.bus.publisher import BusPublisher
+from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
 from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
@@ -165,20 +165,21 @@ class Bus(GuardedBlock):
             attachment.wait_until_closed()
             self._lifetime.finish_close(attachment, may_raise=may_raise)
 
+    @with_keyword_options
     def publish(
         self,
         topic: str,
         value: object,
         headers: Mapping[str, str] | None = None,
         retain: bool = False,
-        *,
+        _: None = None,
         wait: bool = False,
         timeout_s: float | None = None,
     ) -> None:
         """Send a message to the subscribers of a topic.
 
-        Nothing is written to disk; use ``enqueue`` for messages that must survive a crash. By default the topic need
-        not have subscribers, the call waits only while the outgoing buffers are full, and a subscriber that falls
+        The topic need not have subscribers, and nothing is written to disk; use ``enqueue`` for messages that must
+        survive a crash. By default the call waits only while the outgoing buffers are full, and a subscriber that falls
         behind loses messages. With ``wait=True``, the subscribers slow the publisher down instead.
 
         In a logging handler or on the node's event loop, ``Bus.publish`` never blocks. There it drops the messages that
@@ -207,7 +208,7 @@ class Bus(GuardedBlock):
             UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB. With ``wait=True``: the
                 caller must not block, or is a handler that would wait for its own subscription. Nothing was sent.
         """
-        self._publisher.publish(topic, value, retain, headers, wait, timeout_s)
+        self._publisher.publish(topic, value, retain, headers, _, wait, timeout_s)
 
     def unretain(self, topic: str) -> None:
         """Drop a retained value, so that later subscribers no longer receive it.

@@ -19,7 +19,6 @@ from concurrent.futures import Future
 from contextlib import suppress
 from copy import copy
 from math import inf
-from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.subscriptions.subscribers import JOINING_S_MAX
@@ -27,13 +26,14 @@ from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_schedule
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.runtime.broadcasts.addressing import STALLS, Stall
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.windows import ASK_S, CreditWindow, Obstacle, Windows
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["WAITING_LINES", "Stall", "WaitingCall"]
+__all__ = ["WaitingCall"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -55,15 +55,6 @@ OWN_SUBSCRIPTION = (
 )
 
 
-class Stall(NamedTuple):
-    """A line that has not moved for ``STALL_S``, for tools/monitoring/traffic."""
-
-    scope: str
-    topic: str
-    awaited: str
-    waited_s: float
-
-
 class WaitingCall:
     """One call. Create it in the caller, which then uses ``block`` or ``wait``."""
 
@@ -78,6 +69,7 @@ class WaitingCall:
         self.timer: asyncio.TimerHandle | None = None
         self._portal = attachment.portal
         self._queued: Future[None] | None = None  # if the outbox was full
+        self._lines: WaitingLines | None = None  # once it has passed through the outbox
 
     def block(self) -> None:
         try:
@@ -129,10 +121,13 @@ class WaitingCall:
         self.fail(copy(self._portal.error or UsageError(CLOSED)))
 
     def _enter(self) -> None:
-        _lines_of(current_scheduler()).add(self)
+        if not self.future.done():
+            self._lines = _lines_of(current_scheduler())
+            self._lines.add(self)
 
     def _leave(self) -> None:
-        _lines_of(current_scheduler()).remove(self)
+        if self._lines is not None:
+            self._lines.remove(self)
 
 
 class Line:
@@ -175,22 +170,25 @@ def _lines_of(scheduler: Scheduler) -> WaitingLines:
 
 
 class WaitingLines:
-    """The lines of all Buses of one node. Its methods are for the node's loop, unless they say otherwise."""
+    """The lines of all Buses of one node. It is used only on the node's loop."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._loop = scheduler.loop
         self._windows = Windows(scheduler, self._serve_soon)
+        scheduler.node_local[STALLS] = self._stalls
         self._lines: dict[tuple[BusAttachment, str], Line] = {}  # the one that has waited longest is first
         self._is_serve_due = False
         self._review_timer: asyncio.TimerHandle | None = None
         self._review_s = inf
 
-    def stalls(self) -> list[Stall]:
-        """In any thread."""
+    def _stalls(self) -> list[Stall]:
         now_s = self._loop.time()
-        lines = [(line, line.stall) for line in list(self._lines.values())]
-        return [Stall(each.attachment.scope, each.topic, stall, now_s - each.moved_s) for each, stall in lines if stall]
+        return [
+            Stall(line.attachment.scope, line.topic, line.stall, line.obstacle is None, now_s - line.moved_s)
+            for line in self._lines.values()
+            if line.stall is not None
+        ]
 
     # --- calls
 

@@ -1,6 +1,7 @@
 """``publish(wait=True)`` between simulated nodes: when it waits, and what the subscriptions then get."""
 
 import asyncio
+import inspect
 from contextlib import contextmanager
 
 import pytest
@@ -13,6 +14,9 @@ from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, WindowState
 from zmqcluster.runtime.broadcasts.windows import Obstacle
+from zmqcluster.tools.monitoring import inspect as inspector
+from zmqcluster.tools.monitoring.traffic.collect import measure
+from zmqcluster.tools.monitoring.traffic.findings import findings
 
 MIB = 2**20
 LAYOUTS = {
@@ -405,6 +409,21 @@ def test_bad_arguments_raise_before_anything_is_sent(pair, options):  # noqa: F8
     assert reader.read() == []
 
 
+@pytest.mark.parametrize("bus_class", [zc.Bus, zc.AsyncBus])
+def test_the_options_are_keyword_only(bus_class):
+    parameters = inspect.signature(bus_class.publish).parameters
+    assert list(parameters) == ["self", "topic", "value", "headers", "retain", "wait", "timeout_s"]
+    assert parameters["wait"].kind is parameters["timeout_s"].kind is inspect.Parameter.KEYWORD_ONLY
+    with pytest.raises(TypeError, match="by keyword"):
+        assert bus_class(SCOPE).publish("t", 1, None, False, True)
+
+
+def test_each_queue_group_has_its_own_choice(trio):
+    readers = [trio.subscribe(name=name, queue=queue, backlog_max=2) for queue in "xyz" for name in "bc"]
+    assert Producer(trio, range(5)).count_after() == 4
+    assert [len(take(each, 2)) for each in readers] == [2] * 6
+
+
 @pytest.mark.parametrize("queue", [None, "workers"])
 def test_a_handler_cannot_wait_for_its_own_subscription(trio, queue):
     errors = []
@@ -430,6 +449,33 @@ def test_a_long_wait_is_logged_once_with_its_cause(trio, caplog):
     producer.count_after(60_000)
     awaited = "room in the queue group 'workers' (b)"
     assert caplog.messages == [f"Bus('plant'): a message to 't' has waited 10 s for {awaited}"]
+
+
+def test_the_tools_show_a_long_wait_while_it_lasts(trio):
+    def shown():
+        summary = trio.cluster.run_on("c", lambda: measure([trio.name_of("c")], 0.01))
+        return [(each.is_problem, each.text) for each in findings(summary) if each.kind == "waiting_publisher"]
+
+    for name in "abc":
+        trio.run(name, inspector.serve)
+    producer = Producer(trio, range(2))
+    producer.count_after(12_000)
+    assert shown() == [(True, "a has waited 0m 12s to publish 't' in 'plant': it needs a first subscriber")]
+    reader = trio.subscribe(backlog_max=1)
+    producer.count_after(12_000)
+    assert shown() == [(False, "a has waited 0m 12s to publish 't' in 'plant': it needs room in the subscription of b")]
+    reader.read()
+    assert shown() == []
+
+
+def test_a_node_stops_while_one_of_its_processes_waits(trio):
+    async def wait():
+        await trio.buses["a"].publish("t", 1, wait=True)
+
+    trio.cluster.spawn("a", wait)
+    trio.cluster.run_ms(2_000)
+    trio.cluster.stop("a")
+    assert sorted(trio.cluster.running) == ["b", "c"]
 
 
 # --- closing

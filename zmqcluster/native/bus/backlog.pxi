@@ -64,10 +64,12 @@ cdef class BaseBacklog:
     cdef readonly bint is_pattern, latest, is_closed
     cdef readonly bint protects, is_credit_due
     cdef readonly size_t count_max
-    cdef readonly dict accounts         # by publisher
+    cdef dict accounts                  # by publisher
     cdef readonly uint64_t put_count, dropped_count, missed_count, rejected_count
     cdef readonly ReentrantLock lock
     cdef readonly LastMessages last_messages
+    cdef CreditAccount last_account     # that of ``last_publisher``, which may be None
+    cdef str last_publisher
     cdef Ring items, spared
     cdef size_t droppable_bytes, protected_bytes
     cdef dict newest                    # with ``latest``: by topic
@@ -165,11 +167,23 @@ cdef class BaseBacklog:
         """Before the first message: never drop a protected one."""
         self.protects = True
 
+    def account_of(self, str publisher not None):
+        with self.lock:
+            return account_of(self, publisher)
+
+    def drop_empty_accounts(self, kept):
+        """Forget the publishers of which it holds no message, except those in ``kept``."""
+        with self.lock:
+            self.last_publisher = None
+            for publisher, account in list(self.accounts.items()):
+                if (<CreditAccount>account).held_count == 0 and publisher not in kept:
+                    del self.accounts[publisher]
+
     def take_due(self):
         """Return the publishers to which credit is due."""
         with self.lock:
             self.is_credit_due = False
-            return [node for node, account in self.accounts.items() if is_credit_due(<CreditAccount?>account)]
+            return [node for node, account in self.accounts.items() if is_credit_due(<CreditAccount>account)]
 
     def remember(self):
         """Keep ``last_messages`` from now on."""
@@ -323,17 +337,25 @@ cdef inline bint finish_unacked(BaseBacklog backlog) except -1:
     return backlog.finished is not None
 
 
+cdef inline CreditAccount account_of(BaseBacklog backlog, str publisher):
+    if publisher is not backlog.last_publisher:
+        account = backlog.accounts.get(publisher)
+        if account is None:
+            account = backlog.accounts[publisher] = CreditAccount.__new__(CreditAccount)
+        backlog.last_account = <CreditAccount>account
+        backlog.last_publisher = publisher
+    return backlog.last_account
+
+
 cdef int hold_protected(BaseBacklog backlog, Delivery delivery) except -1:
-    cdef CreditAccount account = <CreditAccount>backlog.accounts.get(delivery.publisher)
-    if account is None:
-        account = backlog.accounts[delivery.publisher] = CreditAccount.__new__(CreditAccount)
+    cdef CreditAccount account = account_of(backlog, delivery.publisher)
     account.held_count += 1
     account.held_bytes += backlog_bytes_of(delivery)
     return 0
 
 
 cdef int free_protected(BaseBacklog backlog, Delivery delivery) except -1:
-    cdef CreditAccount account = <CreditAccount>backlog.accounts[delivery.publisher]
+    cdef CreditAccount account = account_of(backlog, delivery.publisher)
     account.held_count -= 1
     account.held_bytes -= backlog_bytes_of(delivery)
     account.freed_count += 1

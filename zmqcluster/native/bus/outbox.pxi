@@ -22,6 +22,7 @@ cdef enum Pushed:
     NEEDS_WAKE = 2
 
 
+@cython.final
 cdef class Step:
     """The loop calls ``function(*arguments)``, and settles ``future`` if the caller waits."""
     cdef object function
@@ -39,7 +40,9 @@ cdef Step new_step(object function, tuple arguments, Delivery message):
 
 
 cdef inline Delivery message_in(object item):
-    return <Delivery>item if type(item) is Delivery else (<Step>item).message
+    if type(item) is Delivery:
+        return <Delivery>item
+    return (<Booking>item).message if type(item) is Booking else (<Step>item).message
 
 
 cdef inline size_t bytes_of_item(object item) noexcept:
@@ -374,7 +377,7 @@ cdef inline Pushed push_item(BaseOutbox outbox, object item) except? REFUSED_BY_
             return REFUSED_BY_OUTBOX
         ring_push(&outbox.items, item)
         outbox.size_bytes += bytes_of_item(item)
-        if type(item) is Delivery or (<Step>item).message is not None:
+        if type(item) is not Step or (<Step>item).message is not None:
             outbox.has_published = True
         is_scheduled = outbox.is_scheduled
     finally:

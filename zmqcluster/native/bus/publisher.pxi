@@ -29,11 +29,11 @@ cdef class BasePublisher:
         self.await_checks = await_checks
         self.last_outbox = [None]
 
-    def publish(self, topic, value, retain, headers, wait, timeout_s):
+    def publish(self, topic, value, retain, headers, surplus, wait, timeout_s, /):
         """The body of ``Bus.publish``."""
         refuse_await(self.await_checks, "bus.publish(topic, value)")
-        if wait is not False or timeout_s is not None:
-            publish_waiting(self, topic, value, retain, headers, checked_wait(self, wait, timeout_s))
+        if wait is not False or timeout_s is not None or surplus is not None:
+            publish_waiting(self, topic, value, retain, headers, checked_wait(self, surplus, wait, timeout_s))
             return
         if headers is None and tracer is None:
             submit_message(self, encode_message(self, topic, value, retain, None))
@@ -46,11 +46,11 @@ cdef class BasePublisher:
             raise
         end_span(span, None)
 
-    def prepare(self, topic, value, retain, headers, wait, timeout_s):
+    def prepare(self, topic, value, retain, headers, surplus, wait, timeout_s, /):
         """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
         require_await(self.await_checks, "bus.publish(topic, value)")
-        if wait is not False or timeout_s is not None:
-            return prepare_waiting(self, topic, value, retain, headers, checked_wait(self, wait, timeout_s))
+        if wait is not False or timeout_s is not None or surplus is not None:
+            return prepare_waiting(self, topic, value, retain, headers, checked_wait(self, surplus, wait, timeout_s))
         if headers is None and tracer is None:
             message = encode_message(self, topic, value, retain, None)
         else:
@@ -163,13 +163,13 @@ cdef object begin_next_turn(QuickCoroutine call):
 
 # --- with ``wait=True``
 
-cdef inline object checked_wait(BasePublisher publisher, object wait, object timeout_s):
+cdef inline object checked_wait(BasePublisher publisher, object surplus, object wait, object timeout_s):
     """Return the timeout, which is infinite for None. Raises ConfigError."""
-    if wait is True and timeout_s is None:
+    if surplus is None and wait is True and timeout_s is None:
         return FOREVER
-    if wait is True and type(timeout_s) in (float, int) and 0 <= timeout_s < SLEEP_S_MAX:
+    if surplus is None and wait is True and type(timeout_s) in (float, int) and 0 <= timeout_s < SLEEP_S_MAX:
         return timeout_s
-    return publisher.checked_wait(wait, timeout_s)
+    return publisher.checked_wait(surplus, wait, timeout_s)
 
 
 cdef int publish_waiting(BasePublisher publisher, object topic, object value, object retain, object headers,

@@ -9,11 +9,14 @@ cdef class BaseMember:
     cdef readonly object address        # of the subscription, among those of its node
     cdef public int64_t outstanding_count
     cdef int64_t last_turn
+    cdef BroadcastLink link             # see ``link_of``
+    cdef int64_t links_version
 
     def __init__(self, str node not None, address, int64_t last_turn):
         self.node = node
         self.address = address
         self.last_turn = last_turn
+        self.links_version = STALE_LINKS
 
 
 cdef class BaseQueueTable:
@@ -57,6 +60,14 @@ cdef class BaseAddressing:
         assign_to_member(self, scope, Route(message.topic), members, message, sender, message.is_protected)
 
 
+cdef inline BroadcastLink link_of(BaseAddressing addressing, BaseMember member):
+    """Return None for a member on this node, or if the session has ended."""
+    if member.links_version != links_version_of(addressing.scheduler):
+        member.link = addressing.links.get(member.node)
+        member.links_version = links_version_of(addressing.scheduler)
+    return member.link
+
+
 cdef inline bint has_waiting_broadcasts(Scheduler scheduler) noexcept:
     return scheduler.publisher is not None and scheduler.publisher.is_reviewing
 
@@ -67,8 +78,8 @@ cdef bint may_have_full_member(BaseAddressing addressing, list members) except -
     if not has_waiting_broadcasts(addressing.scheduler):
         return False
     for member in members:
-        link = addressing.links.get(member.node)
-        if link is not None and may_be_full(<BroadcastLink?>link):
+        link = link_of(addressing, member)
+        if link is not None and may_be_full(link):
             return True
     return False
 
@@ -119,7 +130,7 @@ cdef inline bint send_to_member(BaseAddressing addressing, str scope, Route rout
                                 uint64_t sender, bint is_protected) except -1:
     """Send a message that counts as outstanding. Return False if an earlier send has ended the member's session."""
     cdef bint is_sent = True
-    cdef BroadcastLink link = addressing.links.get(member.node)
+    cdef BroadcastLink link = link_of(addressing, member)
     if link is None and member.node != addressing.scheduler.node:
         return False
     if link is not None:

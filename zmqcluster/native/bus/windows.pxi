@@ -77,10 +77,14 @@ cdef class Gate:
 
 
 @cython.final
-cdef class Booking(Step):
+@cython.no_gc                           # only the ring of an outbox keeps it, which hides it from the collector anyway
+@cython.freelist(1024)
+cdef class Booking:
     """A message that has a place in the windows of its gate."""
+    cdef Delivery message
     cdef Gate gate
-    cdef list chosen                    # a window of each group; None without groups
+    cdef BaseWindow first_chosen        # of the first group; None without groups
+    cdef list further_chosen            # of each further group; None without any
     cdef bint is_settled                # it was routed or cancelled
 
     def cancel(self):
@@ -91,9 +95,13 @@ cdef inline Booking new_booking(Gate gate, Delivery message):
     cdef Booking booking = Booking.__new__(Booking)
     booking.gate = gate
     booking.message = message
-    if gate.groups:
-        booking.chosen = list(gate.groups)      # ``book`` allocates nothing under the lock
+    if len(gate.groups) > 1:
+        booking.further_chosen = [None] * (len(gate.groups) - 1)        # ``book`` allocates nothing under the lock
     return booking
+
+
+cdef inline BaseWindow chosen_at(Booking booking, Py_ssize_t index):
+    return booking.first_chosen if index == 0 else <BaseWindow>booking.further_chosen[index - 1]
 
 
 cdef inline bint has_room(BaseWindow window) noexcept:
@@ -114,7 +122,10 @@ cdef bint book(Booking booking) except -1:
         window = least_busy_window(<tuple>gate.groups[index])
         if window is None:
             return False
-        booking.chosen[index] = window
+        if index == 0:
+            booking.first_chosen = <BaseWindow>window
+        else:
+            booking.further_chosen[index - 1] = window
     return add_to_booked(booking, 1) == 0
 
 
@@ -133,16 +144,18 @@ cdef BaseWindow least_busy_window(tuple group):
 
 
 cdef int add_to_booked(Booking booking, int64_t count) except -1:
+    cdef Py_ssize_t index
+    cdef BaseWindow chosen
     cdef int64_t size_bytes = count * <int64_t>backlog_bytes_of(booking.message)
     for window in booking.gate.windows:
         (<BaseWindow>window).booked_count += count
         (<BaseWindow>window).booked_bytes += size_bytes
-    if booking.chosen is not None:
+    for index in range(len(booking.gate.groups)):
+        chosen = chosen_at(booking, index)
+        chosen.booked_count += count
+        chosen.booked_bytes += size_bytes
         booking.gate.table.turn += 1
-        for window in booking.chosen:
-            (<BaseWindow>window).booked_count += count
-            (<BaseWindow>window).booked_bytes += size_bytes
-            (<BaseWindow>window).last_turn = booking.gate.table.turn
+        chosen.last_turn = booking.gate.table.turn
     return 0
 
 
@@ -235,19 +248,22 @@ cdef int route_booking(Routes routes, Booking booking, double now_s) except -1:
     if route.receivers:
         deliver_to_mailboxes(routes, route, message)
     if booking.gate.version != booking.gate.table.version:
-        booking.gate.table.on_stale_booking(message, booking.gate, booking.chosen or [], route.queues)
+        chosen = [chosen_at(booking, index) for index in range(len(booking.gate.groups))]
+        booking.gate.table.on_stale_booking(message, booking.gate, chosen, route.queues)
     return 0
 
 
 cdef inline int count_as_sent(Booking booking) except -1:
+    cdef Py_ssize_t index
+    cdef BaseWindow chosen
     cdef int64_t size_bytes = backlog_bytes_of(booking.message)
     for window in booking.gate.windows:
         (<BaseWindow>window).sent_count += 1
         (<BaseWindow>window).sent_bytes += size_bytes
-    if booking.chosen is not None:
-        for window in booking.chosen:
-            (<BaseWindow>window).sent_count += 1
-            (<BaseWindow>window).sent_bytes += size_bytes
+    for index in range(len(booking.gate.groups)):
+        chosen = chosen_at(booking, index)
+        chosen.sent_count += 1
+        chosen.sent_bytes += size_bytes
     return 0
 
 
@@ -285,13 +301,13 @@ cdef int assign_booked(Routes routes, Route route, Booking booking) except -1:
 
 
 cdef inline BaseWindow chosen_in(Booking booking, str queue):
-    if booking.chosen is not None:
-        for window in booking.chosen:
-            if (<BaseWindow>window).queue == queue:
-                return <BaseWindow>window
+    cdef Py_ssize_t index
+    for index in range(len(booking.gate.groups)):
+        if chosen_at(booking, index).queue == queue:
+            return chosen_at(booking, index)
     return None
 
 
 cdef inline bint is_reachable(Routes routes, BaseMember member) except -1:
     """An earlier send may have ended the session."""
-    return member.node in routes.addressing.links or member.node == routes.scheduler.node
+    return link_of(routes.addressing, member) is not None or member.node == routes.scheduler.node

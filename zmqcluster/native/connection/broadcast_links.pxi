@@ -220,22 +220,38 @@ cdef inline bytes head_of(str scope, Route route):
     return route.head
 
 
-cdef bytes addressed_head(str scope, Route route, object address):
+@cython.final
+cdef class HeadCache:
+    """The heads of one route by their address. ``suffix`` has the fields that follow the address."""
+    cdef tuple suffix
+    cdef dict heads
+    cdef object last_address
+    cdef bytes last_head
+
+    def __cinit__(self, tuple suffix):
+        self.suffix = suffix
+        self.heads = {}
+
+    cdef inline bytes get(self, str scope, Route route, object address):
+        if self.last_head is None or address is not self.last_address:
+            head = self.heads.get(address)
+            if head is None:
+                head = self.heads[address] = encode((scope, topic_of(route), None, address) + self.suffix)
+            self.last_address = address
+            self.last_head = <bytes>head
+        return self.last_head
+
+
+cdef inline bytes addressed_head(str scope, Route route, object address):
     if route.addressed_heads is None:
-        route.addressed_heads = {}
-    head = route.addressed_heads.get(address)
-    if head is None:
-        head = route.addressed_heads[address] = encode((scope, topic_of(route), None, address))
-    return <bytes>head
+        route.addressed_heads = HeadCache(())
+    return route.addressed_heads.get(scope, route, address)
 
 
-cdef bytes protected_head(str scope, Route route, object address):
+cdef inline bytes protected_head(str scope, Route route, object address):
     if route.protected_heads is None:
-        route.protected_heads = {}
-    head = route.protected_heads.get(address)
-    if head is None:
-        head = route.protected_heads[address] = encode((scope, topic_of(route), None, address, True))
-    return <bytes>head
+        route.protected_heads = HeadCache((True,))
+    return route.protected_heads.get(scope, route, address)
 
 
 cdef inline Content plain_content(const char* head, size_t head_bytes, LongPayload payload) noexcept:

@@ -22,8 +22,8 @@ cdef class Route:
     cdef readonly object key
     cdef bint is_cached                 # the cache of its scope has it, so whoever holds it need not look it up
     cdef bytes head                     # of its broadcasts that skip nobody; None until the first one
-    cdef dict addressed_heads           # by address, those of its addressed broadcasts; None until the first one
-    cdef dict protected_heads           # the same for protected messages, whose address may be None
+    cdef HeadCache addressed_heads      # those of its addressed broadcasts; None until the first one
+    cdef HeadCache protected_heads      # the same for protected messages, whose address may be None
     cdef tuple receivers                # None while they are stale
     cdef readonly tuple sinks           # stale with the receivers
     cdef readonly tuple latest_links    # stale with the links

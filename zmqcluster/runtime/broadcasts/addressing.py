@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
@@ -50,14 +50,25 @@ from zmqcluster.support.node_local import NodeKey
 if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries
 
-__all__ = ["ADDRESSING", "AddressedScope", "Addressing", "addressing_of"]
+__all__ = ["ADDRESSING", "STALLS", "AddressedScope", "Addressing", "Stall", "addressing_of"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
+STALLS: NodeKey[Callable[[], list[Stall]]] = NodeKey("runtime.stalls")  # of a node that has used ``wait=True``
 JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
 SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_reasons.HUNG)
+
+
+class Stall(NamedTuple):
+    """A topic for which ``publish(wait=True)`` has long been waiting. The tools show it."""
+
+    scope: str
+    topic: str
+    awaited: str
+    has_subscribers: bool  # so it waits only for room
+    waited_s: float
 
 
 class AddressedScope(Protocol):

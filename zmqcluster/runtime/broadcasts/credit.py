@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Protocol
 
-from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog, CreditAccount
+from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
     JOINING,
@@ -100,11 +100,7 @@ class Credits:
         for scope, creditors in self._creditors.items():
             publishers = self._publishers.get(scope, {})
             for creditor in creditors.values():
-                backlog = creditor.counted_backlog
-                with backlog.lock:
-                    for each, account in list(backlog.accounts.items()):
-                        if account.held_count == 0 and each not in publishers:
-                            del backlog.accounts[each]
+                creditor.counted_backlog.drop_empty_accounts(publishers)
 
     def _introduce(self, node: str, creditor: Creditor) -> None:
         """The publisher finds the topics of a queue group's member in its table of members."""
@@ -118,15 +114,14 @@ class Credits:
         self._send(node, _state_of(creditor, filters, state))
         backlog = creditor.counted_backlog
         with backlog.lock:
-            account = backlog.accounts.setdefault(node, CreditAccount())
-            account.set_sent(0, 0)
+            backlog.account_of(node).set_sent(0, 0)
         self._send_credit(node, creditor)
 
     def _answer(self, node: str, creditor: Creditor, wanted: CreditWanted) -> None:
         """All that the publisher has sent has arrived. Whatever the backlog does not hold of that is free."""
         backlog = creditor.counted_backlog
         with backlog.lock:
-            account = backlog.accounts.setdefault(node, CreditAccount())
+            account = backlog.account_of(node)
             is_exact = node not in creditor.holds  # otherwise some messages wait for a replay, outside the backlog
             if is_exact:
                 account.set_sent(wanted.sent_count, wanted.sent_bytes)
@@ -139,9 +134,7 @@ class Credits:
     def _send_credit(self, node: str, creditor: Creditor) -> None:
         backlog = creditor.counted_backlog
         with backlog.lock:
-            account = backlog.accounts.get(node)
-            if account is None:  # an earlier notice has found the connection broken
-                return
+            account = backlog.account_of(node)
             account.be_due_after(max(1, backlog.count_max // COUNT_SHARE), DUE_BYTES)
             credit = Credit(creditor.scope, creditor.number, account.freed_count, account.freed_bytes)
         if node in self._publishers.get(creditor.scope, ()):

@@ -37,7 +37,7 @@ from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.otp.gen_server import call, reply
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
-from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, STALLS
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import lost_broadcasts, overload_counts
@@ -48,7 +48,7 @@ from zmqcluster.tools.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.tools.monitoring.connection_diagnosis import Diagnosis, diagnose
 from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview, unreached_nodes
 from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
-from zmqcluster.tools.monitoring.server_faults import fault_fields
+from zmqcluster.tools.monitoring.server_faults import REPORTED_MAX, fault_fields
 from zmqcluster.tools.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
@@ -545,6 +545,8 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         fields["consumers"] = queue_readings.consumer_reports(own_node())
         fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())
         fields.update(fault_fields(current_scheduler()))
+        stalls = current_scheduler().node_local.get(STALLS, list)()
+        fields["stalls"] = [tuple(each) for each in stalls[:REPORTED_MAX]]
     reply(caller, fields)
 
 

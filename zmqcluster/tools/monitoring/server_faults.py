@@ -25,8 +25,8 @@ from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.user_line import line_among
 
 __all__ = [
-    "CRASHES_MIN", "CRASH_HISTORY", "WINDOW_S", "CrashHistory", "DownChild", "ServerCrashes", "down_children",
-    "fault_fields", "recent_crashes",
+    "CRASHES_MIN", "CRASH_HISTORY", "REPORTED_MAX", "WINDOW_S", "CrashHistory", "DownChild", "ServerCrashes",
+    "down_children", "fault_fields", "recent_crashes",
 ]  # fmt: skip
 
 # So many crashes of one class on one node within the window are a problem, as in the alert ZmqclusterServerCrashes.

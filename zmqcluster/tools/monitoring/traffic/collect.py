@@ -10,6 +10,7 @@ from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoCon
 from zmqcluster.ids import other_spelling
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.otp.gen_server import call
+from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to
@@ -66,11 +67,12 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
 
 
 def add_server_faults(snapshot: Snapshot, stores: dict[str, dict[str, Any]]) -> None:
-    """Take them from the answers to ``store_at``. Nodes of 0.8 report none."""
+    """Take them, and the publishers that wait, from the answers to ``store_at``. Nodes of 0.8 report none."""
     for name, store in stores.items():
         if name in snapshot.reports:
             snapshot.crashes[name] = [ServerCrashes(*each) for each in store.get("crashes", ())]
             snapshot.down_children[name] = [DownChild(*each) for each in store.get("down", ())]
+            snapshot.stalls[name] = [Stall(*each) for each in store.get("stalls", ())]
 
 
 async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapshot:

@@ -25,6 +25,7 @@ CHECKS = (
     queues.unmatched_messages,
     queues.bypassed_queues,
     functions.hung_functions,
+    publishers.waiting_publishers,
     links.full_links,
     subscribers.wrong_types,
     subscribers.unread_subscriptions,

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from math import inf
 
+from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.details import Gaps, Hang, Silence
 from zmqcluster.tools.monitoring.traffic.report import Subscribed
@@ -162,6 +163,7 @@ class Summary:
         silent: why each other node has not answered.
         unreached: the nodes that a topology lists and that nobody reaches, each with the reason.
         crashes: by node, for those at which a server has crashed.
+        stalls: by node, for those at which a publisher has long been waiting.
     """
 
     programs: dict[str, str]
@@ -178,3 +180,4 @@ class Summary:
     stored_queues: QueueOverview = field(default_factory=QueueOverview)
     crashes: dict[str, list[ServerCrashes]] = field(default_factory=dict)
     down_children: list[DownChild] = field(default_factory=list)
+    stalls: dict[str, list[Stall]] = field(default_factory=dict)

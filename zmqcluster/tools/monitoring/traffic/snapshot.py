@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
@@ -25,4 +26,5 @@ class Snapshot:
     consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)
     enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known
     crashes: dict[str, list[ServerCrashes]] = field(default_factory=dict)
+    stalls: dict[str, list[Stall]] = field(default_factory=dict)
     down_children: dict[str, list[DownChild]] = field(default_factory=dict)

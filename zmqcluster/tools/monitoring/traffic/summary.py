@@ -284,6 +284,7 @@ class Rows:
             stored_queues,
             {node: crashes for node, crashes in sorted(self._snapshot.crashes.items()) if crashes},
             _down_children(self._snapshot),
+            {node: stalls for node, stalls in sorted(self._snapshot.stalls.items()) if stalls},
         )
 
     def _programs(self) -> dict[str, str]:

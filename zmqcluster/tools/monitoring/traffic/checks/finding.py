@@ -28,6 +28,7 @@ Kind = Literal[
     "slow_subscriber",
     "gaps",
     "silent_publisher",
+    "waiting_publisher",
     "dead_publisher",
     "not_connected",
     "no_server",

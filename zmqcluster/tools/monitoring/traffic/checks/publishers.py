@@ -1,4 +1,4 @@
-"""Publishers that are gone, or have fallen silent."""
+"""Publishers that are gone, wait for their subscribers, or have fallen silent."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Findin
 from zmqcluster.tools.monitoring.traffic.program_names import label_of
 from zmqcluster.tools.monitoring.traffic.rows import Summary, TopicRow
 
-__all__ = ["dead_publishers", "silent_publishers"]
+__all__ = ["dead_publishers", "silent_publishers", "waiting_publishers"]
 
 REGULAR_COUNT = 3  # a publisher of fewer messages was probably meant to end
 REGULAR_S = 0.5  # and so was one of a single burst
@@ -37,12 +37,25 @@ def _is_missed(topic: TopicRow) -> bool:
     return topic.count >= REGULAR_COUNT and topic.gone_span_s >= REGULAR_S
 
 
+def waiting_publishers(summary: Summary) -> Iterator[Finding]:
+    """A wait for room is only a note, because a task may take long."""
+    for node, stalls in summary.stalls.items():
+        for scope, topic, awaited, has_subscribers, waited_s in stalls:
+            text = (
+                f"{summary.programs[node]} has waited {duration(waited_s)} to publish {topic!r} in {scope!r}: "
+                f"it needs {awaited}"
+            )
+            is_problem = not has_subscribers
+            yield Finding("waiting_publisher", text, is_problem=is_problem, scope=scope, name=topic, nodes=(node,))
+
+
 def silent_publishers(summary: Summary) -> Iterator[Finding]:
     """One for each program, because a loop that hangs silences all its topics. Its work may also be done."""
     groups: dict[tuple[str, str], list[TopicRow]] = {}
     for topic in summary.topics:
         for node in topic.silences if topic.subscribers else ():
-            groups.setdefault((topic.scope, node), []).append(topic)
+            if node not in summary.stalls:  # which says why
+                groups.setdefault((topic.scope, node), []).append(topic)
     for (scope, node), topics in groups.items():
         fastest = max((each.silences[node] for each in topics), key=lambda each: each.per_s)
         rate = f"{fastest.per_s:,.0f}" if fastest.per_s >= 10 else f"{fastest.per_s:.2g}"
