@@ -82,7 +82,8 @@ class StoredQueue(StoredQueueHandle):
         Example::
 
             ids = bus.enqueue_many("documents.new", ["a.pdf", "b.pdf"])
-            failed_count = bus.stored_queue("workers").join(ids=ids).failed
+            counts = bus.stored_queue("workers").join(ids=ids)
+            has_succeeded = not any(counts)  # nothing has failed, or is left in a stopped queue
 
         Args:
             timeout_s: Maximum time to wait, in seconds. Defaults to no limit. With 0, the queue is checked once.
@@ -217,7 +218,7 @@ class AsyncStoredQueue(StoredQueueHandle):
 
 
 def _join_arguments(timeout_s: object, ids: object) -> tuple[float, list[str] | None]:
-    if isinstance(timeout_s, list):
+    if isinstance(timeout_s, Iterable):
         raise ConfigError("the first argument of join is timeout_s. To wait for some messages, write join(ids=ids)")
     if ids is None:
         return checked_timeout(timeout_s), None

@@ -100,7 +100,8 @@ def test_bad_ids_are_refused(world, ids):
 
 
 def test_ids_in_place_of_the_timeout_and_a_missing_queue_are_named(world):
-    with pytest.raises(zc.ConfigError, match=r"join\(ids=ids\)"):
-        join(world, ["a"])
+    for ids in (["a"], ("a",), "a"):
+        with pytest.raises(zc.ConfigError, match=r"join\(ids=ids\)"):
+            join(world, ids)
     with pytest.raises(zc.ConfigError, match="has no stored queue"):
         join(world, ids=[])
