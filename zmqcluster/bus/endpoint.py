@@ -133,7 +133,7 @@ class Endpoint:
         if self._are_handlers_closed:
             raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot start a handler")
         if self.handlers is None:
-            self.handlers = Handlers(self.scope, flush_outbox)
+            self.handlers = Handlers(self.scope, flush_outbox, self.topics.published)
         self.has_state = True
         return self.handlers
 

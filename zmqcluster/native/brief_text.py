@@ -47,6 +47,7 @@ def brief_call(method: str | None, request: Any, keywords: Mapping[str, Any] | N
         if method is None:
             text = _brief.repr(request)
         else:
+            method = method.removeprefix("@handle directly ")  # a Bus has sent it: see otp/server/handler_calls.py
             named = [f"{name}={_brief.repr(value)}" for name, value in (keywords or {}).items()]
             text = f"{method}({', '.join([*map(_brief.repr, request), *named])})"
     except Exception:  # such as a number with too many digits

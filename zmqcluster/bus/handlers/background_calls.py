@@ -137,8 +137,12 @@ class BackgroundCalls(ABC):
     def call_when_stopped(self, callback: Callable[[Self], object]) -> None:
         self._on_stopped.append(callback)
 
-    async def stop(self, limit_s: float | None = None) -> None:
+    async def stop(self) -> None:
         """A cancellation ends only the wait for ``start_stopping``."""
+        await asyncio.shield(self.start_stopping())
+
+    async def drain_for_server(self, limit_s: float) -> None:
+        """In a shutdown, it is the turn of the server that has registered its own method."""
         await asyncio.shield(self.start_stopping(limit_s))
 
     def abandon(self) -> None:

@@ -19,7 +19,7 @@ from zmqcluster.bus.handlers.bad_messages import bad_messages
 from zmqcluster.bus.handlers.ownership import (
     InitRegistration,
     Registration,
-    drain_at_turn,
+    drain_at_shutdown,
     end_with_server,
     restart_identity,
     start_worker_again,
@@ -171,7 +171,7 @@ class HandlerBinding:
             if method.owner is not None:
                 end_with_server(method.dest, registration, attachment.portal)
         if self._server is not None:
-            drain_at_turn(self._server, registration, attachment.portal, attachment.endpoint.stop_s)
+            drain_at_shutdown(self._server, registration, attachment.portal, attachment.endpoint.stop_s)
             if self._starting is not None and self._server == self._pid:
                 start_worker_again(self._server, self._starting, after_crash=self.method is not None)
         if self._is_undecorated:

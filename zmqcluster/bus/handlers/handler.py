@@ -24,7 +24,7 @@ from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import Tallies, current_scheduler
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.workers_node import CALL_WATCHERS
 
@@ -33,6 +33,7 @@ __all__ = ["AsyncHandler", "Handler", "Handlers"]
 log = logging.getLogger("zmqcluster.bus")
 
 STAGES_MAX = 10  # of a chain of handlers that is finished at a close. A longer one is taken for a loop
+SPARED_STAGES_MAX = 4
 SERVERS_SHARE = 0.25  # of the time of a shutdown, for the consumers of servers if the functions take longer
 ENDLESS = "Bus(%r) closes while this program keeps publishing to %s, which gets no further messages"
 
@@ -42,11 +43,13 @@ class Handlers:
 
     Args:
         flush_outbox: routes what its Bus has published until now.
+        published: counts the publications of this node in the scope of its Bus.
     """
 
-    def __init__(self, scope: str, flush_outbox: Callable[[], object]) -> None:
+    def __init__(self, scope: str, flush_outbox: Callable[[], object], published: Tallies) -> None:
         self._scope = scope
         self._flush_outbox = flush_outbox
+        self._published = published
         self._running: dict[BackgroundCalls, None] = {}
         self._using_workers: WeakSet[BackgroundCalls] = WeakSet()
         current_scheduler().node_local.setdefault(CALL_WATCHERS, WeakSet()).add(self)
@@ -119,18 +122,19 @@ class Handlers:
         """Return the handlers that keep getting messages.
 
         Each round empties one stage of every chain. Work that keeps growing is no chain, but an overload. A spared
-        handler also gets the messages of other nodes, so it counts only for as many rounds as a chain can have stages.
+        handler also gets the messages of other nodes, so it counts only for a few rounds, while this node publishes.
         """
         loop = asyncio.get_running_loop()
         self._flush_outbox()
         last_count = inf
         arrived: dict[BackgroundCalls, int] = {}
         for stage in range(1, STAGES_MAX + 1):
+            published_before = self._published.totals()
             before = {each: each.arrived_count for each in self._running}
             await wait_until(partial(_all_hold, [each.backlog_check() for each in before]), until_s - loop.time())
             self._flush_outbox()
             arrived = {each: each.arrived_count - count for each, count in before.items() if each.arrived_count > count}
-            if stage >= len(before):
+            if stage >= min(len(before), SPARED_STAGES_MAX) or self._published.totals() == published_before:
                 arrived = {each: count for each, count in arrived.items() if not is_spared(each)}
             if not arrived:
                 break

@@ -6,7 +6,7 @@ anything else that was registered in init    keeps running, with a warning after
 
 A crash alone does not end an undecorated method: released programs may register it only in their first ``init``.
 
-A graceful shutdown drains the registration of a method of ``self`` when it is that server's turn to stop. A worker
+A graceful shutdown drains the registration of a method of ``self`` later than the other registrations. A worker
 whose registration from ``init`` has ended with a crash or a move is started again, because no call would come.
 """
 
@@ -34,7 +34,7 @@ from zmqcluster.support.node_local import NodeKey
 __all__ = [
     "InitRegistration",
     "Registration",
-    "drain_at_turn",
+    "drain_at_shutdown",
     "end_with_server",
     "log_unread",
     "restart_identity",
@@ -69,7 +69,7 @@ class Registration(Protocol):
 
     def abandon(self) -> None: ...
 
-    async def stop(self, limit_s: float | None = None) -> None: ...
+    async def drain_for_server(self, limit_s: float) -> None: ...
 
 
 Registrations = dict[Registration, Portal]
@@ -109,22 +109,27 @@ def restart_identity(pid: Pid) -> Hashable:
     return server_class, tuple(described.get("names", ())), child
 
 
-def drain_at_turn(pid: Pid, registration: Registration, portal: Portal, stop_s: float) -> None:
-    """On the node's loop: let a graceful shutdown drain ``registration`` just before it stops the server."""
-    stopping: list[asyncio.Task[None]] = []
+def drain_at_shutdown(pid: Pid, registration: Registration, portal: Portal, stop_s: float) -> None:
+    """On the node's loop: let a graceful shutdown drain the registration of a server's own method.
 
-    async def stop(limit_s: float) -> None:
-        if portal.error is None:
-            portal.outbox.flush()  # what an earlier server has published to this one
-            await registration.stop(min(limit_s, stop_s))
+    A handler stops just before its server. A service turns its remote callers away before ``main`` ends, because they
+    wait for the next instance, whereas this one may need what ``main`` is about to close.
+    """
+    draining: list[asyncio.Task[None]] = []
+
+    async def finish(limit_s: float) -> None:
+        if portal.error is not None:
+            return
+        portal.outbox.flush()  # what an earlier server has published to this one
+        await registration.drain_for_server(min(limit_s, stop_s))
 
     def drain(limit_s: float) -> asyncio.Task[None]:
-        if not stopping:
-            stopping.append(start_on_node(stop(limit_s)))
-            stopping[0].add_done_callback(lambda _: remove())
-        return stopping[0]
+        if not draining:
+            draining.append(start_on_node(finish(limit_s)))
+            draining[0].add_done_callback(lambda _: remove())
+        return draining[0]
 
-    remove = server_drains().add(pid, drain)
+    remove = server_drains().add(pid if isinstance(registration, BackgroundCalls) else None, drain)
     registration.call_when_stopped(lambda _: remove())
 
 

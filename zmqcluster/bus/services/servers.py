@@ -183,6 +183,11 @@ class Server:
         with self._ending_streams(limit_s):
             await asyncio.gather(drain_members(self._groups, limit_s), self._finish_abandoned(limit_s))
 
+    async def drain_for_server(self, limit_s: float) -> None:
+        """The other drains of a stopping node have ended, so other nodes must stop calling this server too."""
+        with self._ending_streams(limit_s):
+            await drain_member(self._groups, LAST_RESORTS, self._member, self._possible_callers(), limit_s)
+
     def _possible_callers(self) -> list[str]:
         """Return the peers that run this Bus's scope. Those of another scope must not delay the stop."""
         links = addressing_of(self._scheduler).links
@@ -234,7 +239,7 @@ class Services:
         if self._is_closing:
             await server.stop()
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
-        if method is not None and method.owner is not None:  # it is drained when its server stops, not before
+        if method is not None and method.owner is not None:  # see ``drain_for_server``
             self._groups.join(LAST_RESORTS, member)
         self._groups.join(name, member)
         return server

@@ -1,13 +1,15 @@
 """Drains that wait for the turn of their server in a graceful shutdown.
 
-A server's own subscriptions and services keep working after step 1 of phase.py, because nobody can take over a
-Singleton's before it has moved. They are drained just before their server gets its exit signal:
+A server's own subscriptions keep working after step 1 of phase.py, because their publications would be lost. They are
+drained just before their server gets its exit signal:
 
     a child of a supervisor, or a server that such a child has started    when that supervisor stops the child
     any other server                                                      at the end of step 1
     a server whose supervisor is not stopped gracefully                   at the end of step 3
 
-All of these drains share the deadline of step 1, so the processes keep their share of the time for the shutdown.
+All of these drains share the deadline of step 1, so the processes keep their share of the time for the shutdown. A
+supervisor stops one child at a time, so the drains of many busy children would add up. After ``IN_TURN_S_MAX``, the
+remaining ones therefore run together, except for those of servers that move to another node.
 """
 
 from __future__ import annotations
@@ -22,7 +24,8 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["ServerDrains", "drain_children", "needs_drain", "server_drains"]
 
-LATE_SHARE = 0.04  # of the time of step 1, for a drain that begins at the deadline
+LATE_SHARE = 0.04  # of the time of step 1. It is added to the deadline, in case that step takes all of its time
+IN_TURN_S_MAX = 2.0
 
 Drain = Callable[[float], asyncio.Future[None]]  # takes a time limit, and may be called several times
 
@@ -36,11 +39,14 @@ class ServerDrains:
         self._scheduler = scheduler
         self._by_child: dict[Pid | None, dict[Drain, None]] = {}
         self._deadline_s: float | None = None
-        self._late_s = 0.0
+        self._waited_s = 0.0
 
-    def add(self, server: Pid, drain: Drain) -> Callable[[], None]:
-        """Return a function that removes the drain, and is idempotent. Call it when the work has stopped."""
-        child = self._supervised_ancestor(server)
+    def add(self, server: Pid | None, drain: Drain) -> Callable[[], None]:
+        """Return a function that removes the drain, and is idempotent. Call it when the work has stopped.
+
+        Without a ``server``, the drain begins at the end of step 1.
+        """
+        child = None if server is None else self._supervised_ancestor(server)
         drains = self._by_child.setdefault(child, {})
         drains[drain] = None
 
@@ -54,7 +60,7 @@ class ServerDrains:
     def _supervised_ancestor(self, pid: Pid) -> Pid | None:
         while (parent := (self._scheduler.describe(pid) or {}).get("parent")) is not None:
             server = self._scheduler.server_of(parent)
-            if getattr(server, "is_supervisor", False) or hasattr(server, "child_id_of"):  # or a cluster supervisor
+            if getattr(server, "is_supervisor", False) or _is_cluster_supervisor(server):
                 return pid
             pid = parent
         return None
@@ -62,8 +68,7 @@ class ServerDrains:
     def on_shutdown(self, limit_s: float) -> None:
         """Step 1 begins, and has this time limit. Only the first call counts."""
         if self._deadline_s is None:
-            self._deadline_s = self._scheduler.loop.time() + limit_s
-            self._late_s = LATE_SHARE * limit_s
+            self._deadline_s = self._scheduler.loop.time() + (1 + LATE_SHARE) * limit_s
 
     def is_needed(self, child: Pid | None) -> bool:
         return self._deadline_s is not None and child in self._by_child
@@ -75,13 +80,32 @@ class ServerDrains:
         """Return a future of the end of these drains, or None if there are none, or the node is not shutting down."""
         if self._deadline_s is None:
             return None
-        limit_s = max(self._deadline_s - self._scheduler.loop.time(), self._late_s)
-        drains = [drain for child in children for drain in self._by_child.get(child, ())]
-        if not drains:
+        due = [child for child in children if child in self._by_child]
+        if not due:
             return None
-        # A supervisor that is killed cancels what it awaits. ``wait`` does not pass that on to the drains.
-        ends = [drain(limit_s) for drain in drains]
-        return self._scheduler.loop.create_task(asyncio.wait(ends), context=self._scheduler.context.copy())
+        if self._waited_s > IN_TURN_S_MAX:
+            self._start([child for child in self._by_child if not self._may_move(child)])
+        return self._scheduler.loop.create_task(self._wait(self._start(due)), context=self._scheduler.context.copy())
+
+    def _start(self, children: list[Pid | None]) -> list[asyncio.Future[None]]:
+        assert self._deadline_s is not None
+        limit_s = max(0.0, self._deadline_s - self._scheduler.loop.time())
+        return [drain(limit_s) for child in children for drain in self._by_child[child]]
+
+    async def _wait(self, ends: list[asyncio.Future[None]]) -> None:
+        """A supervisor that is killed cancels what it awaits. ``asyncio.wait`` does not pass that on to the drains."""
+        began_s = self._scheduler.loop.time()
+        await asyncio.wait(ends)
+        self._waited_s += self._scheduler.loop.time() - began_s
+
+    def _may_move(self, child: Pid | None) -> bool:
+        parent = None if child is None else (self._scheduler.describe(child) or {}).get("parent")
+        return parent is not None and _is_cluster_supervisor(self._scheduler.server_of(parent))
+
+
+def _is_cluster_supervisor(server: object) -> bool:
+    """A shard counts as one."""
+    return hasattr(server, "child_id_of")
 
 
 def server_drains(scheduler: Scheduler | None = None) -> ServerDrains:

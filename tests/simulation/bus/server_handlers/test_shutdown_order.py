@@ -218,6 +218,68 @@ def test_steady_publications_do_not_prolong_the_shutdown(shop, caplog):
     assert caplog.text == ""
 
 
+def test_drains_of_many_busy_servers_do_not_add_up(shop):
+    class Listener(Clerk):
+        async def init(self, number):
+            zc.trap_exits()
+            await bus.on(f"t.{number}", self.listen)
+
+        @zc.cast
+        async def listen(self, message):
+            await asyncio.sleep(1)
+
+        def terminate(self, reason):
+            events.append("terminated")
+
+    async def publish():
+        while True:
+            for number in range(30):
+                await bus.publish(f"t.{number * 7 % 30}", None)
+                await asyncio.sleep(0.04)
+
+    shop.start(*[zc.ChildSpec(str(number), Listener, (number,)) for number in range(30)])
+    shop.cluster.spawn("user", publish)
+    shop.cluster.run_ms(2_000)
+    assert shop.stop_s() < 6
+    assert events == ["terminated"] * 30
+
+
+def test_requests_wait_for_the_next_instance_once_main_is_ending(shop):
+    """Programs of 0.8 rely on that, if ``main`` closes what the method needs."""
+    pool = []
+
+    class Desk(zc.GenServer):
+        async def init(self):
+            await bus.serve("s", self.answer)
+
+        @zc.call
+        def answer(self):
+            return pool[0]
+
+    async def open_pool():
+        pool.append("answer")
+        try:
+            await zc.forever()
+        finally:
+            pool.clear()
+            await asyncio.sleep(2)
+
+    async def ask():
+        while True:
+            events.append(await bus.request("s", timeout_s=30))
+            await asyncio.sleep(0.1)
+
+    shop.start(Desk, also=open_pool)
+    asker = shop.cluster.spawn("user", ask)
+    shop.cluster.run_ms(1_000)
+    shop.stop_s()
+    events.clear()
+    shop.cluster.restart("a")
+    shop.cluster.run_ms(5_000)
+    assert set(events) == {"answer"}
+    assert shop.cluster.node("user").scheduler.is_alive(asker)
+
+
 class Meter(zc.GenServer, durable="shutdown_order.meters"):
     total: int = 0
 

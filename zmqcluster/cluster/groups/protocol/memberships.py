@@ -229,6 +229,8 @@ class Memberships(ReplicatedMap):
             del self.view[name]
         if self._on_group_changed is not None:
             self._on_group_changed(name)
+        if name == LAST_RESORTS and self.picker.profile_of(pid.node).is_stopping:
+            self.picker.candidates.clear()
         if name in self.picker.groups:
             self.picker.on_group_changed(name, is_empty=not nodes)
         return difference

@@ -22,8 +22,8 @@ from zmqcluster.support.frozen import frozen
 __all__ = ["DEFAULT_PROFILE", "LAST_RESORTS", "Candidates", "NodeProfile", "Picker"]
 
 POINTS_PER_JOIN = 128  # shares differ by about 9 %. The same in all releases, or their nodes would disagree about keys
-# The members of this group leave their other groups by themselves, and are drained then. Until then they are picked
-# even while their node stops, if a group has no other member. Release 0.8 never picks them on such a node.
+# The members of this group are picked even while their node stops, if a group has no other member. Each is drained when
+# it leaves this group. Release 0.8 never picks them on such a node.
 LAST_RESORTS = "\0last resorts"
 
 
