@@ -100,3 +100,42 @@ def test_host_without_a_listing_warns_only_if_the_arguments_are_outdated(cluster
     deploy(cluster, zc.Singleton(caller, "rates", Rates, key), names="b", supervisor=caller)
     assert settings(cluster) == "old-key"
     assert len(warnings(caplog)) == warnings_count
+
+
+def rotate_key(cluster, node):
+    cluster.run_on(node, partial(servers.terminate, "rates"))
+    cluster.run_on(node, partial(servers.ensure, "rates", Rates, "rotated-key"))
+
+
+def settings_after_failover(cluster):
+    host = cluster.run_on("a", partial(servers.where, "rates")).node.partition("@")[0]
+    other = "b" if host == "a" else "a"
+    cluster.crash(host)
+    cluster.run_ms(35_000)
+    return other, cluster.run_on(other, lambda: Rates.at(servers.where("rates")).describe())
+
+
+@pytest.mark.parametrize("node", "ab")
+def test_ensure_after_terminate_changes_the_arguments(cluster, caplog, node):
+    rotate_key(cluster, node)
+    assert settings(cluster) == "rotated-key"
+    assert settings_after_failover(cluster)[1] == "rotated-key"
+    assert warnings(caplog) == []
+
+
+def test_deploy_replaces_the_arguments_of_such_an_ensure(cluster):
+    rotate_key(cluster, "a")
+    deploy(cluster, zc.Singleton(servers, "rates", Rates, "new-key"))
+    assert settings(cluster) == "new-key"
+
+
+@pytest.mark.parametrize("caller", "ab")
+def test_nodes_that_list_different_arguments_each_use_their_own(cluster, caller):
+    singletons = {name: zc.Singleton(servers, "rates", Rates, name) for name in "ab"}
+    for name, singleton in singletons.items():
+        deploy(cluster, singleton, names=name)
+    cluster.run_on(caller, partial(servers.terminate, "rates"))
+    cluster.run_on(caller, singletons[caller].ensure)
+    cluster.run_ms(35_000)
+    host, key = settings_after_failover(cluster)
+    assert key == host

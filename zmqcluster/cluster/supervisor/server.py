@@ -56,7 +56,6 @@ from zmqcluster.cluster.supervisor.singleton_listings import (
     CheckListings,
     ListingChanged,
     SingletonListings,
-    own_listings,
 )
 from zmqcluster.cluster.supervisor.waiting_starts import WaitingStarts
 from zmqcluster.core import (
@@ -191,7 +190,7 @@ class SupervisorServer(Replica):
             revives=host.revives,
             may_spread=host.max_children is None,  # only a first start tells its caller that all nodes are full
             is_busy=lambda number: self._processes.is_busy(number),  # ``_processes`` is made below
-            listings=own_listings(scope),
+            listed_spec=lambda record: self._singletons.spec_for(record),
         )
         self._singletons = SingletonListings(scope, self._supervisor)
         self._max_children = host.max_children

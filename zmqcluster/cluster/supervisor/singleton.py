@@ -22,7 +22,7 @@ from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, EnsureOption
 from zmqcluster.cluster.supervisor.make_spec import checked_id, make_spec
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.server import RetryFailed
-from zmqcluster.cluster.supervisor.singleton_listings import ListingChanged, own_listings
+from zmqcluster.cluster.supervisor.singleton_listings import ListingChanged, OwnListing, own_listings
 from zmqcluster.core import Continue, LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ClusterError, ConfigError, EncodeError, RestartsExceeded
@@ -71,7 +71,7 @@ class SingletonStarter(GenServer):
             listings.pop(self._child_id, None)
             tell_replica()
 
-        listings[self._child_id] = spec
+        listings[self._child_id] = OwnListing(spec)
         at_end(current_pid(), "singleton", unlist)
         tell_replica()
 

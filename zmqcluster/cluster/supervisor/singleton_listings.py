@@ -4,6 +4,9 @@ A node starts a singleton from its own listing, so a rolling deploy updates the 
 does not list the singleton starts it from the child's record instead. If no node lists the spec in that record, a
 deploy has removed or changed the entry. The child keeps running, and its node logs one warning.
 
+There is one exception. After ``terminate``, a program may ensure the child with a spec that no node lists. The nodes
+that had listed the singleton by then keep that spec. A node that lists it later is a deploy, and uses its own listing.
+
 A child's record does not say that the child is a singleton, so the replicas tell each other in an *announcement*:
 
     ("singletons", the sender's replica, {child id: checksum of the sender's listing, or None})
@@ -14,9 +17,10 @@ None marks a singleton that the sender has only heard of.
 from __future__ import annotations
 
 import logging
+import time
 import zlib
 
-from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
+from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord, ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.protocol.child_runs import spec_of
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 from zmqcluster.core import LocalMessage, current_scheduler, encode
@@ -24,12 +28,21 @@ from zmqcluster.ids import Pid
 from zmqcluster.runtime.process import send_after
 from zmqcluster.support.node_local import ScopedKeys
 
-__all__ = ["CheckListings", "ListingChanged", "SingletonListings", "own_listings"]
+__all__ = ["CheckListings", "ListingChanged", "OwnListing", "SingletonListings", "own_listings"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
-LISTINGS: ScopedKeys[dict[str, ReplicatedChildSpec]] = ScopedKeys("zmqcluster.singletons:")
+LISTINGS: ScopedKeys[dict[str, OwnListing]] = ScopedKeys("zmqcluster.singletons:")
 CHECK_S = 10.0
+
+
+class OwnListing:
+    """One entry of this node. ``since_ms`` is by the clock of ``ChildRecord.created_ms``."""
+
+    def __init__(self, spec: ReplicatedChildSpec) -> None:
+        scheduler = current_scheduler()
+        self.spec = spec
+        self.since_ms = int(1000 * (scheduler.loop.time() if scheduler.virtual else time.time()))
 
 
 class ListingChanged(LocalMessage):
@@ -43,7 +56,7 @@ class CheckListings(LocalMessage):
     """Tells the replica that the next periodic check is due."""
 
 
-def own_listings(scope: str) -> dict[str, ReplicatedChildSpec]:
+def own_listings(scope: str) -> dict[str, OwnListing]:
     """Return this node's listings by child id. They belong to the node, so they outlast a crash of the replica."""
     return current_scheduler().node_local.setdefault(LISTINGS[scope], {})
 
@@ -57,8 +70,17 @@ class SingletonListings:
         self._own = own_listings(scope)
         self._singleton_ids: set[str] = set()
         self._announced: dict[Pid, dict[str, int | None]] = {}
+        self._ever_listed: set[tuple[str, int | None]] = set()  # child ids with checksums, also of nodes that are gone
         self._unlisted_checks: dict[str, int] = {}  # by child, the consecutive checks that have found no listing
         self._is_check_due = False
+
+    def spec_for(self, record: ChildRecord) -> ReplicatedChildSpec | None:
+        """Return this node's listing of a child, unless the child is to start from its record."""
+        listing = self._own.get(record.id)
+        if listing is None:
+            return None
+        is_listed_spec = (record.id, _checksum(spec_of(record))) in self._ever_listed
+        return listing.spec if is_listed_spec or record.created_ms <= listing.since_ms else None
 
     def announce(self) -> None:
         """Tell all peers what this node lists, and which other singletons it has heard of."""
@@ -71,7 +93,7 @@ class SingletonListings:
         if not self._singleton_ids:
             return
         checksums: dict[str, int | None] = dict.fromkeys(sorted(self._singleton_ids))
-        checksums.update({child_id: _checksum(spec) for child_id, spec in self._own.items()})
+        checksums.update({child_id: _checksum(listing.spec) for child_id, listing in self._own.items()})
         scheduler = current_scheduler()
         connection = scheduler.connection_to(replica.node)
         if connection is not None and connection.state == "up":  # the next session begins with an announcement
@@ -80,6 +102,7 @@ class SingletonListings:
 
     def on_announcement(self, replica: Pid, checksums: dict[str, int | None]) -> None:
         self._announced[replica] = checksums
+        self._ever_listed.update(checksums.items())
         if not self._singleton_ids.issuperset(checksums):
             self._singleton_ids.update(checksums)
             self.announce()
@@ -91,6 +114,7 @@ class SingletonListings:
         peers = self._peers()
         self._announced = {replica: self._announced[replica] for replica in peers if replica in self._announced}
         self._singleton_ids = {each for each in self._singleton_ids if not self._supervisor.requests.has_ended(each)}
+        self._ever_listed = set(filter(self._is_in_use, self._ever_listed))
         if len(self._announced) == len(peers):
             unlisted = filter(self._runs_here_unlisted, sorted(self._singleton_ids))
             self._unlisted_checks = {each: self._unlisted_checks.get(each, 0) + 1 for each in unlisted}
@@ -98,6 +122,13 @@ class SingletonListings:
                 if count == 2:
                     self._warn_of(child_id)
         self._check_later()
+
+    def _is_in_use(self, listed: tuple[str, int | None]) -> bool:
+        child_id, checksum = listed
+        if any(checksums.get(child_id) == checksum for checksums in self._announced.values()):
+            return True
+        record = self._supervisor.table.children.get(child_id)
+        return record is not None and record.spec is not None and _checksum(record.spec) == checksum
 
     def _check_later(self) -> None:
         if self._singleton_ids and not self._is_check_due:

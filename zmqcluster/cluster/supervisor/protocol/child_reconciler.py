@@ -363,7 +363,7 @@ class ChildReconciler:
     def apply_listing(self, child_id: str, now_ms: int) -> list[Effect]:
         """Restart a singleton that came to this node with another spec, before this node had listed it."""
         run = self.runs.by_id.get(child_id)
-        listed = self._hosted.listings.get(child_id)
+        listed = None if run is None else self._hosted.listed_spec(run.record)
         if run is None or listed is None or encode(listed) == encode(spec_of(run.record)):
             return []
         effects = self._hosted.stop(run, REPLACED)

@@ -14,7 +14,7 @@ ChildRestarts, ChildMoves and ChildReconciler decide what else happens to a run.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRecord, ReplicatedChildSpec, revokes
@@ -34,7 +34,7 @@ class HostedChildren:
     """The runs on the node of ``members.me``.
 
     Attributes:
-        listings: the specs of the singletons that this node lists, by child id. They replace the specs in the records.
+        listed_spec: returns the spec that replaces the one in a record, if this node lists that child as a singleton.
     """
 
     def __init__(
@@ -42,9 +42,9 @@ class HostedChildren:
         table: ReplicatedTable,
         members: SupervisorMembers,
         updates: UpdateSender,
-        listings: Mapping[str, ReplicatedChildSpec],
+        listed_spec: Callable[[ChildRecord], ReplicatedChildSpec | None],
     ) -> None:
-        self.listings = listings
+        self.listed_spec = listed_spec
         self.runs = ChildRuns()
         self.me = members.me
         self._table = table
@@ -97,8 +97,8 @@ class HostedChildren:
     def start(self, run: ChildRun) -> Emit:
         """Start the next process of this run."""
         record = run.record
-        if record.id in self.listings:  # the other replicas get this spec with the next version of the record
-            record = run.record = record.__replace__(spec=self.listings[record.id])
+        if (listed := self.listed_spec(record)) is not None:  # the other replicas get it with the record's next version
+            record = run.record = record.__replace__(spec=listed)
         return Emit(StartProcess(self.runs.start(run), record.id, spec_of(record), record.rank))
 
     def on_started(self, number: int, pid: Pid, now_ms: int) -> list[Effect]:

@@ -21,7 +21,7 @@ Source: Horde.DynamicSupervisor, whose children have random ids, so that both si
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
@@ -84,7 +84,7 @@ class ReplicatedSupervisor:
         revives: whether ``ensure`` starts a child again that exceeded its restart limit.
         may_spread: whether shards may be spread evenly, if the strategy is the hash ring.
         is_busy: whether an exit signal would interrupt the process of a run, given its number.
-        listings: the specs of the singletons that this node lists, by child id. The driver may change them.
+        listed_spec: see ``HostedChildren``.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class ReplicatedSupervisor:
         revives: bool = False,
         may_spread: bool = True,
         is_busy: Callable[[int], bool] = lambda _: False,
-        listings: Mapping[str, ReplicatedChildSpec] | None = None,
+        listed_spec: Callable[[ChildRecord], ReplicatedChildSpec | None] = lambda _: None,
     ) -> None:
         self.me = me
         self.table = ReplicatedTable()
@@ -116,7 +116,7 @@ class ReplicatedSupervisor:
         self._recent_ends = RecentUpdates(recent_ms)  # relayed if their senders are gone soon
         self.selection = HostSelection(placement, self.members, self.table, may_spread=may_spread)
         self.selection.profiles[me.node] = profile
-        self._hosted = HostedChildren(self.table, self.members, self._updates, {} if listings is None else listings)
+        self._hosted = HostedChildren(self.table, self.members, self._updates, listed_spec)
         self.restarts = ChildRestarts(self._hosted, self.selection, backoff, revives)
         self.moves = ChildMoves(self._hosted, self.table, self.selection, is_busy)
         majority = quorum_of(placement)
