@@ -65,7 +65,6 @@ __all__ = [
     "timer_in",
     "variable_in",
     "variables_of",
-    "wait_for_other_task",
     "woken_by",
 ]
 
@@ -168,17 +167,6 @@ def frames_of(awaited: Any) -> Iterator[FrameType]:
             awaited = getattr(awaited, "cr_await", None)
         if frame is not None:
             yield frame
-
-
-def wait_for_other_task(task: asyncio.Task[Any]) -> FrameType | None:
-    """Return the frame in which a task waits for a queue, an event or a condition of asyncio, if it does."""
-    waits = (asyncio.Queue.put, asyncio.Queue.get, asyncio.Queue.join, asyncio.Event.wait, asyncio.Condition.wait)
-    for frame in frames_of(task.get_coro()):
-        if str(frame.f_globals.get("__name__")).startswith("anyio._backends"):  # its sockets wait for such events
-            return None
-        if any(frame.f_code is each.__code__ for each in waits):
-            return frame
-    return None
 
 
 def running_frame(coroutine: Any) -> FrameType | None:

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 import threading
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
+from zmqcluster import errors
 from zmqcluster.runtime.introspection import frames_of, running_frame
 from zmqcluster.support.forks import ForkStage, guard_forks
 
-__all__ = ["calls_in", "calls_of"]
+__all__ = ["calls_in", "calls_of", "line_among", "user_line"]
+
+PACKAGE = os.path.dirname(errors.__file__) + os.sep
+STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
+INSTALLED = {"site-packages", "dist-packages"}
 
 _reading = threading.RLock()  # or the first of two readers would end the pause of the second
 guard_forks(ForkStage.STACKS, lambda: _reading)
@@ -45,6 +51,29 @@ def calls_in(coroutine: Any) -> list[tuple[FrameType, int]]:
             stacks = map(calls_of, sys._current_frames())
             return next((calls for calls in stacks if running in dict(calls)), [])
         return [(frame, frame.f_lineno) for frame in frames_of(coroutine)][::-1]
+
+
+def user_line(runner: object) -> str | None:
+    """Return ``driver.py:12 in move`` for a coroutine or the ident of a thread, or None."""
+    calls = calls_of(runner) if isinstance(runner, int) else calls_in(runner)
+    return line_among((frame.f_code.co_filename, number, frame.f_code.co_name) for frame, number in calls)
+
+
+def line_among(calls: Iterable[tuple[str, int, str]]) -> str | None:
+    """The same for calls, the innermost first, each a file, a line and a function.
+
+    A library's line stands in only if there is no other, because the program itself may be installed as a package.
+    """
+    of_library = None
+    for file, number, function in calls:
+        if file.startswith(PACKAGE):
+            continue
+        line = f"{file}:{number} in {function}"
+        if not INSTALLED.isdisjoint(file.split(os.sep)):
+            of_library = of_library or line
+        elif not file.startswith(STANDARD_LIBRARY):
+            return line
+    return of_library
 
 
 def _has_gil() -> bool:

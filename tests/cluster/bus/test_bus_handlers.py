@@ -1,5 +1,6 @@
 """``bus.on`` in real programs: in a thread and on either loop, at SIGTERM, and at the program's exit."""
 
+import re
 import signal
 
 import pytest
@@ -130,7 +131,7 @@ def test_ctrl_c_during_the_close_cuts_a_hung_handler_off(start, queue):
             bus.publish("t", 2)
     """
     program = start(source)
-    assert "waiting for the handler of 't'" in program.stderr.readline()
+    assert re.search(r"waiting for the handler of 't' \(at \S+:\d+ in <lambda>\)", program.stderr.readline())
     program.send_signal(signal.SIGINT)
     assert "is cut off during a message" in program.stderr.read()
     assert program.wait() != -signal.SIGALRM
@@ -140,8 +141,6 @@ def test_ctrl_c_during_the_close_cuts_a_hung_handler_off(start, queue):
 def test_end_of_the_loop_waits_for_an_event_that_a_thread_sets(start, functions):
     source = f"""
         import queue, time
-        from zmqcluster.bus.handlers import message_handler
-        message_handler.STRANDED_S = 0.05
         bus = zc.AsyncBus("f")
         events = queue.SimpleQueue()
         async def handle(message):
@@ -167,11 +166,9 @@ def test_end_of_the_loop_waits_for_an_event_that_a_thread_sets(start, functions)
     assert start(source).communicate()[0] == "handled\n"
 
 
-def test_end_of_the_loop_gives_up_only_on_a_handler_that_waits_for_a_cancelled_task(start):
+def test_end_of_the_loop_gives_up_on_a_handler_only_at_the_deadline(start):
     source = """
-        from zmqcluster.bus.handlers import message_handler
-        message_handler.STRANDED_S = 0.05
-        bus = zc.AsyncBus("f")
+        bus = zc.AsyncBus("f", shutdown_s=4)
         async def slow(message):
             await asyncio.sleep(0.3)
             print(message.value)
@@ -185,5 +182,30 @@ def test_end_of_the_loop_gives_up_only_on_a_handler_that_waits_for_a_cancelled_t
     """
     printed, logged = start(source).communicate()
     assert printed.split() == ["0", "1", "2"]
-    assert logged.count("waits for an asyncio queue or event") == 1
-    assert "1 more messages were not handled" in logged
+    assert logged.count("is cut off during a message") == 1
+    assert "1 more were not handled" in logged
+
+
+def test_end_of_the_loop_waits_for_an_answer_that_needs_no_task(start):
+    """The answer comes from a callback of the loop, as that of an asyncio.Protocol does, and only after the warning."""
+    source = """
+        import logging
+        bus = zc.AsyncBus("f")
+        answers = asyncio.Queue()
+        def answer_after_warning(record):
+            if "has cancelled all other tasks" in record.getMessage():
+                for answer in "ab":
+                    asyncio.get_running_loop().call_soon(answers.put_nowait, answer)
+            return True
+        logging.getLogger("zmqcluster.bus").addFilter(answer_after_warning)
+        async def move(message):
+            print(await answers.get())
+        async def main():
+            await bus.on("t", move)
+            await bus.publish("t", 1)
+            await bus.publish("t", 2)
+        asyncio.run(main())
+    """
+    printed, logged = start(source).communicate()
+    assert printed.split() == ["a", "b"]
+    assert re.search(r"waits for the handler of 't' \(at \S+:\d+ in move\)", logged)

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Self
 from zmqcluster.bus.handlers.callbacks import BusCallback, Running
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
+from zmqcluster.runtime.thread_stack import user_line
 
 __all__ = ["BackgroundCalls", "WaitingWork"]
 
@@ -89,6 +90,13 @@ class BackgroundCalls(ABC):
     def oldest_call(self) -> Running | None:
         """In any thread, for tools/monitoring/traffic."""
         return self._callback.running
+
+    def name_with_line(self) -> str:
+        """In any thread, for the log: add the line of the user's code at which its oldest call is."""
+        call = self.oldest_call()
+        runner = None if call is None else call.runner
+        line = user_line(runner.get_coro() if isinstance(runner, asyncio.Task) else runner)
+        return self.name if line is None else f"{self.name} (at {line})"
 
     @property
     def callback(self) -> BusCallback:

@@ -71,7 +71,7 @@ class Handlers:
             raise
 
     def busy_names(self) -> list[str]:
-        return [each.name for each in self._running if not each.backlog_check()()]
+        return [each.name_with_line() for each in self._running if not each.backlog_check()()]
 
     def running(self) -> list[BackgroundCalls]:
         """In any thread: return all that have not stopped yet."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
@@ -29,23 +28,19 @@ from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionP
 from zmqcluster.core import Gap, Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
-from zmqcluster.runtime.introspection import is_idle_pool_thread, wait_for_other_task
+from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
 from zmqcluster.runtime.subscribers import lagged_of
-from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
-from zmqcluster.support.system.threads import Thread
 
 __all__ = ["prepare_handler"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-STRANDED_S = 2.0  # for so long, another handler or a thread may still end the wait: see ``_wait_unless_stranded``
-
 CUT_OFF = "%s is cut off during a message, because the time for its stop is over. %d more were not handled"
-STRANDED = (
-    "%s is cancelled, because it waits for an asyncio queue or event after asyncio.run has cancelled all other tasks. "
-    "%d more messages were not handled. Close the Bus before those tasks end, as with `async with bus:`"
+STILL_WAITING = (
+    "asyncio.run has cancelled all other tasks, and waits for %s. If the handler needs one of those tasks, close the "
+    "Bus before they end, as with `async with bus:`"
 )
 SKIPPED = f"%s skips a message to %r from %s, because that message has crashed its server {CRASHES_MAX} times"
 NO_READER = "%s has ended, because its event loop has: it gets no further messages"
@@ -69,26 +64,6 @@ def prepare_handler(
         return handler
 
     return binding.starting(start)
-
-
-async def _wait_unless_stranded(task: asyncio.Task[bool]) -> bool:
-    """At the end of ``asyncio.run``: wait for a task. Return False if it is waiting for the cancelled tasks."""
-    while not task.done():
-        wait = wait_for_other_task(task)
-        await asyncio.wait([task], timeout=STRANDED_S)
-        if wait is not None and wait is wait_for_other_task(task) and not _has_busy_user_thread():
-            return False
-    return True
-
-
-def _has_busy_user_thread() -> bool:
-    """``asyncio.run`` cancels no threads, so such a thread may still set an event or fill a queue."""
-    for thread in threading.enumerate():
-        if isinstance(thread, Thread) or thread is threading.current_thread():
-            continue
-        if (calls := calls_of(thread.ident or 0)) and not is_idle_pool_thread(calls[0][0]):
-            return True
-    return False
 
 
 class MessageHandler(BackgroundCalls):
@@ -195,13 +170,18 @@ class MessageHandler(BackgroundCalls):
             outlast_end_of_loop(reading)
             try:
                 is_loop_ending = is_loop_ending or await self._is_loop_ending_during(reading)
-                if is_loop_ending and not await _wait_unless_stranded(reading):
-                    log.warning(STRANDED, self._callback.name, len(self._backlog))
-                    self.stop_calling()
-                    return
+                if is_loop_ending:
+                    await self._wait_at_end_of_loop(reading)
             finally:
                 reading.cancel()
             has_more = reading.cancelled() or reading.result()
+
+    async def _wait_at_end_of_loop(self, reading: asyncio.Task[bool]) -> None:
+        """Nothing tells whether its wait can still end, so only ``cut_off`` gives up on it."""
+        await asyncio.wait([reading], timeout=REPORT_S)
+        if not reading.done():
+            log.warning(STILL_WAITING, self.name_with_line())
+            await asyncio.wait([reading])
 
     async def _is_loop_ending_during(self, reading: asyncio.Task[bool]) -> bool:
         """Wait until ``reading`` is done, or until the end of ``asyncio.run`` begins."""

@@ -20,9 +20,9 @@ from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import Call, Scheduler
 from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.otp.server.handler_calls import handled_message
+from zmqcluster.runtime.thread_stack import line_among
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
-from zmqcluster.tools.monitoring.traffic.user_line import line_among
 
 __all__ = [
     "CRASHES_MIN", "CRASH_HISTORY", "REPORTED_MAX", "WINDOW_S", "CrashHistory", "DownChild", "ServerCrashes",

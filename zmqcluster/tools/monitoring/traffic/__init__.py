@@ -5,7 +5,6 @@ details.py        and beside them: durations, timeouts, gaps, hangs and silences
 node_counts.py    reads the report from the node's counters, which are in native/scheduler/tallies.pxi
 node_details.py   reads the details
 hangs.py          tells a call that hangs from a slow one, and a silence from a pause
-user_line.py      finds the line at which a call hangs
 series.py         the same counts, for Prometheus
 loop_reads.py     hands its reads to the node's loop on a free-threaded Python
 

@@ -8,9 +8,9 @@ from contextlib import suppress
 
 from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.transport.run_directory import BLOCKED_SUFFIX, RunDirectories, socket_path
+from zmqcluster.runtime.thread_stack import line_among
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.text_table import duration
-from zmqcluster.tools.monitoring.traffic.user_line import line_among
 
 __all__ = ["explain_silence"]
 

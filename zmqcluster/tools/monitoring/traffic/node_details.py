@@ -25,6 +25,7 @@ from typing import NamedTuple, Protocol
 
 from zmqcluster.core import QueuedRequest, ServiceQueue
 from zmqcluster.runtime.node import Node
+from zmqcluster.runtime.thread_stack import user_line
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.details import (
     NO_SUBSCRIPTION,
@@ -44,7 +45,6 @@ from zmqcluster.tools.monitoring.traffic.hangs import (
 )
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, ScopeCounts, brief, node_traffic, scopes_of
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
-from zmqcluster.tools.monitoring.traffic.user_line import user_line
 
 __all__ = ["DetailCounts", "detailed_traffic"]
 
