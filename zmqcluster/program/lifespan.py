@@ -3,18 +3,21 @@
     startup:   enter the block ──> the application's own startup, if it has a lifespan
     shutdown:  the application's own shutdown ──> leave the block
 
-An application without a lifespan says so by raising an exception before it reads the startup event. A later exception
-fails the server's startup, unless the application has taken the event for a request.
+An application without a lifespan says so by raising an exception before it reads the startup event, or by taking that
+event for a request. Any other exception before its first reply may also be a failed startup. The server gets that
+exception and decides, as it would without ``wrap``. If the server continues, it sends no shutdown event, so the block
+then lasts until the end of the event loop.
 
 A client skips the application's own lifespan, as it has in each release, unless that is the lifespan of a Bus.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any
 from weakref import WeakSet
 
@@ -29,8 +32,14 @@ Block = Callable[[], AbstractAsyncContextManager[object]]
 
 STARTED = "lifespan.startup.complete"
 REQUEST_KEYS = ("body", "more_body")
+NO_SHUTDOWN_EVENT = (
+    "the wrapped application has raised an exception at lifespan.startup. If the web server continues, it will not "
+    "announce its shutdown, and unsent messages can then be lost. If the application has no lifespan, begin it with: "
+    'if scope["type"] == "lifespan": return'
+)
 
 _wrapped_by_bus: WeakSet[AsgiApplication] = WeakSet()
+_open_blocks: set[asyncio.Task[None]] = set()
 
 
 class NoLifespan(UsageError):
@@ -71,6 +80,17 @@ async def _no_lifespan(scope: Any, receive: Any, send: Any) -> None:
     pass
 
 
+async def _leave_at_end_of_loop(blocks: AsyncExitStack[Any]) -> None:
+    async def stay_until_cancelled() -> None:
+        async with blocks:
+            await asyncio.Event().wait()
+
+    task = asyncio.create_task(stay_until_cancelled())
+    _open_blocks.add(task)
+    task.add_done_callback(_open_blocks.discard)
+    await asyncio.sleep(0)  # a task that is cancelled before its first step runs no cleanup
+
+
 class Lifespan:
     """Passes events between server and application, but holds back the last reply, at which the server may exit."""
 
@@ -84,15 +104,24 @@ class Lifespan:
         self._last_reply: Any = None
 
     async def run(self, application: AsgiApplication, scope: Any, block: Block) -> None:
+        is_left_to_server = False
         try:
-            async with block():
-                await self._call(application, scope)
+            async with AsyncExitStack() as blocks:
+                await blocks.enter_async_context(block())
+                try:
+                    await self._call(application, scope)
+                except Exception:
+                    if is_left_to_server := not self._has_replied:
+                        log.warning(NO_SHUTDOWN_EVENT, exc_info=True)
+                        await _leave_at_end_of_loop(blocks.pop_all())
+                    raise
                 if not self._has_replied:
                     await self._send_to_server({"type": STARTED})
                 if self._last_reply is None and self._event["type"] == "lifespan.startup":
                     self._event = await self._receive_from_server()
         except Exception:
-            await self._send_to_server({"type": f"{self._event['type']}.failed", "message": traceback.format_exc()})
+            if not is_left_to_server:
+                await self._send_to_server({"type": f"{self._event['type']}.failed", "message": traceback.format_exc()})
             raise
         await self._send_to_server(self._last_reply or {"type": "lifespan.shutdown.complete"})
 

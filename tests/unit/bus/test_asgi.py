@@ -120,18 +120,3 @@ async def test_client_may_be_the_lifespan_of_the_application_that_it_wraps(node)
 
     await run_lifespan(client.wrap(client.wrap(raises)), on_reply)
     assert replies == COMPLETE
-
-
-async def test_exception_during_the_startup_of_a_plain_application_fails_the_server(node) -> None:
-    replies = []
-
-    async def application(scope, receive, send):
-        await receive()
-        raise ConnectionRefusedError("the database is down")
-
-    async def on_reply(reply):
-        replies.append(reply)
-
-    with pytest.raises(ConnectionRefusedError):
-        await run_lifespan(zc.AsyncBus("f").wrap(application), on_reply)
-    assert replies == ["lifespan.startup.failed"]

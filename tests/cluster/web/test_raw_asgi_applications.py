@@ -1,0 +1,36 @@
+"""``bus.wrap`` around a raw ASGI application that raises at ``lifespan.startup``: uvicorn's setting decides."""
+
+import pytest
+
+from tests.support.bus.scripts import scripts
+
+pytestmark = pytest.mark.cluster
+
+SERVER = """
+    import http.client, socket, uvicorn
+    bus = zc.AsyncBus("f")
+    async def application(scope, receive, send):
+        await receive()
+        await bus.publish("visits", scope["path"])  # a lifespan has no path
+        await send({{"type": "http.response.start", "status": 200}})
+        await send({{"type": "http.response.body", "body": b"hello"}})
+    def visit():
+        connection = http.client.HTTPConnection(*listener.getsockname())
+        connection.request("GET", "/")
+        print(connection.getresponse().read().decode())
+        server.should_exit = True
+    listener = socket.create_server(("127.0.0.1", 0))
+    server = uvicorn.Server(uvicorn.Config(bus.wrap(application), lifespan="{}", access_log=False))
+    threading.Thread(target=visit, daemon=True).start()
+    server.run([listener])
+"""
+
+
+@pytest.mark.parametrize(("lifespan", "answer"), [("auto", "hello\n"), ("on", "")])
+def test_server_decides_about_an_exception_at_its_startup(tmp_path, lifespan, answer):
+    pytest.importorskip("uvicorn")
+    with scripts(tmp_path) as start:
+        printed, logged = start(SERVER.format(lifespan)).communicate()
+    assert printed == answer, logged
+    assert ("Application startup failed" in logged) == (lifespan == "on")
+    assert "it will not announce its shutdown" in logged and "KeyError: 'path'" in logged
