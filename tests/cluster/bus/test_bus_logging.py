@@ -315,3 +315,48 @@ def test_records_that_still_wait_for_a_handler_at_the_exit_go_to_stderr(start):
         bus.request("work", timeout_s=30)
     """
     assert "record 1\nrecord 2\n" in start(source).communicate()[1]
+
+
+def test_handler_casts_and_broadcasts_a_crash_report(start):
+    """One of its sends fails, which costs neither the later sends nor another record."""
+    source = """
+        import contextlib, logging, queue
+        received = queue.SimpleQueue()
+        news, groups = zc.PubSub("news"), zc.Groups("teams")
+        class Alerts(zc.GenServer):
+            def init(self):
+                news.subscribe("alerts")
+                groups.join("on call")
+            @zc.cast
+            def report(self, text):
+                received.put(text)
+            def handle_cast(self, request):
+                received.put(request)
+            def handle_info(self, message):
+                received.put(message)
+        class Oven(zc.GenServer):
+            @zc.call
+            def heat(self):
+                raise ZeroDivisionError
+        class AlertHandler(logging.Handler):
+            def emit(self, record):
+                if record.name == "zmqcluster.gen_server":
+                    zc.send("nobody", "lost")
+                    Alerts.at("alerts").report("method")
+                    Alerts.at("alerts").report(text="keyword")
+                    zc.cast("alerts", "cast")
+                    zc.send("alerts", "send")
+                    news.broadcast("alerts", "topic")
+                    news.local_broadcast("alerts", "local-topic")
+                    groups.broadcast("on call", "group")
+                    groups.local_broadcast("on call", "local-group")
+        logging.getLogger("zmqcluster").addHandler(AlertHandler(logging.ERROR))
+        servers = [zc.ChildSpec("alerts", Alerts, name="alerts"), zc.ChildSpec("oven", Oven, name="oven")]
+        with zc.Background([news, groups, *servers]) as node:
+            with contextlib.suppress(zc.ServerExited):
+                node.run(Oven.at("oven").heat)
+            print(*[received.get() for _ in range(8)])
+    """
+    printed, logged = start(source).communicate()
+    assert printed == "method keyword cast send topic local-topic group local-group\n", logged
+    assert logged.count("Traceback") == 1 and "NotRegistered" in logged

@@ -32,7 +32,7 @@ from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.map_replica import CatchUp, MapReplica, pause_writer
 from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, replica_name
-from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local
+from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local, relay_send
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember
 from zmqcluster.ids import Pid, Ref
@@ -322,6 +322,8 @@ class Groups:
             LinkBusy: All receivers are too far behind, and the caller cannot be paused. No process receives the
                 message.
         """
+        if relay_send(self.broadcast, group, message):
+            return 0
         core, name = self._core(), group if type(group) is str else encode_key(group)
         nodes = core.view.get(name, {})
         count = sum([members.total for members in nodes.values()])
@@ -339,6 +341,8 @@ class Groups:
             group: The group.
             message: The message.
         """
+        if relay_send(self.local_broadcast, group, message):
+            return 0
         members = self.get_local_members(group)
         current_scheduler().routes[self._name].deliver(encode_key(group), message)
         return len(members)

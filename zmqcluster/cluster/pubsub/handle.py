@@ -28,7 +28,7 @@ from zmqcluster.cluster.pubsub.server import PubSubTree
 from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, check_topic
 from zmqcluster.cluster.pubsub.topics import KIND, Topics, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import current_scheduler, relay_send
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, LinkBusy, NotInProcess, UsageError
 from zmqcluster.ids import NodeName, Pid
@@ -192,7 +192,12 @@ class PubSub:
             LinkBusy: All receivers are too far behind, and the caller cannot be paused. No process receives the
                 message.
         """
-        topics = current_scheduler().routes.get(self._name) or self._topics()  # saves a call for each message
+        try:
+            topics = current_scheduler().routes.get(self._name) or self._topics()  # saves a call for each message
+        except UsageError:
+            if relay_send(self.broadcast, topic, message):
+                return
+            raise
         try:
             topics.broadcast(topic, message)
         except LinkBusy as busy:
@@ -225,7 +230,8 @@ class PubSub:
             topic: The topic.
             message: The message.
         """
-        self._topics().deliver(topic, message)
+        if not relay_send(self.local_broadcast, topic, message):
+            self._topics().deliver(topic, message)
 
     def local_broadcast_from(self, topic: str, message: Any, sender: Pid | None = None) -> None:
         """Send a message to the subscribers of a topic on this node only, except its sender.
@@ -247,6 +253,8 @@ class PubSub:
         Raises:
             ConfigError: The node's name is malformed.
         """
+        if relay_send(self.direct_broadcast, node, topic, message):
+            return
         scheduler = current_scheduler()
         driver = scheduler.node_local.get(BROADCAST_DRIVER)
         if NodeName.parse(node) == scheduler.node:

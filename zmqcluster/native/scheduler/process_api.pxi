@@ -27,6 +27,20 @@ cdef inline Scheduler require_scheduler(str what):
     return scheduler_of_context(what)
 
 
+# Set for a logging handler that runs outside the node's thread: see program/host/log_relay.py.
+SEND_RELAY = contextvars.ContextVar("zmqcluster.send_relay")
+cdef object send_relay = SEND_RELAY
+
+
+cdef inline bint has_send_relay() except -1:
+    return not is_in_process() and get_value(send_relay) is not None
+
+
+def relay_send(function, /, *arguments, **keywords):
+    """Let the node's loop make a one-way send for a logging handler. Return False for any other caller."""
+    return has_send_relay() and get_value(send_relay)(function, arguments, keywords)
+
+
 cdef Scheduler scheduler_of_context(str what):
     scheduler = get_value(SCHEDULER)
     if scheduler is None or ((<Scheduler>scheduler).closed and not scheduler.process_count):
@@ -161,6 +175,8 @@ def send(dest, message):
         LinkBusy: Too many bytes are waiting to be sent to the receiver's node.
         MailboxFull: The receiver's mailbox is full, and its policy is ``"refuse"``.
     """
+    if has_send_relay() and relay_send(send, dest, message):
+        return
     send_to(require_scheduler("send()"), dest, message)
 
 

@@ -99,6 +99,8 @@ cdef class BoundCast:
         self.send(arguments, keywords if keywords else None)
 
     cdef inline int send(self, tuple arguments, dict keywords) except -1:
+        if has_send_relay() and relay_send(self, *arguments, **(keywords or {})):
+            return 0
         return cast_to(require_scheduler("a cast"), self.dest, arguments, self.name, keywords)
 
     @property
@@ -323,6 +325,8 @@ def cast(dest=..., request=..., *, raises=...):
         raise TypeError("write @cast without parentheses, or cast(dest, request)")
     if request is ...:
         return CastMethod(decorated("cast", dest))
+    if has_send_relay() and relay_send(cast, dest, request):
+        return
     cast_to(require_scheduler("cast()"), dest, request, None, None)
 
 

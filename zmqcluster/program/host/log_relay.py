@@ -7,19 +7,26 @@ in the node's thread. So for zmqcluster's records, the host's thread runs only t
 If there is any other handler, the host's thread starts a *relay* thread, and waits briefly for that thread to finish. A
 quick handler has therefore seen a record when the logging call returns. While a handler takes longer, further records
 queue up in order.
+
+A handler may cast, send or broadcast, which only the node's thread can do. These calls are passed to the node's loop,
+and the handler does not wait for them: the node may itself be waiting for that handler's lock.
 """
 
 from __future__ import annotations
 
+import asyncio
 import io
 import logging
 import threading
 import traceback
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context, copy_context
+from functools import partial
+from typing import Any
 
+from zmqcluster.core import SEND_RELAY
 from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.log_escaping import LOGGERS
 from zmqcluster.support.forks import reset_in_child
@@ -83,8 +90,11 @@ class LogRelay:
         if len(self._records) >= RECORDS_MAX:
             _write_to_stderr(record)
             return False
+        context = copy_context()
+        if (loop := asyncio._get_running_loop()) is not None:
+            context.run(SEND_RELAY.set, partial(self._pass_send, loop, context.copy()))
         with self._lock:
-            self._records.append((record, copy_context()))
+            self._records.append((record, context))
             if self._thread is not None:
                 return False
             try:
@@ -101,6 +111,20 @@ class LogRelay:
                 call_before_pools_close(self.flush)  # ``async_to_sync`` in a handler needs a pool
         return False
 
+    def _pass_send(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        context: Context,
+        send: Callable[..., object],
+        arguments: tuple[Any, ...],
+        keywords: dict[str, Any],
+    ) -> bool:
+        """Return False for a task or a thread that has only inherited the handler's context."""
+        if threading.current_thread() is not self._thread:
+            return False
+        loop.call_soon_threadsafe(_send_for_handler, partial(send, *arguments, **keywords), context=context)
+        return True
+
     def _run(self) -> None:
         while True:
             with self._lock:
@@ -115,6 +139,14 @@ class LogRelay:
                     with suppress(OSError, ValueError):  # stderr is closed
                         traceback.print_exc()
                 _write_to_stderr(record)
+
+
+def _send_for_handler(send: Callable[[], object]) -> None:
+    try:
+        send()
+    except Exception:  # as logging reports a handler's error: a record would call the handler again
+        with suppress(OSError, ValueError):  # stderr is closed
+            traceback.print_exc()
 
 
 def _only_writes_files(logger: logging.Logger) -> bool:
