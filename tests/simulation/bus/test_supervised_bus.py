@@ -283,6 +283,44 @@ async def test_fixture_cluster_survives_a_killed_node_that_has_used_the_bus(clus
             cluster.crash(name)
 
 
+class Robot(zc.GenServer):
+    @zc.call(raises=zc.UsageError)
+    async def ask(self, seconds, timeout_s):
+        return await bus.request("wait", seconds, timeout_s=timeout_s)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "timeout_s", "closing_s", "is_answered"), [(600, None, 2, False), (1, None, 1, True), (9, 30, 9, True)]
+)
+def test_close_waits_only_briefly_for_a_servers_request_without_a_timeout(seconds, timeout_s, closing_s, is_answered):
+    async def wait(seconds):
+        await asyncio.sleep(seconds)
+
+    async def dispatch():
+        await bus.serve("wait", wait, cancellable=True)
+        await zc.forever()
+
+    async def close_during_request():
+        loop = asyncio.get_running_loop()
+        async with bus:
+            await bus.request("wait", 0)
+            asked = (await Robot.start()).ask.within(None)(seconds, timeout_s)
+            await asyncio.sleep(0.1)
+            began_s = loop.time()
+        took_s = loop.time() - began_s
+        try:
+            await asked
+        except zc.UsageError:
+            return took_s, False
+        return took_s, True
+
+    with Simulation(1, 2) as cluster:
+        cluster.start("a")
+        cluster.start("b", dispatch)
+        cluster.run_ms(2_000)
+        assert cluster.run_on("a", close_during_request, 90_000) == (pytest.approx(closing_s, abs=0.5), is_answered)
+
+
 # --- check_faults
 
 

@@ -6,7 +6,8 @@ Each of the first two steps gets ``DRAIN_SHARE`` of the time that is left, as at
 replies can still be sent.
 
 Servers may use a Bus until they have stopped. Their new calls go to another attachment (see lifetime.py), and the first
-step also waits for the requests that they have already made.
+step also waits for the requests that they have already made. A request without a timeout may be a long poll, which
+would never end, so it gets only ``UNTIMED_REQUEST_S``.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -22,7 +24,7 @@ from zmqcluster.bus.lifecycle.callers import is_program_stopping, is_server
 from zmqcluster.bus.outbox import Outbox
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import PendingRequest, current_scheduler
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
@@ -30,6 +32,8 @@ from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, Shutdow
 __all__ = ["finish_work", "send_outbox"]
 
 log = logging.getLogger("zmqcluster.bus")
+
+UNTIMED_REQUEST_S = 2.0
 
 
 async def finish_work(
@@ -51,14 +55,17 @@ async def finish_work(
 
 def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, None]]:
     """Return a wait for each kind of open request that may come from a server: see ``is_server_calling``."""
-    requests = portal.requests.copy()
-    of_servers = {request for request, caller in requests.items() if is_server(caller)}
-    waits = []
-    if of_servers:
-        waits.append(wait_until(lambda: of_servers.isdisjoint(portal.requests.copy()), limit_s))
-    if requests and is_program_stopping(current_scheduler()):  # these may be of tasks that nobody needs any more
-        waits.append(wait_until(lambda: requests.keys().isdisjoint(portal.requests.copy()), min(limit_s, FINISH_S_MAX)))
-    return waits
+    by_limit: dict[float, set[PendingRequest]] = {}
+    for request, caller in portal.requests.copy().items():
+        if is_server(caller):
+            by_limit.setdefault(UNTIMED_REQUEST_S if request.timeout_s is None else inf, set()).add(request)
+        elif is_program_stopping(current_scheduler()):  # it may be of a task that nobody needs any more
+            by_limit.setdefault(FINISH_S_MAX, set()).add(request)
+
+    def have_ended(awaited: set[PendingRequest]) -> bool:
+        return awaited.isdisjoint(portal.requests.copy())
+
+    return [wait_until(partial(have_ended, each), min(limit_s, each_s)) for each_s, each in by_limit.items()]
 
 
 async def _wait_for(finished: asyncio.Future[Any], endpoint: Endpoint, limit_s: float) -> None:
