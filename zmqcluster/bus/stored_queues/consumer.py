@@ -63,7 +63,8 @@ SERVER_STUCK = (
 NO_ROOM = "%s: the message %r waits for room, and runs again in %.3g s. No attempt is counted: %s"
 FAILING = (
     f"%s has failed {FAILURES_MIN} different messages in a row. Until one succeeds, it takes at most one retry a "
-    "second. If the cause is in this program, such as a broken process pool, restart it"
+    "second if the queue has other consumers. If the cause is in this program, such as a broken process pool, "
+    "restart it"
 )
 NOT_STARTED = "%s cannot start its handler, and keeps trying. No attempt is counted: %s"
 NO_LOOP = "%s stops, because its event loop has ended"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Hashable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.own_node import has_addresses
@@ -81,7 +82,8 @@ class NodeQueues:
 
     def record_for(self, queue: int, server_identity: Hashable | None, consumer_name: str) -> FailureRecord:
         """Return the record for a new consumer. A server that registers its own method keeps it across restarts."""
-        throttle = FetchThrottle(self._pauses.setdefault(queue, QueuePause()))
+        pause = self._pauses.setdefault(queue, QueuePause())
+        throttle = FetchThrottle(pause, partial(self.wakeups.has_other_consumer, queue))
         new = FailureRecord(throttle, FailureLimit(consumer_name, REPEATS_MAX, asyncio.get_running_loop()))
         if server_identity is None:
             return new

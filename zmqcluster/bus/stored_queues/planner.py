@@ -192,7 +192,7 @@ class ExchangePlanner:
             return None
         if source is None:
             return schedule.fetch("new", count_max) if fetches_anyway else None
-        if is_suspect or (source == "retry" and throttle.is_failing):
+        if is_suspect or (source == "retry" and throttle.limits_retries):
             count_max = 1
         return schedule.fetch(source, count_max, allows_suspect=is_suspect)
 
@@ -228,6 +228,7 @@ class ExchangePlanner:
         if self._overdue and any(outcome.lease in self._overdue for outcome in exchange.outcomes):
             self._has_returned_overdue = True
         if result.heartbeat is not None:
+            self._throttle.on_heartbeat(bool(result.heartbeat.heartbeats), now_s)
             self._heartbeat_s = min(self._heartbeat_s, now_s + HEARTBEAT_S)
             if result.heartbeat.is_ordered not in (None, self._schedule.is_ordered):  # an operator has changed it
                 self._schedule = FetchSchedule(not self._schedule.is_ordered)

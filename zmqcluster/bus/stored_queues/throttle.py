@@ -9,10 +9,12 @@ The consumer of a restarted server continues with the throttle of the instance b
 
 A consumer that fails at once is always free, as with a broken process pool. Without the first rule it would use up the
 attempts of the whole backlog. It still takes first attempts, because the fault may lie in the messages.
+That rule holds only while the queue has another consumer, since nobody else could take the retries.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 
 from zmqcluster.runtime.backoff import backoff_ms, retry_pause_s
@@ -22,6 +24,7 @@ __all__ = ["FAILURES_MIN", "FREE_STOPS_MAX", "FetchThrottle", "QueuePause"]
 
 FAILURES_MIN = 20  # of different messages, without a success between them
 RETRY_INTERVAL_S = 1.0
+OTHER_HOLDER_S = 60.0  # for so long after its last lease, another consumer is taken to exist
 ROOM_WAIT_S_MAX = 30.0
 FREE_STOPS_MAX = 10  # of its server during one message, before each further stop costs that message an attempt
 STOPPED_MESSAGES_MAX = 1_000
@@ -44,8 +47,11 @@ class FetchThrottle:
         not_started_count: How many backoffs have passed since the handler last started.
     """
 
-    def __init__(self, pause: QueuePause) -> None:
+    def __init__(self, pause: QueuePause, has_connected_consumer: Callable[[], bool]) -> None:
         self.not_started_count = 0
+        self._has_connected_consumer = has_connected_consumer
+        self._other_holder_until_s = -inf
+        self._has_other_holder = False
         self._pause = pause
         self._backoff_until_s = -inf
         self._stops: dict[tuple[str, str], int] = {}  # by message, the least recent first
@@ -59,12 +65,22 @@ class FetchThrottle:
         return len(self._failed_messages) >= FAILURES_MIN
 
     @property
+    def limits_retries(self) -> bool:
+        return self.is_failing and (self._has_other_holder or self._has_connected_consumer())
+
+    @property
     def fetches_from_s(self) -> float:
         return max(self._pause.until_s, self._backoff_until_s)
 
     @property
     def retries_from_s(self) -> float:
-        return self._last_retry_s + RETRY_INTERVAL_S if self.is_failing else -inf
+        return self._last_retry_s + RETRY_INTERVAL_S if self.limits_retries else -inf
+
+    def on_heartbeat(self, has_other_holder: bool, now_s: float) -> None:
+        """A consumer that shares only the store shows itself by its leases, and has none while it is idle."""
+        if has_other_holder:
+            self._other_holder_until_s = now_s + OTHER_HOLDER_S
+        self._has_other_holder = now_s < self._other_holder_until_s
 
     def on_retry_fetched(self, now_s: float) -> None:
         self._last_retry_s = now_s

@@ -116,6 +116,10 @@ class Wakeups:
             del self._consumers[consumer.definition.id]
             self._announce(list(self._peers), is_first=False)
 
+    def has_other_consumer(self, queue: int) -> bool:
+        """In any thread: return whether a consumer of this node shares its queue, here or with a peer."""
+        return len(self._consumers.get(queue, ())) > 1 or any(queue in each for each in self._peers.copy().values())
+
     # --- waking
 
     def wake(self, queues: Collection[int], first_number: int = 0) -> None:

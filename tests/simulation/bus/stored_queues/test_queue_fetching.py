@@ -95,6 +95,17 @@ def test_failing_consumer_leaves_the_retries_to_a_healthy_one(world):
     assert len(world.handled()) >= 195
 
 
+def test_only_consumer_retries_at_once_behind_bad_messages(world):
+    async def work(message):
+        if message.id != "good" or message.tries == 1:
+            raise ValueError
+
+    world.enqueue(*map(str, range(60)), "good")
+    world.consume("b", work)
+    world.pass_s(2)
+    assert world.handled() == ["good"]
+
+
 def test_one_success_ends_the_limit_on_retries(world):
     async def work(_):
         if is_down:
@@ -103,9 +114,10 @@ def test_one_success_ends_the_limit_on_retries(world):
     is_down = True
     world.enqueue(*map(str, range(100)))
     world.consume("b", work)
+    world.consume("b", work)
     world.pass_s(10)
     assert len([tries for _, _, tries in world.begun() if tries == 1]) == 100
-    assert len(world.tries) <= 100 + 20 + 10
+    assert len(world.tries) <= 100 + 2 * (20 + 10)
     is_down = False
     world.pass_s(5)
     assert len(world.handled()) == 100

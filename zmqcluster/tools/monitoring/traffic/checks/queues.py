@@ -40,7 +40,8 @@ def failing_consumers(summary: Summary) -> Iterator[Finding]:
         for scope, queue in sorted({(each.scope, each.queue) for each in consumers if each.is_failing}):
             text = (
                 f"{summary.programs.get(node, node)} fails every message of the stored queue {queue!r} in {scope!r}, "
-                "so it takes at most one retry a second. See its log, and restart it if the cause is in that program"
+                "so it leaves most retries to any other consumers. See its log, and restart it if the cause is in that "
+                "program"
             )
             yield Finding("failing_consumer", text, is_problem=True, scope=scope, name=queue, nodes=(node,))
 
