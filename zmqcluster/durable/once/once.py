@@ -77,6 +77,10 @@ FROM_STORE = (
     "%s %r: the retry of a step has called %s() again. It did not run, and got the stored answer, because a step's "
     "calls count once. To ask anew, make the method read_only=True, or call it in a new step"
 )
+ALREADY_HANDLED = (
+    "%s %r: %s() skips the stored message %r, and any others that it has already handled from this queue. To handle "
+    "them again, as after `queues --delete`, consume them under a new queue name"
+)
 DEFERRED = (
     "{0}() of {1} {2!r} has run for a job's step, and has deferred its reply, which is therefore not stored. If the "
     "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
@@ -103,18 +107,22 @@ class OnceCall(NamedTuple):
     key: str
     arguments: int
     stamp: int
+    new_message_id: str | None = None  # of a stored message that its queue passes on for the first time
 
 
 def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:
     """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
     state: SavedState = server._saved
     stamp, is_retry = keywords.pop(TRY, (0, False))
+    new_message_id = None
     if name.startswith(HANDLER_PREFIX):
         name, arguments = name.removeprefix(HANDLER_PREFIX), unpacked_arguments(arguments)
         hashed = 0  # the arguments are not compared, because a redelivered message has another ``tries``
+        if key.startswith(STORED_KEY) and arguments[0].tries == 1 and not is_retry:
+            new_message_id = arguments[0].id
     else:
         hashed = hash_of_arguments(arguments, keywords) or -full_hash_of_arguments(arguments, keywords)
-    call = OnceCall(name, key, hashed, stamp)
+    call = OnceCall(name, key, hashed, stamp, new_message_id)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)
     if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
@@ -132,6 +140,8 @@ def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, 
     if refusal is not None:
         raise refusal
     if has_reply:
+        if call.new_message_id is not None and _may_log(state, call, ALREADY_HANDLED):
+            log.warning(ALREADY_HANDLED, *state.store_key, call.method, call.new_message_id)
         return _repeat_reply(state, call, found, run, rows)
     if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
         raise Refusal(CallTimeout(TOO_LATE, None))
@@ -343,11 +353,11 @@ def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
     in_state = KeptReplies(state.extra_fields)
     stage = state.writer.stage
     if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
-        in_state.record_dropped(in_state.keep(*call, reply))
+        in_state.record_dropped(in_state.keep(call.method, call.key, call.arguments, call.stamp, reply))
         return
     record = ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp)
     state.feature(ReplyRows).keep(call.key, record, reply)
     if stage is Stage.UPGRADED:
         in_state.clear()
     else:
-        in_state.keep(*call, reply)
+        in_state.keep(call.method, call.key, call.arguments, call.stamp, reply)

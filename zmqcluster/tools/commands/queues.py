@@ -383,6 +383,10 @@ async def _delete(database: QueueDatabase, options: Options) -> None:
         "including those that were already handled, unless it has past_s=0. To empty a queue for good, use --purge "
         "instead of --delete"
     )
+    print_remark(
+        "a method of a worker or another durable server skips the messages that it has handled from a queue of this "
+        "name. To rebuild its state from the messages, give the queue a new name"
+    )
     print_remark("this frees no space yet: a running consumer of any queue deletes messages after their keep_s")
 
 

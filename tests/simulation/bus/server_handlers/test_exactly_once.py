@@ -7,7 +7,11 @@ from contextlib import closing
 import pytest
 
 import zmqcluster as zc
+from tests.support.bus.bus_world import SCOPE
 from zmqcluster.bus.handlers.server_method import _idempotency_key
+from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.repairs import delete_queue
+from zmqcluster.stores.queues.store import QueueStore
 
 
 class Ledger(zc.GenServer, durable="exactly_once.ledgers"):
@@ -60,7 +64,24 @@ def test_redelivery_after_a_lost_acknowledgement_changes_nothing(world, caplog):
     consume(world, ledger.book, "a")
     world.pass_s(40)
     assert (world.store.tasks(), world.run("c", ledger.read)) == ({}, 1)
-    assert "other arguments" not in caplog.text
+    assert "other arguments" not in caplog.text and "skips the stored message" not in caplog.text
+
+
+def test_messages_that_a_deleted_queue_replays_are_skipped_with_a_warning(world, caplog):
+    world.supervise("b", ledgers)
+    consumer = consume(world, ledgers["main"].book)
+    world.enqueue("x", "y")
+    world.pass_s(5)
+    world.run("b", consumer.stop)
+    world.run("c", delete_queue, QueueStore(world.store).synced, QueueDefinition(SCOPE, "q", ("t",), False))
+    consume(world, ledgers["main"].book)
+    world.pass_s(5)
+    assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({}, 2)
+    (warning,) = [each for each in caplog.messages if "skips the stored message" in each]
+    assert "book() skips the stored message 'x'" in warning and "new queue name" in warning
+    consume(world, ledgers["main"].book, queue="rebuild")
+    world.pass_s(5)
+    assert world.run("b", ledgers["main"].read) == 4
 
 
 @pytest.mark.parametrize("shards", [None, 4])
