@@ -7,6 +7,7 @@ import os
 import traceback
 import warnings
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import replace
 from string import ascii_lowercase
 from textwrap import indent
 from typing import Any, NoReturn, TypeVar, cast
@@ -107,6 +108,7 @@ def check_faults(
     if not plain.commits_count and has_workers(children):
         raise AssertionError(NO_COMMIT)
     kills = kill_seeds(plain.commits_count) if kill_at_commits else []
+    test = replace(test, has_endless_handler=plain.has_endless_handler)
     _search(test, replayed or kills + chosen, plain)
     return cast("T", plain.result)
 

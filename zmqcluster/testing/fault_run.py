@@ -58,6 +58,7 @@ class FaultTest:
     ignore_alarms: Collection[str]
     retry_calls: bool
     within_s: float
+    has_endless_handler: bool = False  # whether a handler of a stored message has outlasted the run without faults
 
 
 class FaultRun(ScenarioRun):
@@ -86,6 +87,7 @@ class FaultRun(ScenarioRun):
         self.interruption: BaseException | None = None
         self.culprit = "the run"
         self.commits_count = 0  # before the invariant
+        self.has_endless_handler = test.has_endless_handler
         self._queues_busy_s = 0.0
         self.scenario_s = 0.0  # the virtual time that the scenario has taken
         self.awaited_alarms: list[str] = []
@@ -166,15 +168,29 @@ class FaultRun(ScenarioRun):
     def _wait_for_pending(self) -> None:
         self.awaited_alarms += self._work.alarms(self._test.ignore_alarms).values()
         awaited = self._pending()
-        self._wait(lambda: [text for each, text in self._pending().items() if each in awaited])
+
+        def unfinished() -> list[str]:
+            self._give_up_on_handlers_at_deadline()
+            return [text for each, text in self._pending().items() if each in awaited]
+
+        self._wait(unfinished)
         quiet_s = self._busy_s + QUIET_S
         self._wait(lambda: ["messages on their way"] if self._loop.time() < quiet_s else [])
+
+    def _give_up_on_handlers_at_deadline(self) -> None:
+        """A handler may take any time, so it fails no run. The time that was spent on it is given back."""
+        if self._loop.time() < self._deadline_s or self.has_endless_handler:
+            return
+        if any(each.is_running for each in self.store._unfinished_messages()):
+            self.has_endless_handler = True
+            self._deadline_s += self._loop.time() - self._queues_busy_s
 
     def _pending(self) -> dict[object, str]:
         ignored = self._test.ignore_alarms
         pending = self._unfinished_jobs(ignored) | self._work.letters() | self._work.alarms(ignored)
         for each in self.store._unfinished_messages():
-            if each.is_running or self._loop.time() < max(each.due_ms / 1000, self._queues_busy_s) + UNCONSUMED_S:
+            is_awaited = each.is_running and not self.has_endless_handler
+            if is_awaited or self._loop.time() < max(each.due_ms / 1000, self._queues_busy_s) + UNCONSUMED_S:
                 pending[each.queue, each.id] = f"a message in the stored queue {each.queue!r}"
         for name in self.simulation.responsive:
             if any(self.simulation.at(name, current_send_queue).casts_counts.values()):

@@ -354,6 +354,20 @@ def test_check_faults_does_not_wait_for_a_queue_without_a_consumer():
     check_faults(order_after_closing_time, bus, invariant=lambda: heard == [], seeds=1, nodes=2, kill_at_commits=False)
 
 
+@pytest.mark.parametrize(("sleep_s", "expected"), [(40, {"vase"}), (900, set())])
+def test_check_faults_waits_for_a_slow_handler_only_within_its_time(sleep_s, expected):
+    async def pack_slowly(message):
+        await asyncio.sleep(sleep_s)
+        heard.append(message.value)
+
+    async def scenario():
+        await bus.consume("orders", pack_slowly, queue="packers")
+        await order()
+
+    options = {"seeds": 1, "nodes": 2, "kill_at_commits": False, "within_s": 60 if sleep_s > 60 else 600}
+    check_faults(scenario, bus, invariant=lambda: set(heard) == expected, **options)
+
+
 def test_check_faults_kills_a_consumer_before_its_acknowledgement():
     with pytest.raises(AssertionError, match="killed before its commit of a stored queue"):
         check_faults(order, bus, Packer, invariant=lambda: heard == ["vase"], seeds=1, nodes=2)
