@@ -57,7 +57,7 @@ def postgres_conninfo(text: str) -> str | None:
     if found is None:
         return text if KEYWORDS.fullmatch(text) and looks_like_address(text) and ";" not in text.split()[0] else None
     user, password, place = _parts(found[1])
-    if PASSWORD_IN_PATH.search(place.partition("?")[0]):
+    if PASSWORD_IN_PATH.search(place.partition("?")[0]) and not _has_odd_database_name(found[1]):
         raise ConfigError(
             "store=: the name of the database in this URL seems to contain a password, so the URL is not shown. Write "
             "postgresql://user:password@host:port/database?parameter=value, and in a name write @ as %40"
@@ -90,6 +90,14 @@ def without_password(text: str) -> str:
         pairs = KEYWORD.findall(text)
         return " ".join(f"{name}={value}" for name, value in pairs if name in PLAIN_KEYWORDS) or HIDDEN
     return re.sub(r"(?s)(=|:(?=.*@)).*", rf"\1{HIDDEN}", text, count=1)
+
+
+def _has_odd_database_name(rest: str) -> bool:
+    """Return whether what follows ``://`` names its server, so that a path such as ``a:b@c`` is no misplaced login."""
+    before_query, _, query = rest.partition("?")
+    authority, _, name = before_query.partition("/")
+    names_server = bool(authority) or re.search(r"(?:^|&)(?:host|hostaddr|service)=", query) is not None
+    return names_server and re.search(r"[/=]", name) is None
 
 
 def _parts(rest: str) -> tuple[str | None, str | None, str]:

@@ -46,6 +46,7 @@ REFUSED = [
     "postgresql/app:hunter2@db/shop",
     "//app:hunter2@db/shop",
     "postgresql:///app:hunter2@db/shop",
+    "postgresql:///app:hunter2@db",
     "postgresql://app@db/shop&password=hunter2",
     "mysql:///app:hunter2@db/shop",
     "redis://hunter2@db",
@@ -99,6 +100,14 @@ def test_a_password_may_have_any_character_encoded_or_not(password: str) -> None
 )
 def test_a_url_without_a_password_stays_as_it_is(url: str) -> None:
     assert postgres_conninfo(url) == without_password(url) == url
+
+
+@pytest.mark.parametrize(
+    "url", ["postgresql://db/a:b@c", "postgresql://app@/a:b@c?host=/run/pg", "postgresql:///a:b@c?host=/run/pg"]
+)
+def test_name_of_a_database_may_look_like_a_login(url: str) -> None:
+    assert conninfo_to_dict(postgres_conninfo(url) or "")["dbname"] == "a:b@c"
+    assert "a:b@c" in repr(open_store(url))
 
 
 @pytest.mark.parametrize("text", REFUSED)
