@@ -12,6 +12,7 @@ through these steps:
 A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
 state without its threads, and would lose messages silently. ``check_fork`` raises an error there. It compares
 two counters, so it is cheap enough for every call; the compiled outbox of a Bus makes the same comparison.
+uWSGI's ``--py-call-osafterfork`` skips only step 1, which counts as a bypass if a guard had work to do.
 program/host/host_thread.py also warns in uWSGI's master, because such a child may hang before it can raise the error.
 
 Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
@@ -79,6 +80,7 @@ class HasDescriptor(Protocol):
 fork_lock = signal_safe_lock()
 
 _guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkStage.DESCRIPTORS: lambda: fork_lock}
+_needs_of_guards: list[Callable[[], bool]] = []
 _entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking
 _holders: set[ref[HasDescriptor]] = set()
 _callbacks: dict[object, Callable[[], object]] = {}
@@ -88,9 +90,17 @@ _known_depth = fork_depth()
 _is_unusable = False
 
 
-def guard_forks(stage: ForkStage, guard: Callable[[], AbstractContextManager[object]]) -> None:
-    """Run each fork inside ``with guard():``. A stage has one guard."""
+def guard_forks(
+    stage: ForkStage, guard: Callable[[], AbstractContextManager[object]], is_needed: Callable[[], bool] | None = None
+) -> None:
+    """Run each fork inside ``with guard():``. A stage has one guard.
+
+    Args:
+        is_needed: is called in a child whose fork has skipped the guards. If it returns True, that child is unusable.
+    """
     _guards[stage] = guard
+    if is_needed is not None:
+        _needs_of_guards.append(is_needed)
 
 
 @cache
@@ -185,7 +195,8 @@ def _leave_guards() -> None:
 def _after_fork_in_child() -> None:
     global _known_depth, _is_unusable
     _known_depth = fork_depth()
-    _is_unusable = False  # even a worker of uWSGI can have a working child
+    was_guarded = threading.get_ident() in _entered  # even a refused worker of uWSGI can have a working child
+    _is_unusable = not was_guarded and any(is_needed() for is_needed in _needs_of_guards)
     _call_all([_leave_guards, _entered.clear, _forget_parent])
     caller = sys._getframe().f_back
     if caller is not None and caller.f_code.co_qualname == "Arbiter.spawn_worker":

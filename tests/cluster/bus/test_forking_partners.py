@@ -116,6 +116,14 @@ def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import,
     assert ("uWSGI's master" in (tmp_path / "log").read_text()) == at_import.startswith("with")
 
 
+@pytest.mark.parametrize(
+    ("option", "answer"), [("--py-call-osafterfork", "--lazy-apps"), ("--py-call-uwsgi-fork-hooks", "done")]
+)
+def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_an_open_store(tmp_path, option, answer):
+    with uwsgi(tmp_path, "bus = zc.Bus('f', store='f.db'); bus.consume('orders', repr, queue='q')", option) as get:
+        assert answer in get("/enqueue")
+
+
 def test_child_of_a_refused_worker_of_uwsgi_publishes(start, tmp_path):
     reader = start(READER)
     with uwsgi(tmp_path, PUBLISHES) as get:

@@ -29,7 +29,16 @@ from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_t
 from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import file_system
 
-__all__ = ["IDLE_S", "SqliteFile", "check_log", "disconnect_all", "explain_error", "explained_errors", "is_busy"]
+__all__ = [
+    "IDLE_S",
+    "SqliteFile",
+    "check_log",
+    "disconnect_all",
+    "explain_error",
+    "explained_errors",
+    "is_any_connected",
+    "is_busy",
+]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -64,6 +73,10 @@ def disconnect_all() -> None:
         file._close_long_reader()
         file._disconnect()
         file._is_suspended = True
+
+
+def is_any_connected() -> bool:
+    return bool(_connected)
 
 
 def is_busy(error: BaseException) -> bool:

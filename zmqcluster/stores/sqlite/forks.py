@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from weakref import WeakSet
 
-from zmqcluster.stores.sqlite.file import disconnect_all
+from zmqcluster.stores.sqlite.file import disconnect_all, is_any_connected
 from zmqcluster.support.forks import ForkStage, guard_forks
 
 __all__ = ["StoreThreadLocks"]
@@ -48,4 +48,4 @@ def _disconnected() -> Iterator[None]:
         yield
 
 
-guard_forks(ForkStage.SQLITE, _disconnected)
+guard_forks(ForkStage.SQLITE, _disconnected, is_any_connected)
