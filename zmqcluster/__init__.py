@@ -193,7 +193,15 @@ def __getattr__(name: str) -> object:
         load_all()  # so zmqcluster.otp.registry works as if all modules had been imported here
         if name in names_in(__name__):
             return names_in(__name__)[name]
-    return import_name(__name__, MODULE_OF, name)
+    try:
+        return import_name(__name__, MODULE_OF, name)
+    except RuntimeError as error:
+        if "register atexit after shutdown" not in str(error):  # from the import of ``concurrent.futures.thread``
+            raise
+        raise errors.UsageError(
+            f"zc.{name} is first used after the main thread has ended, as in a function of atexit, when Python can no "
+            f"longer load it. Write `from zmqcluster import {name}` at the top of the program"
+        ) from error
 
 
 def __dir__() -> list[str]:
