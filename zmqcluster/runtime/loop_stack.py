@@ -9,7 +9,7 @@ import os
 import sys
 import traceback
 from collections.abc import Sequence
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from pathlib import Path
 
 from zmqcluster.runtime.thread_stack import calls_of
@@ -20,13 +20,19 @@ LOOP_FILES = (asyncio.events.__file__, asyncio.base_events.__file__, asyncio.run
 OWN_PACKAGES = {"zmqcluster", "zmq", "uvloop", *sys.stdlib_module_names}
 
 
+def _is_own_import(outer: tuple[str, int, str, str], inner: tuple[str, int, str, str]) -> bool:
+    """Whether these are the calls of one of our import statements. A user's module is loaded by ``import_module``."""
+    return outer[3] == "zmqcluster" and inner[0] == "<frozen importlib._bootstrap>"
+
+
 class Stack:
     """Calls, the outermost first: file, line, function and top-level package. It keeps no frame alive."""
 
     def __init__(self, calls: tuple[tuple[str, int, str, str], ...] = ()) -> None:
         self.calls = calls
         self.functions = tuple((file, function) for file, _, function, _ in calls)
-        self.has_user_code = any(package not in OWN_PACKAGES for *_, package in calls)
+        self.is_own_import = any(_is_own_import(outer, inner) for outer, inner in pairwise(calls))
+        self.has_user_code = not self.is_own_import and any(package not in OWN_PACKAGES for *_, package in calls)
 
     @classmethod
     def of_callback(cls, thread: int) -> Stack:

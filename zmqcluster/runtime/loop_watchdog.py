@@ -4,6 +4,7 @@
         two looks find the same code of the user, and the thread was on time ──> that code blocks the loop
         it has lasted for 4 × limit since the first look ──────────────────────> unknown, with the stack
     otherwise, when the loop turns again, it compares the CPU time that was used with the lag
+        the looks have found our own import, and no code of the user ──────────> that import, which is no warning
         it is at least half, and a full garbage collection has ended ──────────> that collection
         the loop has used half, or other threads have ─────────────────────────> they have computed
         else ──────────────────────────────────────────────────────────────────> unknown
@@ -49,6 +50,7 @@ USUAL_CAUSES = (
 STILL_UNKNOWN = f". {USUAL_CAUSES}"
 UNKNOWN = f", and has resumed. {USUAL_CAUSES}"
 COLLECTION = ", and has resumed. A full garbage collection ran meanwhile, which stops all threads"
+OWN_IMPORT = ", and has resumed. zmqcluster has imported a part of itself at its first use"
 LOOP_COMPUTED = ", and has resumed. The loop itself computed meanwhile"
 THREADS_COMPUTED = (
     ", and has resumed. Other threads computed meanwhile. If they keep the GIL, run their work in another process"
@@ -130,6 +132,9 @@ class Watchdog:
 
     def _report_cause(self, block: Block, lag_s: float, cause: str) -> None:
         """Report a block that has ended. Its stack tells it from others only if the loop has computed there."""
+        if block.has_own_import and not block.last_of_user.calls:
+            self._log(block, lag_s, OWN_IMPORT, block.since_s, is_serious=False)
+            return
         if cause in (UNKNOWN, LOOP_COMPUTED):
             block.shown = block.last_of_user
         has_stack = bool(block.shown.calls)
@@ -196,9 +201,9 @@ class Watchdog:
 
     def _report_lasting(self, block: Block, stack: Stack, lag_s: float) -> None:
         was_on_time = block.late_s < lag_s / 4
-        if was_on_time and block.lasting.has_user_code:
+        if was_on_time and block.lasting.has_user_code and not stack.is_own_import:
             cause = IN_USER_CODE
-        elif lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s:
+        elif lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s and not stack.is_own_import:
             cause = STILL_UNKNOWN
         else:
             return
@@ -217,6 +222,7 @@ class Block:
         self.late_s = 0.0  # for this long the watchdog thread could not run either
         self.lasting = Stack()  # the calls that the last two looks have both found
         self.last_of_user = Stack()
+        self.has_own_import = False
         self.shown = Stack()  # in the log and in telemetry
         self.reported_lag_s = 0.0
         self.is_logged = False  # a report that repeats another is not
@@ -227,6 +233,7 @@ class Block:
         self.late_s += late_s
         self.lasting = stack.shared_with(self._last)
         self._last = stack
+        self.has_own_import |= stack.is_own_import
         if stack.has_user_code:
             self.last_of_user = stack
 

@@ -1,5 +1,6 @@
 """The stop of real programs with a Bus: beside threads, clients, and programs that are blocked, suspended or dead."""
 
+import re
 import signal
 
 import pytest
@@ -295,3 +296,43 @@ def test_second_ctrl_c_cuts_streams_and_requests_off(start, kind):
     if kind == "Bus":  # asyncio.run cancels the task that would wait for the generator's thread
         assert server.stdout.read() == "closed\n"
     assert output(caller).split() == ["failed", "failed"]
+
+
+@pytest.mark.parametrize("is_imported", [False, True])
+@pytest.mark.parametrize("late", ["atexit.register(use)", "threading.Thread(target=use_after_main).start()"])
+def test_first_use_after_the_main_thread_works_or_names_the_fix(start, late, is_imported):
+    source = f"""
+        {"from zmqcluster import Bus" if is_imported else ""}
+        def use():
+            with zc.Bus("f") as bus:
+                bus.publish("n", 1)
+            print("sent")
+        def use_after_main():
+            threading.main_thread().join()
+            use()
+        {late}
+    """
+    printed, logged = start(source).communicate()
+    if is_imported:
+        assert printed == "sent\n", logged
+    else:
+        assert "UsageError" in logged and "`from zmqcluster import Bus` at the top" in logged
+
+
+def test_import_at_the_first_consume_is_not_blamed_on_its_caller(start, tmp_path):
+    source = f"""
+        import logging
+        logging.basicConfig(level=logging.INFO, format="%(levelname)s %(message)s", stream=sys.stdout)
+        def slow_disk(event, arguments):
+            if event == "import" and arguments[0] == "zmqcluster.bus.stored_queues.planner":
+                time.sleep(2)
+        sys.addaudithook(slow_disk)
+        async def main():
+            async with zc.AsyncBus("f", store="{tmp_path}/f.db") as bus:
+                await bus.consume("t", repr, queue="q")
+                await asyncio.sleep(0.3)
+        asyncio.run(main())
+    """
+    printed = output(start(source))
+    assert re.search(r"INFO .* has imported a part of itself", printed), printed
+    assert "asyncio.to_thread" not in printed
