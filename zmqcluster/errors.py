@@ -164,6 +164,7 @@ class NotInProcess(UsageError):
     FIELDS: tuple[str, ...] = ("what",)
     what: str
     other_node: str = ""  # a node of this OS process that runs on another event loop
+    is_of_bus: bool = False  # whether a Bus has started that node
 
     @property
     def user(self) -> str:
@@ -173,6 +174,12 @@ class NotInProcess(UsageError):
     @property
     def place(self) -> str:
         """Where it can be used. Before Python 3.12 ``asyncio.wait_for`` awaits in a separate Task."""
+        if self.what in NEEDS_NODE_ONLY and self.is_of_bus:
+            return (
+                f"a node on its own event loop, but an open Bus has started the node {self.other_node} on another one."
+                " To run servers beside that Bus, as in a notebook, write node = zc.Background(), and then"
+                " node.run(YourServer.start). Or close the Bus, write await zc.Node(...).start(), and use a zc.AsyncBus"
+            )
         if self.what in NEEDS_NODE_ONLY and self.other_node:
             return (
                 f"a node on its own event loop, and the node {self.other_node} runs on another one. Give a test and the"

@@ -8,8 +8,10 @@ cdef list LAST_FOUND = []                           # a weak reference to the re
 
 cdef object without_node(str what):
     """Return the error for code that needs a node, and whose event loop has none."""
-    others = [each.node for each in OPEN_SCHEDULERS if each.owner and not each.has_left and not each.loop.is_closed()]
-    return NotInProcess(what).with_details(other_node=min(others, default=""))
+    others = [each for each in OPEN_SCHEDULERS if each.owner and not each.has_left and not each.loop.is_closed()]
+    nodes = [(getattr(each.owner, "is_of_bus", False), each.node) for each in others]
+    is_of_bus, name = min(nodes, default=(False, ""))
+    return NotInProcess(what).with_details(other_node=name, is_of_bus=is_of_bus)
 
 
 @cython.final
