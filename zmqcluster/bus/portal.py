@@ -22,6 +22,7 @@ from zmqcluster.bus.outbox import Outbox
 from zmqcluster.core import PendingRequest, Routes, TaskWaiter, ThreadWaiter
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.program.host.host_thread import warn_of_frozen_greenlets
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.support.forks import check_fork
@@ -200,6 +201,7 @@ class Portal:
         if self.is_on_loop():
             return False
         self._check()
+        warn_of_frozen_greenlets()
         return not self._is_told_of_end
 
     def on_gone(self) -> None:

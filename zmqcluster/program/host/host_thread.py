@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
+from functools import cache, partial
 from typing import Protocol
 from weakref import WeakSet
 
@@ -24,7 +25,7 @@ from zmqcluster.runtime.thread_pool import use_daemon_threads
 from zmqcluster.support.daemon_threads import is_late_thread
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["HostThread", "LoopWatcher", "check_not_finalizing", "check_threads"]
+__all__ = ["HostThread", "LoopWatcher", "check_not_finalizing", "check_threads", "warn_of_frozen_greenlets"]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -32,6 +33,8 @@ GREEN_THREADS = (
     "{0} has replaced the threads of this program, and zmqcluster needs a real one for its node: "
     "run gunicorn with workers of the kind gthread or sync, or write {1}"
 )
+GEVENT_POOL = "pass each call that waits to gevent's thread pool, as in gevent.get_hub().threadpool.apply(messages.get)"
+FROZEN_GREENLETS = f"a call of a Bus is waiting in gevent's main thread, which stops all greenlets: {GEVENT_POOL}"
 UWSGI_MASTER = (
     "a node is starting in uWSGI's master. If it still runs when uWSGI forks, the workers cannot use zmqcluster, and "
     "may hang: start uWSGI with --lazy-apps"
@@ -139,7 +142,21 @@ def check_threads() -> None:
     check_not_finalizing()
     gevent = sys.modules.get("gevent.monkey")
     if gevent is not None and gevent.is_module_patched("threading"):
-        raise UsageError(GREEN_THREADS.format("gevent", "monkey.patch_all(thread=False, queue=False)"))
+        patch = "monkey.patch_all(thread=False, queue=False)"
+        raise UsageError(GREEN_THREADS.format("gevent", f"{patch}, and then {GEVENT_POOL}"))
     eventlet = sys.modules.get("eventlet.patcher")
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
         raise UsageError(GREEN_THREADS.format("eventlet", "eventlet.monkey_patch(thread=False)"))
+
+
+def warn_of_frozen_greenlets() -> None:
+    """Call this during a wait of the calling thread. gevent's patches are meant for the main thread."""
+    gevent = sys.modules.get("gevent.monkey")
+    is_patched = gevent is not None and gevent.is_module_patched("socket")
+    if is_patched and threading.current_thread() is threading.main_thread() and asyncio._get_running_loop() is None:
+        _warn_once_of_frozen_greenlets()
+
+
+@cache
+def _warn_once_of_frozen_greenlets() -> None:
+    log.warning(FROZEN_GREENLETS)
