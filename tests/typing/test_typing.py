@@ -29,6 +29,8 @@ SAMPLES = sorted(Path(__file__).parent.glob("typed_*.py"))
 FOUND = re.compile(r"(?P<path>[^:]+):(?P<line>\d+): error: (?P<text>.*?)(  \[[\w-]+\])?$")
 EXPECTED = re.compile(r"  # E: (?P<text>.*)$")
 
+NOT_INSTALLED = r'Import "(torch|PySide6|gevent)\b.*" could not be resolved'  # each is needed for only one recipe
+
 Problems = dict[int, list[str]]
 
 
@@ -104,7 +106,7 @@ def test_code_of_the_documentation_has_no_errors(checker: str) -> None:
         f"{page.relative_to(ROOT)}:{number}: {texts[0]}"
         for module, page in documented().items()
         for number, texts in found[module].items()
-        if texts != ['Import "torch" could not be resolved']  # it is too large to install for one recipe
+        if not re.match(NOT_INSTALLED, texts[0])
     ]
     assert len(documented()) > 100
     assert not errors, "\n".join(errors)
