@@ -259,6 +259,7 @@ class Call:
     client: Pid | str | None
     put_off_by: Pid | None
     is_refused: Final[bool]
+    _was_direct: Final[int]
     node: str
     incarnation: int
     id: int
@@ -998,6 +999,7 @@ class BoundCall(Generic[P, R_co]):
     def enqueue(self) -> _Enqueue[P]: ...
 
 HANDLER_PREFIX: Final[str]
+DIRECT_PREFIX: Final[str]
 
 def is_in_init() -> bool: ...
 

@@ -32,6 +32,7 @@ from zmqcluster.bus.handlers.server_errors import (
 from zmqcluster.bus.message import Message
 from zmqcluster.core import (
     DEFAULT_TIMEOUT_S,
+    DIRECT_PREFIX,
     HANDLER_PREFIX,
     Addressed,
     BoundCall,
@@ -63,7 +64,6 @@ from zmqcluster.native.annotations import signature
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_calls import (
-    DIRECT_PREFIX,
     NO_ROOM,
     STORED_KEY,
     CallNotSent,

@@ -46,6 +46,7 @@ cdef class Call(Runnable):
     cdef uint8_t was_given_up       # it has timed out while somebody awaited it: see deadlines.pxi
     cdef uint8_t is_kept            # it runs even after its deadline
     cdef uint8_t is_of_bus          # a handler of a Bus on this node has sent it: see as_unhandled
+    cdef readonly uint8_t _was_direct   # its method has lost DIRECT_PREFIX: see as_written
     cdef readonly bint is_refused   # its error is that of a Refusal, and says nothing about the server itself
     cdef public bint _asyncio_future_blocking
 

@@ -50,7 +50,7 @@ cdef void recycle_call(PyObject* call) noexcept:
         return
     PyObject_GC_UnTrack(call)
     (<Call>call).state = OPEN
-    (<Call>call).is_kept = (<Call>call).is_of_bus = 0
+    (<Call>call).is_kept = (<Call>call).is_of_bus = (<Call>call)._was_direct = 0
     (<Call>call).counts = NULL
     (<Call>call).began_ns = (<Call>call).number = (<Call>call).changes_before = (<Call>call).timeout_s = 0
     (<Call>call).incoming = (<Call>call).is_promise = (<Call>call).is_held = (<Call>call)._asyncio_future_blocking = 0

@@ -5,6 +5,7 @@
 from zmqcluster.native.declared_errors import declare, refusing
 
 HANDLER_PREFIX = "@handle "         # of the hidden calls in otp/server/handler_calls.py
+DIRECT_PREFIX = HANDLER_PREFIX + "directly "
 
 
 cdef object coroutine_marker():

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import (
+    DIRECT_PREFIX,
     HANDLER_PREFIX,
     Behaviour,
     Call,
@@ -37,7 +38,7 @@ from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
-from zmqcluster.otp.server.handler_calls import DIRECT_PREFIX, hidden_calls, report_own_exit
+from zmqcluster.otp.server.handler_calls import hidden_calls, report_own_exit
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.message_crashes import blamed_on_message
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS

@@ -16,7 +16,19 @@ from types import CoroutineType
 from typing import Any, NamedTuple
 
 from zmqcluster.bus.message import Message
-from zmqcluster.core import HANDLER_PREFIX, BoundCall, Call, Continue, Gap, NoReply, Reply, ServerAction, Stop, caller
+from zmqcluster.core import (
+    DIRECT_PREFIX,
+    HANDLER_PREFIX,
+    BoundCall,
+    Call,
+    Continue,
+    Gap,
+    NoReply,
+    Reply,
+    ServerAction,
+    Stop,
+    caller,
+)
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ProcessExit, Refusal, ServerExited
 from zmqcluster.exits import Shutdown
@@ -24,7 +36,6 @@ from zmqcluster.otp.server.timed_calls import TIMED_LENGTH, Ticket, begin_timed_
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
 __all__ = [
-    "DIRECT_PREFIX",
     "NO_ROOM",
     "OWNS_HANDLERS",
     "STORED_KEY",
@@ -43,7 +54,6 @@ __all__ = [
     "with_reply",
 ]
 
-DIRECT_PREFIX = HANDLER_PREFIX + "directly "
 OWNS_HANDLERS = "bus.owned_handlers"  # a server has this ``at_end`` key while it owns a registration
 STORED_KEY = "@stored "  # begins the idempotency key of a stored message
 # A method has found something full. It is the ``node`` of a LinkBusy, or the ``kind`` of the exit that undoes a change.
@@ -137,6 +147,8 @@ class HandledMessage(NamedTuple):
 def handled_message(call: Call) -> HandledMessage | None:
     """Return None unless ``on``, ``serve`` or ``consume`` has sent ``call``. Gaps and programs are no messages."""
     name, arguments = call.method or "", call.request
+    if call._was_direct:
+        name = DIRECT_PREFIX + name
     if name == "@once":
         name, arguments = arguments[0], arguments[2:]
     if not name.startswith(HANDLER_PREFIX):

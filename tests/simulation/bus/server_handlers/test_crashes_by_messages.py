@@ -53,6 +53,23 @@ def test_server_on_another_node_outlasts_bad_messages(world, caplog, form, verb)
     assert "restart limit" not in caplog.text
 
 
+def test_served_method_sees_its_own_name_and_its_crash_still_does_not_count(world, caplog):
+    class Auditor(Till):
+        @zc.call
+        def audit(self, value):
+            self.world.seen.append((self.life, zc.caller().method))
+            return 1 // value
+
+    world.in_init = lambda till, bus: bus.serve("s", till.audit)
+    program = world.supervise("b", Auditor)
+    for _ in range(5):
+        with pytest.raises(zc.RemoteError):
+            world.request(0)
+    assert world.values() == ["audit"] * 5
+    assert "last message: Call(audit(0))" in caplog.text
+    assert is_running(world, program)
+
+
 def test_monitor_gets_an_ordinary_crash(world):
     world.register("self", listening)
 
