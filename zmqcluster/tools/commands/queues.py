@@ -17,7 +17,7 @@ from typing import Any
 
 from zmqcluster.bus.checks import checked_filters
 from zmqcluster.bus.stored_queues.control import cancel_and_warn, finish_backfill
-from zmqcluster.bus.stored_queues.leases import node_of_holder
+from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S, node_of_holder
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.open_store import COPIES
@@ -283,7 +283,10 @@ async def _end_backoffs(database: QueueDatabase, options: Options) -> None:
     async for tasks in repairs.end_backoffs(database, queue):
         _print_changed(queue, tasks, options)
         done_count += len(tasks)
-    print_remark(f"{done_count} message(s) are retried now; those that wait for their delay_s are left as they are")
+    print_remark(
+        f"{done_count} message(s) are due now, which consumers notice within {HEARTBEAT_S:g} s; "
+        "those that wait for their delay_s are left as they are"
+    )
 
 
 def _print_changed(queue: QueueDefinition, tasks: list[QueuedTask], options: Options) -> None:
