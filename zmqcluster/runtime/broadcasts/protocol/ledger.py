@@ -283,6 +283,10 @@ class Ledger:
         self._lost[node] = account
         forget_oldest(self._lost, LOST_NODES_MAX)
 
+    def has_met(self, node: str) -> bool:
+        """Return whether a node has a session, or is known to have had one."""
+        return node in self.up or node in self._lost or any(name == node for name, _ in self._departures)
+
     def lost_account(self, node: str) -> PeerAccount | None:
         return self._lost.get(node)
 
