@@ -133,6 +133,10 @@ class BackgroundCalls(ABC):
         self.stop_calling()
 
     @property
+    def is_stopping(self) -> bool:
+        return self._stopping is not None
+
+    @property
     def is_ending(self) -> bool:
         """Whether the handler must no longer wait for a server that is not running."""
         return self._is_bus_closing or self._stopping is not None

@@ -6,7 +6,8 @@ and stop when none of them has anything left to do.
 At the shutdown of a node, the handlers that servers have registered for themselves keep working while the functions
 finish. Those that share their work then stop with the functions, because their results may need those functions, later
 servers, or the resources of ``main``. Any other would miss messages, so it only catches up, and continues until the
-turn of its server: see runtime/lifecycle/server_drains.py.
+turn of its server: see runtime/lifecycle/server_drains.py. While there is such a handler, the functions keep taking the
+messages of their own node, until the Bus or the node ends.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.core import Tallies, current_scheduler
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.workers_node import CALL_WATCHERS
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
@@ -50,6 +52,7 @@ class Handlers:
         self._scope = scope
         self._flush_outbox = flush_outbox
         self._published = published
+        self._refuses_shared_work = False
         self._running: dict[BackgroundCalls, None] = {}
         self._using_workers: WeakSet[BackgroundCalls] = WeakSet()
         current_scheduler().node_local.setdefault(CALL_WATCHERS, WeakSet()).add(self)
@@ -63,6 +66,8 @@ class Handlers:
         calls.call_when_stopped(self._running.pop)
         try:
             await calls.begin()
+            if self._refuses_shared_work and calls.shares_work():  # its server has restarted late in a shutdown
+                calls.abandon()
             if origin is not None and calls in self._running:
                 await replace_earlier(calls, origin)
         except BaseException:
@@ -72,6 +77,9 @@ class Handlers:
 
     def busy_names(self) -> list[str]:
         return [each.name_with_line() for each in self._running if not each.backlog_check()()]
+
+    def _has_caught_up(self) -> bool:
+        return all(each.backlog_check()() for each in self._running)
 
     def running(self) -> list[BackgroundCalls]:
         """In any thread: return all that have not stopped yet."""
@@ -109,7 +117,11 @@ class Handlers:
             await wait_until(partial(_all_hold, checks), until_s - SERVERS_SHARE * limit_s - loop.time())
             await refuse_work([each for each in self._running if each.is_of_server and not is_spared(each)])
         arrived = await self._finish_chains(until_s, is_spared)
+        self._refuses_shared_work = spares_servers
         ending = [each for each in self._running if not is_spared(each)]
+        if len(ending) < len(self._running) and loop.time() < until_s:  # a spared server may still publish to them
+            ending = [each for each in ending if each.is_stopping or not each.MAY_OUTLAST]
+            shutdown_plan().finish_checks.append(self._has_caught_up)
         if endless := [each.name for each in ending if each in arrived and each not in hearing]:
             log.warning(ENDLESS, self._scope, ", ".join(endless))
         if keeps_own and loop.time() < until_s:

@@ -218,6 +218,43 @@ def test_steady_publications_do_not_prolong_the_shutdown(shop, caplog):
     assert caplog.text == ""
 
 
+@pytest.mark.parametrize("is_bus_a_child", [True, False])
+def test_function_gets_what_a_server_publishes_until_its_turn(shop, is_bus_a_child):
+    async def write(message):
+        await asyncio.sleep(1)
+        events.append(f"wrote {message.value}")
+
+    async def main():
+        await zc.Supervisor.start_link([*[bus] * is_bus_a_child, Clerk, lingering(3)])
+        await bus.on("results", write)
+        await zc.forever()
+
+    shop.cluster.start("a", main)
+    shop.cluster.start("user")
+    shop.cluster.run_ms(3_000)
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(2_000)
+    shop.send("on", "late", 2.0)
+    shop.cluster.run_ms(10_000)
+    assert events == ["late", "terminated by Shutdown", "wrote late"]
+
+
+def test_server_that_restarts_after_the_drain_consumes_nothing(shop):
+    async def clean_up_slowly():
+        try:
+            await zc.forever()
+        finally:
+            await asyncio.sleep(4)
+
+    shop.start(zc.ChildSpec("clerk", Clerk, ("consume",), name="clerk"), also=clean_up_slowly)
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(1_000)
+    shop.cluster.run_on("a", lambda: zc.exit(zc.whereis("clerk"), zc.Kill()))
+    shop.send("consume", "late")
+    shop.cluster.run_ms(10_000)
+    assert (events, shop.failures()) == (["terminated by Shutdown"], [0])
+
+
 def test_drains_of_many_busy_servers_do_not_add_up(shop):
     class Listener(Clerk):
         async def init(self, number):
