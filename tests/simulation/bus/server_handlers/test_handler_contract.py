@@ -1,8 +1,8 @@
 """One contract for all kinds of handler: each event below, for each kind, with ``on``, ``serve`` and ``consume``.
 
-The nodes a and b run the same program, and the node "user" sends the messages. docs/bus/server-handlers.md gives the
-reason for each result that depends on the kind. The cells that need real threads or a real database, such as a restore
-or a plain function that hangs, are in tests/cluster/bus.
+The nodes a and b run the same program, and the node "user" sends the messages. docs/reference/handler-rules.md gives
+the reason for each result that depends on the kind. The cells that need real threads or a real database, such as a
+restore or a plain function that hangs, are in tests/cluster/bus.
 """
 
 import asyncio
