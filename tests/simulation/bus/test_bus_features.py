@@ -20,7 +20,9 @@ from zmqcluster.bus.services.member import ServiceMember
 from zmqcluster.bus.services.offers import Offers
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.subscriptions import plan
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.runtime.broadcasts.attendance import Inquiries
+from zmqcluster.runtime.broadcasts.credit import Credits
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -67,6 +69,11 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
     return Counter(set(own_attendees(inquiries, question)))
 
 
+def protects_only_queue_groups(backlog, protect=Backlog.protect):
+    if backlog.queue is not None:
+        protect(backlog)
+
+
 @pytest.mark.parametrize(
     ("feature", "owner", "method", "bug", "problem"),
     [
@@ -83,6 +90,8 @@ def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_a
         ("services", Offers, "_hand_back", keeps_what_it_hands_back, "ran twice"),
         ("presence", Inquiries, "on_down", lambda *_: None, "missed end"),
         ("presence", Inquiries, "_own_attendees", counts_each_program_once, "wrong subscribers"),
+        ("waiting", Credits, "send_due", lambda *_: None, "stuck"),
+        ("waiting", Backlog, "protect", protects_only_queue_groups, "dropped"),
     ],
 )
 @pytest.mark.always
