@@ -17,6 +17,7 @@
 cdef enum:
     BACKLOG_ENTRY_BYTES = 120           # the memory of a message, without its payload
     UNREAD_COUNT = 3                    # so many arrivals without a ``take`` make a backlog unread
+    UNTOLD_DIVISOR = 8                  # see ``may_tell_later``
 
 
 @cython.final
@@ -82,6 +83,7 @@ cdef class BaseBacklog:
     cdef list wakes
     cdef Ring unacked                   # for a queue, the messages that readers are handling
     cdef Totals finished                # by publisher, the messages that were handled; None without any
+    cdef size_t finished_count          # the sum of those
     cdef BacklogSink observer
 
     def __init__(self, topic, bint is_pattern, bint latest, queue, size_t count_max, size_t bytes_max,
@@ -221,6 +223,7 @@ cdef class BaseBacklog:
         with self.lock:
             finished = self.finished
             self.finished = None
+            self.finished_count = 0
         return {} if finished is None else finished.copy()
 
     def take_all(self):
@@ -283,13 +286,18 @@ cdef int ask_for_next(BaseBacklog backlog) except -1:
     backlog.lock.acquire()
     try:
         observer = backlog.observer
-        if observer is None or not finish_unacked(backlog):
+        if observer is None or not finish_unacked(backlog) or may_tell_later(backlog):
             return 0
     finally:
         backlog.lock.release()
     if not observer.is_telling:
         observer.on_reader_ready()
     return 0
+
+
+cdef inline bint may_tell_later(BaseBacklog backlog) noexcept:
+    """Waiting publishers keep a backlog long. They need not hear of each handled message, which would wake them."""
+    return backlog.droppable_bytes == 0 and backlog.finished_count * UNTOLD_DIVISOR < backlog.messages_count
 
 
 cdef int tell_observer(BaseBacklog backlog) except -1:
@@ -332,6 +340,7 @@ cdef inline bint finish_unacked(BaseBacklog backlog) except -1:
             backlog.finished = Totals.__new__(Totals)
         delivery = <Delivery>steal(ring_pop(&backlog.unacked))
         backlog.finished.add_one(delivery.publisher)
+        backlog.finished_count += 1
         if is_protected_in(backlog, delivery):
             free_protected(backlog, delivery)
     return backlog.finished is not None
