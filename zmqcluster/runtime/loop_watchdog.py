@@ -4,7 +4,7 @@
         two looks find the same code of the user, and the thread was on time ──> that code blocks the loop
         it has lasted for 4 × limit since the first look ──────────────────────> unknown, with the stack
     otherwise, when the loop turns again, it compares the CPU time that was used with the lag
-        the looks have found our own import, and no code of the user ──────────> that import, which is no warning
+        a look has found our own import ───────────────────────────────────────> that import, which is no warning
         it is at least half, and a full garbage collection has ended ──────────> that collection
         the loop has used half, or other threads have ─────────────────────────> they have computed
         else ──────────────────────────────────────────────────────────────────> unknown
@@ -132,7 +132,7 @@ class Watchdog:
 
     def _report_cause(self, block: Block, lag_s: float, cause: str) -> None:
         """Report a block that has ended. Its stack tells it from others only if the loop has computed there."""
-        if block.has_own_import and not block.last_of_user.calls:
+        if block.has_own_import:
             self._log(block, lag_s, OWN_IMPORT, block.since_s, is_serious=False)
             return
         if cause in (UNKNOWN, LOOP_COMPUTED):
@@ -201,7 +201,7 @@ class Watchdog:
 
     def _report_lasting(self, block: Block, stack: Stack, lag_s: float) -> None:
         was_on_time = block.late_s < lag_s / 4
-        if was_on_time and block.lasting.has_user_code and not stack.is_own_import:
+        if was_on_time and block.lasting.has_user_code:
             cause = IN_USER_CODE
         elif lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s and not stack.is_own_import:
             cause = STILL_UNKNOWN
@@ -231,7 +231,8 @@ class Block:
     def add_look(self, stack: Stack, lag_s: float, late_s: float) -> None:
         self.first_lag_s = self.first_lag_s or lag_s
         self.late_s += late_s
-        self.lasting = stack.shared_with(self._last)
+        is_importing = stack.is_own_import or self._last.is_own_import  # the caller of that import is not the cause
+        self.lasting = Stack() if is_importing else stack.shared_with(self._last)
         self._last = stack
         self.has_own_import |= stack.is_own_import
         if stack.has_user_code:

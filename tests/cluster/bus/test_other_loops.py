@@ -76,13 +76,12 @@ def test_close_names_the_line_at_which_a_handler_waits_for_tk(display, start):
         import tkinter as tk
         root = tk.Tk()
         text = tk.StringVar()
-        has_begun = threading.Event()
         def show(message):
-            has_begun.set()
             text.set(message.value)
         def close_during_handler():
             bus.publish("t", 1)
-            has_begun.wait()
+            while all(each.f_code is not tk.Variable.set.__code__ for each in sys._current_frames().values()):
+                time.sleep(0.01)
             time.sleep(0.2)  # a busy main loop
             root.quit()
         with zc.Bus("f", shutdown_s=5) as bus:
