@@ -34,7 +34,7 @@ from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core
 from zmqcluster.cluster.replica_keys import GROUPS, replica_name
 from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local, relay_send
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember
+from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember, UsageError
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
 from zmqcluster.network.protocol.replication.keys import Key, encode_key
@@ -322,9 +322,13 @@ class Groups:
             LinkBusy: All receivers are too far behind, and the caller cannot be paused. No process receives the
                 message.
         """
-        if relay_send(self.broadcast, group, message):
-            return 0
-        core, name = self._core(), group if type(group) is str else encode_key(group)
+        try:
+            core = self._core()
+        except UsageError:
+            if relay_send(self.broadcast, group, message):
+                return 0
+            raise
+        name = group if type(group) is str else encode_key(group)
         nodes = core.view.get(name, {})
         count = sum([members.total for members in nodes.values()])
         try:
