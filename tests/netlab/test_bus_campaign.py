@@ -13,6 +13,7 @@ Before each fault all programs rest, so that ``left`` and ``right`` stop watchin
 rest, and no warning be logged. The long rests of the soak test outlast every silence that a node tolerates.
 
 For other seeds, set ``BUS_SEEDS="1 2 3"``. After a failure, the journals are in pytest's temporary directory.
+With ``BUS_CROWDED=1`` no program watches the others, and the rule for small hosts is off, so all connect only on need.
 """
 
 from __future__ import annotations

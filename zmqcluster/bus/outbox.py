@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 
 from zmqcluster.core import BaseOutbox, Scheduler
+from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.node_log import RateLimit
@@ -51,7 +52,9 @@ class Outbox(BaseOutbox):
         settle(future, error=error)
 
     def on_link_busy(self, scheduler: Scheduler, node: str) -> None:
-        report_overload(scheduler, "sender_paused", node)
+        meetings = scheduler.node_local.get(MEETINGS)
+        if meetings is None or not meetings.is_awaited(node):
+            report_overload(scheduler, "sender_paused", node)
 
     def on_failure(self, failure: Exception) -> None:
         """The rate is limited, because a handler of logging may publish this record, and fail in the same way."""

@@ -22,6 +22,7 @@ from zmqcluster.core import Scheduler, at_end, current_scheduler, message, never
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import FrameTooLarge, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.network.discovery.meetings import need_everybody
 from zmqcluster.network.protocol.core_driver import CoreDriver, Tick
 from zmqcluster.network.protocol.effects import Core, Effect
 from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeUp
@@ -30,6 +31,7 @@ from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import FAILURE
 from zmqcluster.runtime.process import send, send_after
+from zmqcluster.support.constants import SERVICES_PREFIX
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_local import NodeKey, ScopedKeys
 from zmqcluster.support.system.clocks import host_suspended_s, real_monotonic_s
@@ -141,6 +143,8 @@ class Replica(CoreDriver, SystemServer):
         """Run ``core`` under ``name``, which is also its gossip topic, and tell it which nodes are connected."""
         never_pause()
         scheduler = self._scheduler = current_scheduler()
+        if SERVICES_PREFIX not in name:  # a Bus connects to the instances that it calls
+            need_everybody(scheduler)
         self._name = name
         self._key = NodeKey[BatchedCore](name)
         self._core = core

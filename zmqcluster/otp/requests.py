@@ -22,7 +22,7 @@ from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, Call, current_scheduler
 from zmqcluster.errors import CallingSelf, ConnectionFailed, ProcessError, RequestFailed, UsageError
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import nodes as visible_nodes
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import Destination
 
@@ -80,7 +80,7 @@ def abcast(nodes: Iterable[str] | None, name: str, request: Any) -> None:
 
 def _node_names(nodes: Iterable[str] | None) -> list[str]:
     if nodes is None:
-        return [current_scheduler().node, *node().nodes()]
+        return [current_scheduler().node, *visible_nodes()]
     return [str(each) for each in nodes]
 
 

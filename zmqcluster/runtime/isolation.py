@@ -26,10 +26,12 @@ class Isolation:
     Args:
         node: the name of the node.
         reasons: returns why nodes are missing, as text.
+        has_company: returns whether other programs run, which this node has had no need to connect to.
     """
 
-    def __init__(self, node: str, reasons: Callable[[], list[str]]) -> None:
+    def __init__(self, node: str, reasons: Callable[[], list[str]], has_company: Callable[[], bool] = bool) -> None:
         self._node, self._reasons = node, reasons
+        self._has_company = has_company
         self._has_had_peer = False
         self._search: tuple[Callable[[], float], float, asyncio.TimerHandle] | None = None  # clock, start, warning
 
@@ -60,6 +62,9 @@ class Isolation:
         self.on_peer(None)
 
     def _warn(self) -> None:
+        if self._has_company():
+            self.expect_no_peer()
+            return
         reasons = self._reasons()
         text = "%s has not found a peer in the %.0f s since it began to look, and runs alone%s"
         fields = log_fields("node.alone", node=self._node, reasons=reasons)

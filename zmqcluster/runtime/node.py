@@ -175,7 +175,7 @@ class Node:
         self._transport = self._sockets(options) if on_sockets else options["transport"]
         self._scheduler: Scheduler | None = None
         self._subscriptions = NodeSubscriptions()
-        self._isolation = Isolation(self.name, self.reasons_to_be_alone)
+        self._isolation = Isolation(self.name, self.reasons_to_be_alone, self._has_company)
         self._subscriptions.watch(self._isolation.on_peer)
         self._started = StartedTopologies(self._isolation)
         self._monitors = NodeMonitors()
@@ -641,6 +641,9 @@ class Node:
     def _may_find_nodes(self) -> bool:
         """Whether a topology has not answered yet, or expects a node that is not connected."""
         return self._is_searching() or bool(self.unreached_nodes())
+
+    def _has_company(self) -> bool:
+        return any(getattr(each, "_has_company", bool)() for each in self.topologies)
 
     def _has_untried_nodes(self) -> bool:
         return any(getattr(each, "is_joining", False) for each in self.topologies) or self._is_searching()

@@ -10,6 +10,7 @@ VERSION = "0.9.0.dev0"  # the only place: pyproject.toml reads it
 # --- names and addresses
 DEFAULT_PORT = 7100  # for names without a port; below the ephemeral range, where a DEALER could connect to itself
 ACCEPTED = "accepted://"  # in place of an endpoint: the connection on which the peer's HELLO came
+SERVICES_PREFIX = "$services:"  # of the scope of groups in which a Bus has its services
 NODE_NAME_BYTES_MAX = 255  # gossip frames have one byte for the length
 
 # --- scheduling (docs/internals/decisions: turn length against timer lateness)

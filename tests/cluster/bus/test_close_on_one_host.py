@@ -233,16 +233,16 @@ def test_script_among_many_programs_dials_the_subscriber_without_waiting_for_the
     subscriber = start(SUBSCRIBER.format(""))
     workers = """
         buses = [zc.Bus("f", name=f"a{number}").__enter__() for number in range(4)]
+        watchers = [each.watch_programs(lambda *_: None) for each in buses]  # so the script dials them
         print("ready")
         buses[0].wait()
     """
     start_suspended(start, workers)
-    in_order_of_names = """
-    import random, zmqcluster.network.discovery.local
-    zmqcluster.network.discovery.local.MANY_NODES = 2
-    random.Random.random = lambda self: 0.0
+    without_free_slots = """
+    import zmqcluster.network.discovery.local
+    zmqcluster.network.discovery.local.SLOT_S = 60
     """
-    output(start(in_order_of_names + SCRIPTS["Bus"].format("")))
+    output(start(without_free_slots + SCRIPTS["Bus"].format("")))
     assert output(subscriber) == "1"
 
 

@@ -25,7 +25,7 @@ from tests.support.process_usage import cpu_time_s, descriptors_count, memory_by
 pytestmark = [pytest.mark.soak, pytest.mark.cluster, needs_proc]
 
 COUNT = int(os.environ.get("CROWD_COUNT", "128"))
-STARTING_COUNT = int(os.environ.get("CROWD_STARTING", "4"))
+STARTING_COUNT = int(os.environ.get("CROWD_STARTING", COUNT))
 STEP_S_MAX = 300.0  # for one start, stop or delivery
 SETTLING_S = 20.0
 IDLE_S = 30.0
@@ -53,16 +53,16 @@ class Crowd:
         self.lives[member].append(self._programs.start(label, member, COUNT))
         return self.lives[member][-1]
 
-    def has_met_all(self, program: Program) -> bool:
+    def is_ready(self, program: Program) -> bool:
         assert program.process.poll() is None, f"{program.label} has exited with {program.process.returncode}"
-        return bool(program.journal.find("ready")) and len(program.journal.peers) == len(self.running) - 1
+        return bool(program.journal.find("ready"))
 
     def restart(self, member: int) -> float:
-        """Return the time from the new program's start until it has met all others."""
+        """Return the time from the new program's start until it has subscribed."""
         self.lives[member][-1].stop(STEP_S_MAX)
         began_s = time.monotonic()
         program = self.start(member)
-        wait_for(lambda: self.has_met_all(program), f"the sessions of {program.label}", STEP_S_MAX)
+        wait_for(lambda: self.is_ready(program), f"the start of {program.label}", STEP_S_MAX)
         start_s = time.monotonic() - began_s
         program.tell("send")
         self.catch_up(member)
@@ -105,8 +105,8 @@ def start_all(crowd: Crowd) -> None:
     for first in range(0, COUNT, STARTING_COUNT):
         for member in range(first, min(first + STARTING_COUNT, COUNT)):
             crowd.start(member)
-        wait_for(lambda: all(map(crowd.has_met_all, crowd.running)), "all sessions", STEP_S_MAX, step_s=0.2)
-    crowd.report(f"{COUNT} programs have started and met, in {crowd.mean(cpu_time_s):.2f} s of CPU time each")
+        wait_for(lambda: all(map(crowd.is_ready, crowd.running)), "all starts", STEP_S_MAX, step_s=0.2)
+    crowd.report(f"{COUNT} programs have started, in {crowd.mean(cpu_time_s):.2f} s of CPU time each")
 
 
 def rest(crowd: Crowd) -> None:
@@ -137,7 +137,7 @@ def restart_in_turn(crowd: Crowd) -> None:
         crowd.catch_up(member)
     sent_count = sum(len(each.journal.find("sent")) for each in crowd.all)
     crowd.report(
-        f"{sent_count} messages have arrived. A restarted program has met all others after "
+        f"{sent_count} messages have arrived. A restarted program has subscribed after "
         f"{statistics.median(starts_s):.1f} s, and at most {max(starts_s):.1f} s"
     )
 

@@ -49,6 +49,13 @@ EPOCH_S = time.time() - time.monotonic()
 OPTIONS: dict[str, dict[str, Any]] = {"plain": {}, "latest": {"latest": True}, "queue": {"queue": "editors"}}
 SERVERS = ("hub", "far", "old")  # a request that outlasts the start of a rest would keep the others from being quiet
 HELD_S = 1.5  # for so long before its stop, a handler lets its messages wait
+IS_CROWDED = os.environ.get("BUS_CROWDED") == "1"  # as on a host with many programs, each connects only on need
+
+if IS_CROWDED:
+    with suppress(ImportError):  # the last release connects to all
+        from zmqcluster.network.discovery.protocol import dial_plan
+
+        dial_plan.SMALL_HOST_MAX = 0
 
 
 class Member:
@@ -134,8 +141,8 @@ class Member:
             yield call, self.features.uniform(0, 1)
 
     def watches(self) -> Iterator[float]:
-        """Yield the time at which each watcher is to end."""
-        while not self.is_stopping:
+        """Yield the time at which each watcher is to end. A watcher connects its program to all others."""
+        while not self.is_stopping and not IS_CROWDED:
             yield time.monotonic() + self.features.choice((2, 8, inf))
 
     def counts(self) -> Iterator[tuple[bool, float]]:

@@ -19,6 +19,7 @@ from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWor
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
+from zmqcluster.network.discovery.meetings import meet, need_everybody
 from zmqcluster.runtime.broadcasts.attendance import Question
 
 __all__ = ["Changes", "prepare_watch"]
@@ -99,6 +100,8 @@ class ProgramWatch(BackgroundCalls):
 
     async def begin(self) -> None:
         """Return when the programs of all connected nodes are known."""
+        need_everybody(self._scheduler)
+        await meet(self._scheduler)
         self._on_change()
         await self._inquiries.refresh(self._question)
 

@@ -25,6 +25,7 @@ from zmqcluster.bus.outbox import Outbox
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer
 from zmqcluster.core import PendingRequest, current_scheduler
+from zmqcluster.network.discovery.meetings import holding_at_most, meet
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
@@ -51,6 +52,8 @@ async def finish_work(
         limit_s = DRAIN_SHARE * deadline.left_s
     await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
     await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
+    if endpoint.stored_queues is not None:  # the copies for subscribers have not waited for their connections
+        await meet(current_scheduler(), DRAIN_SHARE * deadline.left_s)
 
 
 def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, None]]:
@@ -84,8 +87,9 @@ async def send_outbox(endpoint: Endpoint, outbox: Outbox, refusal: Exception, de
     """Take no more messages, and return whether all were sent in time. The others are a gap for their subscribers."""
     outbox.refuse(refusal)
     outbox.flush()
-    if await deadline.wait_until(lambda: outbox.is_empty, lambda: ["a slow subscriber"], inf):
-        return True
+    with holding_at_most(current_scheduler(), deadline.left_s / 2):
+        if await deadline.wait_until(lambda: outbox.is_empty, lambda: ["a slow subscriber"], inf):
+            return True
     unsent = outbox.abandon(refusal)
     if unsent:
         text = "Bus(%r): shutdown_s is over before %d messages were sent to a slow subscriber; they are a gap"

@@ -29,6 +29,8 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.network.discovery.meetings import need
+from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.runtime.barrier import CATCH_UPS, Barrier
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.current_node import node
@@ -70,8 +72,13 @@ class ServiceCaller:
         if name not in self.balancers:
             if len(self.balancers) >= BALANCERS_MAX:
                 self.balancers.clear()  # each still serves the requests that it has
+            self.seek(name)
             self.balancers[name] = Balancer(self._scheduler, self, name)
         return self.balancers[name]
+
+    def seek(self, name: str) -> None:
+        """Connect to the programs of this host that serve ``name``."""
+        need(self._scheduler, SEND, self._groups.scope, name)
 
     def new_line(self, balancer: Balancer) -> WaitingLine:
         return WaitingLine(self._scheduler, balancer, self.requests.now_s)
@@ -148,6 +155,7 @@ class ServiceCaller:
         await start_for_node(self._groups)
 
     def has_members(self, name: str) -> bool:
+        self.seek(name)
         return bool(pickable_members(self._groups, name))
 
     def stop_watching(self, balancer: Balancer) -> None:

@@ -26,12 +26,14 @@ from zmqcluster.core import QueuedRequest, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.network.discovery.meetings import meet, need
+from zmqcluster.network.discovery.protocol.needs import TAKE
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 from zmqcluster.runtime.totals import OF_SERVERS, totals_of
-from zmqcluster.support.constants import CLEANUP_S_MAX
+from zmqcluster.support.constants import CLEANUP_S_MAX, SERVICES_PREFIX
 
 __all__ = ["Server", "Services"]
 
@@ -205,7 +207,7 @@ class Services:
         self, scope: str, stop_s: float = DRAIN_SHARE * SHUTDOWN_S, tallies: RequestTallies | None = None
     ) -> None:
         self._scope = scope
-        self._groups = Groups(f"$services:{scope}")
+        self._groups = Groups(f"{SERVICES_PREFIX}{scope}")
         self.caller = ServiceCaller(scope, self._groups, tallies or RequestTallies(current_scheduler()))
         self._stop_s = stop_s
         self._servers: dict[Server, None] = {}
@@ -231,6 +233,8 @@ class Services:
         if method is not None:
             served.declare(method.raises)
         await start_for_node(self._groups)
+        need(current_scheduler(), TAKE, self._groups.scope, name)
+        await meet(current_scheduler())
         member = await start_server(ServiceMember, (served, self._groups), {})
         server = Server(self._scope, self._groups, served, member, self._stop_s, method)
         self._servers[server] = None

@@ -61,6 +61,7 @@ class ServiceSurvey:
         name = self._request.name
         caller = endpoint.start_services().caller
         step_s = PREPARATION_SHARE * self._timeout_s
+        caller.seek(name)
         await meet_peers(endpoint.topics, step_s, awaits_dials=self._min_count <= 1)
         await caller.learn_members(min(step_s, CATCH_UP_S_MAX))
         if len(caller.all_members(name)) < self._min_count:

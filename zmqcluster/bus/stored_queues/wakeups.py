@@ -22,6 +22,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from zmqcluster.exits import Shutdown
+from zmqcluster.network.discovery.meetings import meet, need
+from zmqcluster.network.discovery.protocol.needs import SEND, SHARE, TAKE
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive
@@ -103,7 +105,14 @@ class Wakeups:
             self._scopes.add(scope)
             self._announce(self._node.nodes(), is_first=True)
 
+    async def meet_consumers(self, scope: str) -> None:
+        """Call this before an enqueue or a command. Consumers themselves know only their nearest ones."""
+        need(self._scheduler, SEND, NAME, scope)
+        await meet(self._scheduler)
+
     def add_consumer(self, consumer: Wakeable) -> None:
+        need(self._scheduler, TAKE, NAME, consumer.definition.scope)
+        need(self._scheduler, SHARE, NAME, str(consumer.definition.id))
         consumers = self._consumers.setdefault(consumer.definition.id, [])
         consumers.append(consumer)
         if len(consumers) == 1:

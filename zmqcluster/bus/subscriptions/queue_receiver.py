@@ -185,6 +185,8 @@ class QueueReceiver(Receiver):
                     self._read.put_gap(item)
                 self._unread.popleft()
                 continue
+            if not self._has_other_member(item.topic) and self._addressing.seeks_member(self._notice):
+                return False
             if not self._read.is_closed and not self._has_other_member(item.topic):
                 self._give_back(item)
                 self._unread.popleft()

@@ -10,6 +10,8 @@ from zmqcluster.bus.checks import WantedSubscribers
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.discovery.meetings import meet, need
+from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX, Question
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
@@ -30,6 +32,7 @@ async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> lis
     changed = asyncio.Event()
     inquiries.follow(question, changed.set)
     try:
+        need(current_scheduler(), SEND, topics.scope, wanted.topic)
         await meet_peers(topics, wanted.timeout_s, awaits_dials=wanted.min_count == 0)
         unreached = [] if wanted.min_count else await _unreached_subscribers(topics, wanted.topic)
         await inquiries.refresh(question)
@@ -53,6 +56,7 @@ async def meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> N
         return
     stopping = topics.driver.stopping
     until_s = topics.now_s() + limit_s
+    await meet(current_scheduler(), None if limit_s == inf else limit_s)
     if awaits_dials:
         await wait_until(lambda: not stopping.is_in_first_round(), limit_s)
     until_s = min(until_s, topics.driver.publishing.ledger.started_s + JOINING_S_MAX)

@@ -19,6 +19,8 @@ from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
 from zmqcluster.core import Delivery, Gap, Route, Scheduler, Sink, Tallies
 from zmqcluster.errors import DecodeError, FrameTooLarge, LinkBusy
+from zmqcluster.network.discovery.meetings import MEETINGS, need_everybody
+from zmqcluster.network.discovery.protocol.needs import ANYTHING
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
 from zmqcluster.runtime.broadcasts.promises import TopicTimes
@@ -101,6 +103,7 @@ class Topics(ScopeRoutes):
         self.addressing = addressing_of(scheduler)
         self._sinks = Sinks()
         self._has_bus = False
+        self._may_wait = True  # whether the message that is being routed can wait for a meeting
         self._cached_topics = LazyTopicIndex()
         self._members_s: dict[str, float] = {}  # by the text of an enum's member, its latest broadcast
         self._uncached_s = self._latest_s()  # no other broadcast whose route is not in the cache was later
@@ -118,6 +121,7 @@ class Topics(ScopeRoutes):
 
     def set_subscribers(self, subscribers: SubscriberIndex | None) -> None:
         """The PubSub has started, or with None has ended."""
+        need_everybody(self._scheduler)
         before = self.subscribers
         self.subscribers = subscribers
         self.clear_cache()
@@ -178,11 +182,14 @@ class Topics(ScopeRoutes):
         self.driver.publishing.offering_scopes.add(self.scope)
         offer = Offer(self.addressing, self.scope, message)
         try:
+            self._may_wait = False
             self.offer(message, offer.narrow)
         except (FrameTooLarge, LinkBusy):
             self._report_dropped(message.topic, 1)
         else:
             offer.on_sent()
+        finally:
+            self._may_wait = True
 
     # --- subscriptions
 
@@ -267,6 +274,15 @@ class Topics(ScopeRoutes):
     def find_sinks(self, key: Any) -> tuple[Sink, ...]:
         return self._sinks.matching(text_of(key))
 
+    def find_links(self, route: Route) -> None:
+        """Raises LinkBusy until the subscribers of a new topic are connected, so its message waits in the outbox."""
+        self._before_publishing(text_of(route.key), can_wait=self._may_wait and self.subscribers is None)
+        super().find_links(route)
+
+    def _before_publishing(self, topic: str, *, can_wait: bool) -> None:
+        if (meetings := self._scheduler.node_local.get(MEETINGS)) is not None:
+            meetings.before_publishing(self.scope, topic, can_wait=can_wait)
+
     def choose_links(self, route: Route, publishing: Publishing) -> None:
         topic = text_of(route.key)
         if type(route.key) is not str:
@@ -322,6 +338,7 @@ class Topics(ScopeRoutes):
 
     def _report_dropped(self, topic: str | None, count: int) -> None:
         self._uncached_s = self.now_s()  # for the subscribers and members that this node has yet to learn of
+        self._before_publishing(ANYTHING if topic is None else topic, can_wait=False)
         self.report_gap(topic, Gap(count, "slow", self._scheduler.node))
         if self.driver is not None:
             self.driver.publishing.report_unsent(self.scope, topic, count)

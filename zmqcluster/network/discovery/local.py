@@ -2,16 +2,19 @@
 
 ``Local`` connects to the nodes that use it too. A Bus with other topologies gets ``LocalBuses``, so the Buses of one
 cluster and cookie always find each other. A node with ``AnnounceOnly`` is only listed for tools.
+
+The client of a Bus dials only the programs that it needs: see meetings.py. Any other node dials all.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
 from pathlib import Path
 from typing import Unpack
 
+from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
@@ -19,17 +22,30 @@ from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.network.protocol.session.handshake import CLIENT, HIDDEN
 from zmqcluster.network.transport.run_directory import OTHER_USERS, is_of_this_host
 
 __all__ = ["AnnounceOnly", "Local", "LocalBuses", "default_local"]
 
-MANY_NODES = 20  # with more, they are dialled one at a time
-FEW_NODES = 8  # with more, so are the clients that are starting, because many others may follow them
+DIALS_MAX = 4  # at a time
+SLOT_S = 1.0  # then a dial no longer counts, so that suspended programs delay no other for long
 RARE_INTERVALS = 120  # between two lookups while nothing changes
-DIALLING_INTERVALS = 10  # between two lookups while many nodes are still to be dialled
-DIALS_BEHIND_MAX = 4
+BUSY_INTERVALS = 10  # between two lookups while dials wait for a slot
 RESTORING_S = 0.1  # between two lookups while programs restore their entries
 STRANGERS_MAX = 3  # that one message lists
+
+
+class DialSlots:
+    def __init__(self) -> None:
+        self._free = asyncio.Semaphore(DIALS_MAX)
+
+    @contextlib.asynccontextmanager
+    async def take(self) -> AsyncIterator[None]:
+        await self._free.acquire()
+        with contextlib.ExitStack() as held:
+            held.callback(self._free.release)
+            held.callback(asyncio.get_running_loop().call_later(SLOT_S, held.close).cancel)
+            yield
 
 
 class Local(Discovery):
@@ -55,8 +71,8 @@ class Local(Discovery):
         super().__init__(**options)
         self._entries = NodeEntries(Path(run_dir) if run_dir is not None else None)
         self._has_changed = asyncio.Event()
-        self._dialling_subscriber = asyncio.Lock()
-        self._dialling_other = asyncio.Lock()
+        self._slots_of_partners = DialSlots()
+        self._slots_of_others = DialSlots()
         self._up: set[str] = set()
         self._connected_at: dict[str, Address] = {}  # the nodes whose entries were read during their present session
 
@@ -71,7 +87,33 @@ class Local(Discovery):
     async def find(self) -> Collection[Address]:
         """Read the entries, except those of connected nodes: they do not change during a session."""
         was_incomplete = self._entries.is_incomplete
-        found = await self._entries.find(self._connected_at)
+        if self._entries.meetings is None:
+            found = await self._entries.find(self._connected_at)
+        else:
+            found = self._find_needed()
+        return self._with_connected(found, was_incomplete=was_incomplete)
+
+    def _find_needed(self) -> list[Address]:
+        assert self._entries.meetings is not None
+        names = [node for node in self._entries.meetings.look() if node not in self._connected_at]
+        return list(filter(None, map(self._entries.address_of, names)))
+
+    def _dial_needed(self) -> None:
+        """Look at once. If that fails, the next ``find`` tries again, and logs the reason."""
+        was_incomplete = self._entries.is_incomplete
+        try:
+            found = self._find_needed()
+        except (OSError, ConfigError):
+            self._has_changed.set()
+            return
+        self._known = {each.node: each for each in self._with_connected(found, was_incomplete=was_incomplete)}
+        missing = [address for address in found if address.node not in self._up]
+        if missing or self._entries.is_incomplete:
+            self._has_changed.set()
+        for address in missing if self._poller is not None else ():
+            self._connect_if_missing(address)
+
+    def _with_connected(self, found: Collection[Address], *, was_incomplete: bool) -> list[Address]:
         if was_incomplete:
             self._untried.update(address.node for address in found if address.node not in self._known)
         known = [*self._connected_at.values(), *found]
@@ -91,36 +133,35 @@ class Local(Discovery):
                 async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
                     await self._has_changed.wait()
         await super().wait()
-        missing_count = len(self._known.keys() - self._up)
-        if missing_count > DIALS_BEHIND_MAX and len(self._known) > MANY_NODES:  # reading their entries would delay them
-            await asyncio.sleep(DIALLING_INTERVALS * self.interval_s)
+        if len(self._known.keys() - self._up) > DIALS_MAX:  # reading their entries again would delay the dials
+            await asyncio.sleep(BUSY_INTERVALS * self.interval_s)
         self._has_changed.clear()
 
     async def _try_connect(self, address: Address) -> bool:
-        """Among many nodes, dial one at a time: they share this host's cores, and all at once would time out.
-
-        Subscribers come first, because the first messages grow old while the workers of a pool dial each other.
-        """
-        may_be_of_pool = len(self._known) > FEW_NODES and self._entries.is_starting_client(address.node)
-        if len(self._known) <= MANY_NODES and not may_be_of_pool:
+        """Dial a few nodes at a time, because they share this host's cores. No partner waits behind other nodes."""
+        entries = self._entries
+        is_partner = entries.meetings is not None and address.node in entries.meetings.plan.unmet
+        slots = self._slots_of_partners if is_partner or entries.may_subscribe(address.node) else self._slots_of_others
+        async with slots.take():
+            if entries.is_closing and not is_partner and entries.is_bystander(address.node):
+                return False
             return await super()._try_connect(address)
-        pause_s = self._node.timing.retry_ms / 1000
-        await asyncio.sleep(self._random.random() * pause_s)  # each node in another order
-        if self._entries.may_subscribe(address.node):
-            async with self._dialling_subscriber:
-                return await super()._try_connect(address)
-        await asyncio.sleep(pause_s)  # until all subscribers wait for their lock
-        async with self._dialling_other:
-            async with self._dialling_subscriber:  # it is not held during the dial, so a retry need not wait for that
-                is_needless = self._entries.is_closing and self._entries.is_bystander(address.node)
-            return not is_needless and await super()._try_connect(address)
+
+    def _is_missing(self, address: Address) -> bool:
+        return (self._list_nodes is not None or address.node not in self._up) and super()._is_missing(address)
 
     def _on_event(self, event: NodeUp | NodeDown) -> None:
         self._connected_at.pop(event.node, None)
         (self._up.add if isinstance(event, NodeUp) else self._up.discard)(event.node)
-        if not self._is_passing_client(event):
+        if self._needs_lookup(event):
             self._has_changed.set()
         super()._on_event(event)
+
+    def _needs_lookup(self, event: NodeUp | NodeDown) -> bool:
+        meetings = self._entries.meetings
+        if meetings is None or not is_client_name(event.node):
+            return not self._is_passing_client(event)
+        return isinstance(event, NodeDown) and (meetings.plan.is_in_pool or not self._is_passing_client(event))
 
     def _is_passing_client(self, event: NodeUp | NodeDown) -> bool:
         """Whether a client that has dialled this node comes or leaves. A script may end before it is looked up."""
@@ -131,16 +172,23 @@ class Local(Discovery):
         is_of_bus = getattr(host, "is_of_bus", False)
         bus_cluster = getattr(host, "cluster", None) if is_of_bus else None
         has_changed = asyncio.Event()
-        await self._entries.announce(host, bus_cluster, on_change=has_changed.set)
+        capabilities = getattr(host, "capabilities", ())
+        is_on_need = is_of_bus and CLIENT in capabilities and HIDDEN not in capabilities and self._prune_after is None
+        dial_needed = self._dial_needed if is_on_need else None
+        await self._entries.announce(host, bus_cluster, on_change=has_changed.set, dial_needed=dial_needed)
         self._up, self._connected_at, self._has_changed = {host.name}, {}, has_changed
-        self._dialling_subscriber = asyncio.Lock()
-        self._dialling_other = asyncio.Lock()
+        self._slots_of_partners = DialSlots()
+        self._slots_of_others = DialSlots()
 
     async def withdraw(self) -> None:
         await self._entries.withdraw()
 
+    def _has_company(self) -> bool:
+        """Return whether other programs run on this host, although this one may never have needed them."""
+        return self._entries.meetings is not None and self._entries.has_running_program()
+
     def nobody(self) -> str:
-        if any(name != self._node.name for name in self._known):
+        if any(name != self._node.name for name in self._known) or self._has_company():
             return ""
         if strangers := list(self._entries.strangers.items())[:STRANGERS_MAX]:
             return "; ".join(f"{name} runs on this host, but {reason}" for name, reason in strangers)

@@ -26,8 +26,12 @@ from zmqcluster.core import Scheduler, hash64
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
-from zmqcluster.network.discovery.hidden_programs import has_hidden_programs
+from zmqcluster.network.discovery.entry_cache import EntryCache
+from zmqcluster.network.discovery.hidden_programs import has_hidden_programs, stamps_of
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
+from zmqcluster.network.discovery.loss_notes import remove_notes
+from zmqcluster.network.discovery.meetings import MEETINGS, Meetings
+from zmqcluster.network.discovery.protocol.needs import TAKE, Needs
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
 from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
@@ -43,6 +47,7 @@ SCOPES_MAX = 32  # that an entry lists. Each new one rewrites it
 PATTERNS_MAX = 32  # likewise. With more, the entry lists only the scopes in which the node has subscribed
 PATTERN_LENGTH_MAX = 100  # a longer one is listed as ``ANY_TOPIC``, so that the entry stays within ENTRY_BYTES_MAX
 ANY_TOPIC = ">"
+HOST_SCOPES_MAX = 32
 
 
 class NodeEntries:
@@ -54,6 +59,8 @@ class NodeEntries:
     Attributes:
         strangers: the Buses that the last ``find`` has left out, each with the reason.
         is_incomplete: whether the last ``find`` may have missed programs, because the directory had just been removed.
+        meetings: None unless the node connects on need.
+        host_scopes: a name for each run directory that the node has used, which no directory of another host has.
     """
 
     def __init__(self, run_dir: Path | None = None, *, joins: bool = True) -> None:
@@ -63,6 +70,9 @@ class NodeEntries:
         self._keyring: Keyring | None = None
         self.strangers: dict[str, str] = {}
         self.is_incomplete = False
+        self.meetings: Meetings | None = None
+        self.host_scopes: list[str] = []
+        self._cache = EntryCache()
         self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
         self._scope_hashes: set[int] | None = None
         self._subscribed_hashes: set[int] = set()
@@ -81,18 +91,92 @@ class NodeEntries:
         """The run directories, as text."""
         return str(self._run_dirs)
 
+    @property
+    def directories(self) -> list[Path]:
+        return self._directories
+
+    @property
+    def _name(self) -> str:
+        return self._file_name.removesuffix(SUFFIX)
+
     async def find(self, skipped: Collection[str] = ()) -> Collection[Address]:
         """Return the nodes to connect to, and remove the entries of killed ones. ``skipped`` nodes are not read."""
         found: list[Address] = []
         self.strangers = {}
         self._times_at_find = self._modification_times()
-        self.is_incomplete = has_hidden_programs(self._directories, self._file_name.removesuffix(SUFFIX))
+        self.is_incomplete = has_hidden_programs(self._directories, self._name)
         for directory, entry in scan(self._run_dirs, skipped):
             if not entry.is_alive:
                 _remove(directory, entry.name)
             elif self._is_sought(entry):
-                found.append(Address(NodeName(entry.name), entry.endpoints, entry.incarnation))
+                found.append(_address_of(entry))
         return found
+
+    # --- for ``Meetings``
+
+    def write_needs(self) -> bool:
+        """Return whether every directory has the present needs."""
+        if self._entry is None or self._locks is None:
+            return False
+        self._locks.keep()
+        self._write(self._entry, self._locks)
+        return self._written is not None
+
+    def read_needs(self) -> dict[str, Needs | None]:
+        """Return the needs of the other sought nodes, also of killed ones. A node with another cookie lists none."""
+        self.strangers = {}
+        self.is_incomplete = False
+        directories = entry_directories(self._run_dirs)
+        is_incomplete = has_hidden_programs(directories, self._name)
+        others = self._cache.read_all(directories).items()
+        self.is_incomplete = is_incomplete
+        return {
+            name: each.needs if self._shares_cookie(each.entry) else None
+            for name, each in others
+            if name != self._name and self._is_sought(each.entry)
+        }
+
+    def confirm_running(self, node: str) -> bool:
+        """Like ``is_running``, but remove the files of a killed node."""
+        if self.is_running(node):
+            return True
+        for directory in self._directories:
+            _remove(directory, node)
+        return False
+
+    def running_programs(self, *, on_need: bool = False) -> list[str]:
+        """Return the other sought nodes that run, or only those that connect ``on_need``."""
+        try:
+            others = self._cache.read_all(self._directories)
+        except OSError:  # no descriptors left, which the next look reports
+            return []
+        running = [each.entry for name, each in others.items() if name != self._name and self.confirm_running(name)]
+        is_wanted = self._connects_on_need if on_need else self._is_sought
+        return sorted(each.name for each in running if is_wanted(each))
+
+    def has_running_program(self) -> bool:
+        with contextlib.suppress(OSError):
+            entries = self._cache.read_all(self._directories)
+            sought = [name for name, each in entries.items() if self._is_sought(each.entry)]
+            return any(name != self._name and self.confirm_running(name) for name in sought)
+        return False
+
+    def lists_needs(self, node: str) -> bool:
+        cached = self._cache.read(self._directories, node)
+        return cached is not None and self._connects_on_need(cached.entry) and self.is_running(node)
+
+    def _connects_on_need(self, entry: NodeEntry) -> bool:
+        return entry.needs is not None and self._is_sought(entry) and self._shares_cookie(entry)
+
+    def address_of(self, node: str) -> Address | None:
+        entry = live_entry(self._directories, node)
+        return None if entry is None else _address_of(entry)
+
+    def _note_directories(self) -> None:
+        names = [f"host:{each.st_ino}.{each.st_mtime_ns}" for each in stamps_of(self._directories)]
+        self.host_scopes = list(dict.fromkeys([*self.host_scopes, *names]))[-HOST_SCOPES_MAX:]
+
+    # --- who is sought
 
     def _modification_times(self) -> dict[Path, int]:
         """The time of a directory changes whenever an entry is written or removed."""
@@ -123,13 +207,20 @@ class NodeEntries:
         return self._keyring.ids() if self._keyring else ()
 
     async def announce(
-        self, host: Host, bus_cluster: str | None = None, *, on_change: Callable[[], object] | None = None
+        self,
+        host: Host,
+        bus_cluster: str | None = None,
+        *,
+        on_change: Callable[[], object] | None = None,
+        dial_needed: Callable[[], None] | None = None,
     ) -> None:
         """Write the entry of ``host``, and write it again whenever a cleanup job has removed it.
 
         Args:
             bus_cluster: its cluster, if a Bus has started it.
             on_change: called within ``KEEP_S`` when an entry was written or removed since the last ``find``.
+                With ``meetings``, only this node's own entry counts.
+            dial_needed: given if the node may connect on need; see ``Meetings``.
         Raises:
             NameInUse: another live process has an entry with this name.
             ConfigError: no entry can be written, because the disks are full or read-only.
@@ -143,8 +234,13 @@ class NodeEntries:
         self._entry = entry
         self._written = None
         self._locks = locks
-        self._follow_scopes(getattr(host, "scheduler", None))
+        scheduler = getattr(host, "scheduler", None)
+        self._follow_scopes(scheduler)
+        self.meetings = None
+        if dial_needed is not None and scheduler is not None and scheduler.node_local[LOCAL_NODES] is self:
+            self.meetings = scheduler.node_local[MEETINGS] = Meetings(scheduler, self, dial_needed)
         self._write(entry, locks)
+        self._note_directories()
         if not any((directory / self._file_name).exists() for directory in locks.held):
             raise ConfigError("; ".join(sorted(self._problems)))
         self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks, on_change))
@@ -159,8 +255,16 @@ class NodeEntries:
             self._patterns = {(each, ANY_TOPIC) for each in self._scope_hashes}
 
     def announce_scope(self, scope: str, pattern: str | None = None) -> None:
+        is_new = self._add_scope(scope, pattern)
+        if self.meetings is not None and pattern is not None:
+            self.meetings.need(TAKE, scope, pattern)
+        if is_new and self._entry is not None and self._locks is not None:
+            self._write(self._entry, self._locks)
+
+    def _add_scope(self, scope: str, pattern: str | None) -> bool:
+        """Return whether the entry changes."""
         if self._scope_hashes is None:
-            return
+            return False
         scope_hash = hash64(scope)
         is_new = scope_hash not in self._scope_hashes
         self._scope_hashes.add(scope_hash)
@@ -168,8 +272,7 @@ class NodeEntries:
             self._scope_hashes = None
         if pattern is not None:
             is_new = self._add_subscription(scope_hash, pattern) or is_new
-        if is_new and self._entry is not None and self._locks is not None:
-            self._write(self._entry, self._locks)
+        return is_new
 
     def _add_subscription(self, scope_hash: int, pattern: str) -> bool:
         """Return whether the entry changes. It never forgets a subscription, so it is rewritten only a few times."""
@@ -199,11 +302,6 @@ class NodeEntries:
             return not self._is_subscriber(entry, self._published)
         return self._scope_hashes.isdisjoint(entry.scope_hashes)
 
-    def is_starting_client(self, node: str) -> bool:
-        """Return whether ``node`` is the client of a Bus that has yet to open."""
-        entry = live_entry(self._directories, node) if is_client_name(node) else None
-        return entry is not None and entry.bus_cluster is not None and entry.scope_hashes == ()
-
     @property
     def is_closing(self) -> bool:
         return self._published is not None
@@ -216,7 +314,9 @@ class NodeEntries:
         return entry is None or self._is_subscriber(entry, published or self._published)
 
     def sought_nodes(self, skipped: Collection[str]) -> list[str]:
-        own_name = self._file_name.removesuffix(SUFFIX)
+        if self.meetings is not None:
+            return [node for node in self.meetings.look_and_dial() if node not in skipped]
+        own_name = self._name
         try:
             names = {path.stem for directory in self._directories for path in directory.glob(f"*{SUFFIX}")}
         except OSError as error:  # no descriptors left. The close must still wait for the programs that it knows
@@ -229,6 +329,9 @@ class NodeEntries:
         are_buses = self._bus_cluster is not None and entry.bus_cluster is not None
         if are_buses and not self._shares_cookie(entry):
             return False
+        needs = None if self.meetings is None or published is None else self.meetings.plan.needs
+        if needs is not None and entry.needs is not None and not needs.sends_to(Needs(entry.needs)):
+            return False  # it is not dialled, even if its patterns are too many to be listed
         if entry.subscribed_hashes is None:
             return True
         if published is None:
@@ -245,44 +348,64 @@ class NodeEntries:
         while True:
             await asyncio.sleep(KEEP_S - time.time() % 1)  # at a whole second, the node's tick wakes it anyway
             locks.keep()
-            self._write(entry, locks)
-            if on_change is not None and self._modification_times() != self._times_at_find:
+            has_written = self._write(entry, locks)
+            if self.meetings is None:
+                has_changed = self._modification_times() != self._times_at_find
+            else:  # a program that starts dials this one, unless this entry was missing or outdated
+                has_changed = has_written
+                self._note_directories()
+                self.meetings.check_notes()
+            if on_change is not None and has_changed:
                 on_change()
 
-    def _write(self, entry: NodeEntry, locks: NameLocks) -> None:
-        """Write the entry where it is missing or outdated. Log each directory where that cannot be done."""
+    def _write(self, entry: NodeEntry, locks: NameLocks) -> bool:
+        """Write the entry where it is missing or outdated, and return whether it was. Log where that cannot be done."""
         hashes = None if self._scope_hashes is None else tuple(sorted(self._scope_hashes))
         subscribed = None if hashes is None else tuple(sorted(self._subscribed_hashes))
         patterns = None if hashes is None or self._patterns is None else tuple(sorted(self._patterns))
         entry = replace(
-            entry, cookie_ids=self._cookie_ids(), scope_hashes=hashes, subscribed_hashes=subscribed, patterns=patterns
+            entry,
+            cookie_ids=self._cookie_ids(),
+            scope_hashes=hashes,
+            subscribed_hashes=subscribed,
+            patterns=patterns,
+            needs=None if self.meetings is None else self.meetings.plan.needs.listed(),
         )
-        is_outdated = self._written != entry
+        is_outdated = was_due = self._written != entry
         self._written = entry
         self._directories = list(locks.held)
         problems = {*self._run_dirs.problems, *locks.problems.values()}
         for path in (directory / self._file_name for directory in locks.held):
             try:
                 if is_outdated or not path.exists():
+                    was_due = True
                     _replace(path, json.dumps(asdict(entry)))
             except OSError as error:
                 self._written = None  # an outdated entry would hide a subscription, so try again
                 problems.add(f"run directory {path.parent}: {error.strerror}")
         for problem in sorted(problems - self._problems):
             text = "%s has no entry where others may look: %s; ZMQCLUSTER_RUN_DIR can name another directory"
-            log.warning(text, self._file_name.removesuffix(SUFFIX), problem)
+            log.warning(text, self._name, problem)
         self._problems = problems
+        return was_due
 
     async def withdraw(self) -> None:
         if self._keeping:
             self._keeping.cancel()
+        if self.meetings is not None:
+            self.meetings.close()
         if self._locks:
             for directory in self._locks.held:
                 with contextlib.suppress(OSError):
                     (directory / self._file_name).unlink()
             self._locks.release()
+            remove_notes(self._directories, self._name)
         self._locks = self._keeping = None
         self.is_incomplete = False
+
+
+def _address_of(entry: NodeEntry) -> Address:
+    return Address(NodeName(entry.name), entry.endpoints, entry.incarnation)
 
 
 def _replace(path: Path, text: str) -> None:
@@ -303,4 +426,5 @@ def _remove(directory: Path, name: str) -> None:
         lock.acquire()
         (directory / f"{name}{SUFFIX}").unlink(missing_ok=True)
         remove_stale_sockets(directory.parent, name)
+        remove_notes([directory], name)
     lock.release()

@@ -14,7 +14,9 @@ from zmqcluster.network.transport.name_lock import is_name_held
 from zmqcluster.network.transport.run_directory import RunDirectories, run_directory
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["SUFFIX", "NodeEntry", "entry_directories", "entry_names", "list_entries", "live_entry", "scan"]
+__all__ = [
+    "SUFFIX", "NodeEntry", "entry_directories", "entry_names", "list_entries", "live_entry", "read_entry", "scan",
+]
 
 ENTRY_BYTES_MAX = 64 * 1024
 SUFFIX = ".json"
@@ -31,6 +33,7 @@ class NodeEntry:
         subscribed_hashes: of those in which it has ever subscribed.
         patterns: the topics and patterns to which it has ever subscribed, each with the hash of its scope. None if
             they are too many: then any topic of those scopes may have a subscriber.
+        needs: see discovery/protocol/needs.py. None unless it is the client of a Bus that connects on need.
     """
 
     name: str
@@ -44,6 +47,7 @@ class NodeEntry:
     scope_hashes: tuple[int, ...] | None = None
     subscribed_hashes: tuple[int, ...] | None = None
     patterns: tuple[tuple[int, str], ...] | None = None
+    needs: tuple[str, ...] | None = None
 
 
 def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
@@ -64,7 +68,7 @@ def scan(run_dirs: RunDirectories, skipped: Collection[str] = ()) -> Iterator[tu
     live = {f"{name}{SUFFIX}" for name in skipped}
     for directory in entry_directories(run_dirs):
         for file_name in sorted(_file_names(directory) - live):
-            if file_name.endswith(SUFFIX) and (entry := _read(directory / file_name)):
+            if file_name.endswith(SUFFIX) and (entry := read_entry(directory, file_name.removesuffix(SUFFIX))):
                 if entry.is_alive:
                     live.add(file_name)
                 yield directory, entry
@@ -72,7 +76,7 @@ def scan(run_dirs: RunDirectories, skipped: Collection[str] = ()) -> Iterator[tu
 
 def live_entry(directories: Iterable[Path], name: str) -> NodeEntry | None:
     """Return the entry of the live node with this name, if any."""
-    entries = (_read(directory / f"{name}{SUFFIX}") for directory in directories)
+    entries = (read_entry(directory, name) for directory in directories)
     return next((entry for entry in entries if entry is not None and entry.is_alive), None)
 
 
@@ -110,24 +114,24 @@ def _patterns(field: Iterable[Any] | None) -> tuple[tuple[int, str], ...] | None
     return None if field is None else tuple((int(scope_hash), str(pattern)) for scope_hash, pattern in field)
 
 
-def _read(path: Path) -> NodeEntry | None:
-    """Return the entry in a file; None: the file is malformed, or was removed meanwhile."""
-    name = path.name.removesuffix(SUFFIX)
+def read_entry(directory: Path, name: str, *, tests_lock: bool = True) -> NodeEntry | None:
+    """Return None if the file is malformed, or was removed meanwhile. Unless it ``tests_lock``, any node is alive."""
     try:
-        with path.open("rb") as file:
+        with open(f"{directory}/{name}{SUFFIX}", "rb") as file:
             fields: dict[str, Any] = json.loads(file.read(ENTRY_BYTES_MAX))
         entry = NodeEntry(
             name=NodeName.parse(fields["name"]),
             incarnation=int(fields["incarnation"]),
             pid=int(fields["pid"]),
             endpoints=tuple(str(endpoint) for endpoint in fields["endpoints"]),
-            is_alive=is_name_held(path.parent, name),
+            is_alive=not tests_lock or is_name_held(directory, name),
             joins=bool(fields.get("joins", True)),
             bus_cluster=fields.get("bus_cluster"),
             cookie_ids=tuple(str(each) for each in fields.get("cookie_ids", ())),
             scope_hashes=_hashes(fields.get("scope_hashes")),
             subscribed_hashes=_hashes(fields.get("subscribed_hashes")),
             patterns=_patterns(fields.get("patterns")),
+            needs=None if fields.get("needs") is None else tuple(map(str, fields["needs"])),
         )
     except (OSError, ValueError, KeyError, TypeError, ConfigError):
         return None

@@ -23,6 +23,8 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.network.discovery.local_nodes import announce_subscription
+from zmqcluster.network.discovery.meetings import is_meeting, meet, need
+from zmqcluster.network.discovery.protocol.needs import SEND, SHARE
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.credit import Credits
 from zmqcluster.runtime.broadcasts.link import Link
@@ -154,10 +156,12 @@ class Addressing(BaseAddressing):
     async def join(self, notice: QueueMember) -> None:
         """Announce a new member, and wait while this node meets its peers, so that a normal start is no gap."""
         announce_subscription(self._scheduler, notice.scope, notice.topic)
+        need(self._scheduler, SHARE, f"{notice.scope} {notice.queue}", notice.topic)
         self.announce(notice)
         self._joining.add(notice.subscription)
         try:
             await wait_until(lambda: not self._is_joining(), JOINING_S_MAX)
+            await meet(self._scheduler)
         finally:
             self._joining.remove(notice.subscription)
 
@@ -316,6 +320,11 @@ class Addressing(BaseAddressing):
     def may_meet_member(self, scope: str, queue: str) -> bool:
         """Return whether a queue has no member so far, and this node has yet to meet some peers."""
         return not self.table.members_of(scope, queue) and self._is_joining()
+
+    def seeks_member(self, notice: QueueMember) -> bool:
+        """A member that leaves knows no heir. Dial those beyond its nearest ones, and return whether to wait."""
+        need(self._scheduler, SEND, notice.scope, notice.topic)
+        return is_meeting(self._scheduler)
 
     def hand_over(self, scope: str, queue: str, message: Delivery) -> bool:
         """Assign a message of a member that leaves. Return whether there is another. Raises LinkBusy."""

@@ -17,6 +17,7 @@ from typing import Any
 from zmqcluster.core import Gap, Route, Scheduler, current_scheduler
 from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
+from zmqcluster.network.discovery.meetings import MEETINGS, is_meeting
 from zmqcluster.network.node_identity import start_time_s
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, NodeDescription
@@ -86,6 +87,7 @@ class BroadcastDriver:
         self._connections = connections
         self._timing = timing
         self._ledger = self.publishing.ledger
+        self._ledger.use_host_scopes(self._host_scopes)
         self._links = self.publishing.links
         self._wants_broadcasts = False  # this node is hidden, and has a subscriber
         self._warnings = RateLimit()
@@ -93,7 +95,25 @@ class BroadcastDriver:
         self._keep_first_broadcasts(ceil(max(STARTING_S, timing.setup_ms / 1000)))
 
     def _is_joining(self) -> bool:
-        return self.stopping.is_joining()
+        return is_meeting(self._scheduler) or self.stopping.is_joining()
+
+    def _host_scopes(self) -> list[str]:
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        return [] if meetings is None else meetings.host_scopes
+
+    def _has_missed_nothing(self, node: str) -> bool:
+        """The broadcasts of a PubSub or a group do not wait for a meeting, and no replay brings them."""
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        if meetings is None:
+            return False
+        histories = self.publishing.histories.by_scope
+        are_of_buses = all(each in histories and histories[each].unnumbered_s == -inf for each in self._ledger.latest_s)
+        return are_of_buses and meetings.has_missed_nothing(node)
+
+    def _on_greeted(self, link: Link) -> None:
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        if meetings is not None and self._links.get(link.node) is link:
+            meetings.on_greeted(link.node)
 
     def _uptime_s(self) -> float:
         return self.now_s() - self._ledger.started_s
@@ -174,6 +194,7 @@ class BroadcastDriver:
             description.incarnation,
             is_meshed=MESH in capabilities and MESH in own.capabilities,
             is_hidden=HIDDEN in capabilities,
+            has_missed_nothing=self._has_missed_nothing(node),
         )
         started_s = self._ledger.started_s + start_time_s(description.incarnation) - start_time_s(own.incarnation)
 
@@ -203,7 +224,8 @@ class BroadcastDriver:
         # 4. Say what can be replayed before the ledger sends its kept broadcasts and totals, so that the peer knows
         #    which gaps a replay will repair. These broadcasts may fill the link, so back pressure is checked next.
         if link.account.gets_broadcasts:
-            self._open_replays(link, sends_first=link.account.lost_s == -inf, doubted_scopes=doubted_scopes)
+            sends_first = link.account.lost_s == -inf and not peer.has_missed_nothing
+            self._open_replays(link, sends_first=sends_first, doubted_scopes=doubted_scopes)
         self._perform([each for each in effects if not isinstance(each, ReportGap)])
         self.publishing.review_if_behind(link)
 
@@ -242,6 +264,8 @@ class BroadcastDriver:
         self.interest.on_down(link, has_left=has_left)
         if self.addressing.inquiries is not None:
             self.addressing.inquiries.on_down(link)
+        if (meetings := self._scheduler.node_local.get(MEETINGS)) is not None:
+            meetings.on_down(node, has_left=has_left)
         if has_left or is_abandoned:
             self._peers.on_ended(node)
 
@@ -307,6 +331,7 @@ class BroadcastDriver:
                 self.publishing.review_if_behind(link)
                 self.interest.on_greeting(link, notice)
                 self.addressing.tell_ages(link, now_s)
+                self._scheduler.loop.call_soon(self._on_greeted, link, context=self._scheduler.context.copy())
                 self._peers.on_greeting(node, notice.clients, now_s + 2 * self._timing.catch_up_ms / 1000)
             case ClientEnded():
                 self._peers.on_client_ended(node, notice.node)

@@ -15,6 +15,7 @@ from math import inf
 
 from zmqcluster.core import Gap, Scheduler
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, announce_subscription
+from zmqcluster.network.discovery.meetings import meet
 from zmqcluster.runtime.broadcasts.greeting import release_held
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import ReportGap
@@ -82,6 +83,7 @@ class InterestDriver:
     async def take_effect(self, scope: str, *filters: Filter) -> None:
         """Wait until all peers send the broadcasts of these filters, or of the scope. A late one causes a hole."""
         number = max(self._own.number_of(scope, wanted) for wanted in filters or [None])
+        await meet(self._scheduler)
         if number <= self._own.number_in_effect(scope):
             return
         waiter = self._scheduler.loop.create_future()

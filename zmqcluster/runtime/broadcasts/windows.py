@@ -28,6 +28,7 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from zmqcluster.core import BaseOutbox, BaseWindow, BaseWindows, Delivery, Gate, Scheduler, running_sender
+from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX, Question
@@ -138,6 +139,9 @@ class Windows(BaseWindows):
         self._questions: set[Question] = set()
         self._warned: set[str] = set()
         self._is_changing = False  # a waiting call in the outbox must not get a gate that lacks the change
+        self._meetings = scheduler.node_local.get(MEETINGS)
+        if self._meetings is not None:
+            self._meetings.followers.append(self.on_change)
 
     # --- gates
 
@@ -145,6 +149,8 @@ class Windows(BaseWindows):
         """Return the windows that a message needs now. This asks the nodes whose windows are not known yet."""
         if self._is_changing:
             return Obstacle("a subscription to begin or end", is_brief=True)
+        if self._meetings is not None and (unmet := self._meetings.awaited_subscriber(scope, topic)) is not None:
+            return Obstacle(f"the connection to {program_name(unmet)}", is_brief=True)
         queues = self._addressing.table.queues_of(scope, topic)
         member_nodes = {member.node for members in queues.values() for member in members}
         windows = self._own_windows(scope).matching(topic)

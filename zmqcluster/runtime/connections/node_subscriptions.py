@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Literal, get_args
 
 from zmqcluster.core import Scheduler
@@ -35,6 +35,7 @@ class NodeSubscriptions:
         self.processes: list[tuple[Pid, NodeSelection]] = []
         self.callbacks: list[Callable[[NodeEvent], None]] = []
         self._swept_count = SWEPT_MIN
+        self._presumed: dict[str, set[Pid]] = {}  # by node, the processes that get no NodeUp for its first session
 
     def subscribe(self, scheduler: Scheduler, pid: Pid, selection: NodeSelection) -> None:
         """Send events to ``pid``. Each call adds a copy of every event.
@@ -48,6 +49,10 @@ class NodeSubscriptions:
             self.processes = [each for each in self.processes if scheduler.is_alive(each[0])]
             self._swept_count = max(SWEPT_MIN, len(self.processes))
         self.processes.append((pid, selection))
+
+    def presume_up(self, pid: Pid, nodes: Iterable[str]) -> None:
+        """These programs ran before ``pid`` subscribed, although they are not connected yet. Others are forgotten."""
+        self._presumed = {node: {pid, *self._presumed.get(node, ())} for node in nodes}
 
     def unsubscribe(self, pid: Pid, selection: NodeSelection) -> None:
         """Remove all subscriptions of ``pid`` with this selection.
@@ -72,6 +77,8 @@ class NodeSubscriptions:
         """Send ``event`` to all subscribers."""
         self.processes = [each for each in self.processes if scheduler.is_alive(each[0])]
         pids = [pid for pid, selection in self.processes if selection in ("all", event.node_type)]
+        if presumed := self._presumed.pop(event.node, None):
+            pids = [pid for pid in pids if pid not in presumed]
         publish_locally(scheduler, pids, event, ("nodes", "", None))
         for callback in list(self.callbacks) if event.node_type == "visible" else ():
             try:

@@ -14,6 +14,7 @@ from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, UsageError
 from zmqcluster.network.discovery.local import AnnounceOnly, Local
+from zmqcluster.network.discovery.meetings import meet, need_everybody
 from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.network.transport.run_directory import OTHER_USERS
@@ -84,6 +85,8 @@ class CommandBus(Bus):
         return PortalCall(portal, work).result()
 
     async def _check_scope(self) -> None:
+        need_everybody(current_scheduler())  # any program may run the scope, or know of a tap
+        await meet(current_scheduler(), TIMEOUT_S)
         stopping = current_scheduler().node_local[BROADCAST_DRIVER].stopping
         await wait_until(lambda: self._is_running() or not stopping.is_joining(), TIMEOUT_S)
         if not _links():

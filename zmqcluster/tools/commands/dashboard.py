@@ -24,6 +24,7 @@ from zmqcluster.tools.commands.command import Command, Options, add_security, pr
 from zmqcluster.tools.commands.running_scopes import nodes_of_this_host
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to, full_name_of, nodes_called, run_hidden_node
+from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
 __all__ = ["DASHBOARD"]
 
@@ -104,7 +105,7 @@ async def _members(target: str) -> list[str] | None:
         peers = (await inspect.at(target).overview()).peers
     except NoProcessError:  # it runs no inspector
         return [target]
-    return [target, *(peer.node for peer in peers if peer.node_type == "visible")]
+    return with_unconnected_programs([target, *(peer.node for peer in peers if peer.node_type == "visible")])
 
 
 DASHBOARD = Command("show a running cluster in the browser", _configure, _perform, is_endless=lambda _: True)

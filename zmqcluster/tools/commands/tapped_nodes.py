@@ -16,6 +16,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.tools.commands.command import print_remark
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to
+from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
 __all__ = ["TappedNodes"]
 
@@ -28,7 +29,7 @@ class TappedNodes:
     """The nodes that ``seeds`` returns at any time, and all their peers. Their tasks run in ``tasks``."""
 
     def __init__(self, seeds: Callable[[], Iterable[str]], tasks: asyncio.TaskGroup) -> None:
-        self._seeds = seeds
+        self._named_seeds = seeds
         self._tasks = tasks
         self._followed: set[str] = set()  # the nodes that have a task
         self._peers: dict[str, set[str]] = {}  # by connected node
@@ -42,6 +43,9 @@ class TappedNodes:
             await self._all_tried.wait()
         self._tasks.create_task(self._follow_seeds())
         return sorted(self._peers)
+
+    def _seeds(self) -> list[str]:
+        return with_unconnected_programs(self._named_seeds())
 
     async def _follow_seeds(self) -> None:
         while True:

@@ -27,6 +27,7 @@ from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
 from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
 __all__ = ["ANSWER_S_MAX", "ClusterWatch"]
 
@@ -150,7 +151,8 @@ class ClusterWatch:
         members = sorted(self.members(), key=self.node.is_client)  # the name of a client does not say its port
         if not self._own:
             self.targets = members or self._with_restarted(self.targets or ())
-        wanted = self._history.peers() - set(members) if members else (self.targets or ())[1:]
+        others = {*self._history.peers(), *with_unconnected_programs(members)}
+        wanted = others - set(members) if members else (self.targets or ())[1:]
         if not members and self.targets and await self.node.connect(self.targets[0], timeout_s=ANSWER_S_MAX):
             members = [self.targets[0]]  # it knows the ports of the others
         await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))

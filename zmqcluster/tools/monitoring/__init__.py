@@ -35,6 +35,7 @@
     top_screen.py            its interactive form
     top_traffic.py           its lines about topics and services
     text_table.py            tables for terminals
+    unconnected_programs.py  the Buses of this host that a node has had no need for
 
     typed_arguments.py       converts the arguments of a command by the annotations of their function
 """

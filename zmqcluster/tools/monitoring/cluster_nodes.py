@@ -12,6 +12,7 @@ from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to
 from zmqcluster.tools.monitoring.node_overview import Overview
 from zmqcluster.tools.monitoring.text_table import columns, count
+from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
 __all__ = ["MemberRow", "list_members", "members_table", "overviews"]
 
@@ -36,7 +37,7 @@ async def overviews(nodes: Iterable[str], known_to: str | None = None) -> dict[s
 
 
 async def list_members(target: str) -> list[MemberRow]:
-    """Return ``target`` and the nodes it is connected to, except the running one, sorted by name.
+    """Return ``target`` and the nodes it is connected to, also only on need, except the running one, sorted by name.
 
     Raises:
         ConnectionFailed: ``target`` cannot be reached.
@@ -49,12 +50,18 @@ async def list_members(target: str) -> list[MemberRow]:
         raise NoProcessError(f"{target}: it runs no inspector, start it with zc.run") from None
     own = own_node().name
     peers = [peer for peer in overview.peers if peer.node != own]
-    answers = await overviews((peer.node for peer in peers), target)
+    unconnected = set(with_unconnected_programs([target])) - {target, *(peer.node for peer in peers)}
+    answers = await overviews([*(peer.node for peer in peers), *unconnected], target)
     rows = [MemberRow(target, "up", "this", None, len(peers), overview.workers)]
     for peer in peers:
         answer = answers.get(peer.node)
         counts = (None, None) if answer is None else (_peers_count(answer, own), answer.workers)
         rows.append(MemberRow(peer.node, peer.state, peer.node_type, peer.version, *counts))
+    for name in unconnected:
+        answer, terms = answers.get(name), own_node().terms(name)
+        counts = (None, None) if answer is None else (_peers_count(answer, own), answer.workers)
+        state = "suspect" if answer is None else "up"
+        rows.append(MemberRow(name, state, "visible", None if terms is None else terms.version, *counts))
     return sorted(rows, key=lambda row: row.node)
 
 

@@ -19,11 +19,14 @@ publisher has *departed* once it can no longer say what a node has missed. The n
 
 The subscriptions of a Bus get only those of its reports that no replay makes needless: see replay/recoveries.py.
 first_sessions.py has the rules for a node that the publisher has not met before.
+
+Two Buses of one host connect only on need, so a departure says nothing to a Bus that has not met the publisher. Such a
+publisher names its *host scopes* as if it published in them, and any release passes those on with the departure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from math import inf
@@ -63,6 +66,7 @@ class PeerIncarnation(NamedTuple):
     incarnation: int
     is_meshed: bool = True  # both nodes connect to all others, so they should have the same peers
     is_hidden: bool = False
+    has_missed_nothing: bool = False  # before this session: it was not connected, because no message was meant for it
 
 
 # --- effects
@@ -175,11 +179,16 @@ class Ledger:
         self.first = first
         self.latest_s = LatestTimes()
         self.up: dict[str, PeerAccount] = {}
+        self._host_scopes: Callable[[], Sequence[str]] = tuple
         self._name = name
         self._lost: dict[str, PeerAccount] = {}  # after a session that ended without a goodbye, the oldest first
         self._missed_s: dict[str, dict[str, float]] = {}  # by absent node and scope, its latest direct broadcast
         self._widened_s: dict[str, float] = {}  # see ``on_widened``
         self._departures: dict[tuple[str, int], DepartedPublisher] = {}  # by node and incarnation, the oldest first
+
+    def use_host_scopes(self, host_scopes: Callable[[], Sequence[str]]) -> None:
+        """The function returns the names of this node's run directories, if the node connects on need."""
+        self._host_scopes = host_scopes
 
     # --- this node as a publisher
 
@@ -187,8 +196,12 @@ class Ledger:
         """Name a scope before its first broadcast, so that the peers know what they may miss."""
         if scope in self.latest_s:
             return []
+        hosts = [] if self.latest_s else [each for node in self.up for each in self._name_host(node)]
         self.latest_s[scope] = -inf
-        return [Tell(node, Total(scope, account.sent[scope], FIRST_USE)) for node, account in self.up.items()]
+        return hosts + [Tell(node, Total(scope, account.sent[scope], FIRST_USE)) for node, account in self.up.items()]
+
+    def _name_host(self, node: str) -> list[Tell]:
+        return [Tell(node, Total(each, 0, FIRST_USE)) for each in self._host_scopes()]
 
     def on_missed(self, node: str, scope: str, now_s: float) -> None:
         """``node`` is not connected, and misses a direct broadcast."""
@@ -208,7 +221,7 @@ class Ledger:
         missed_s = self.latest_s.copy()
         for scope, time_s in self._missed_s.pop(node, {}).items():
             missed_s[scope] = max(time_s, missed_s.get(scope, -inf))
-        if not account.gets_broadcasts:
+        if not account.gets_broadcasts or (account.lost_s == -inf and account.peer.has_missed_nothing):
             return [self._total(account, scope) for scope in missed_s]
         if account.lost_s == -inf:
             return self._begin_first_session(account, missed_s, now_s)
@@ -262,6 +275,8 @@ class Ledger:
             account.widened_scopes |= {scope for scope, known_s in self._widened_s.items() if known_s >= account.lost_s}
         self.up[peer.node] = account
         self._departures.pop((peer.node, peer.incarnation), None)
+        if self.latest_s:
+            effects += self._name_host(peer.node)
         return effects + self._account_for_absence(account, now_s)
 
     def on_goodbye(self, node: str, now_s: float) -> list[Effect]:
@@ -372,7 +387,8 @@ class Ledger:
             return []
         effects: list[Effect] = []
         has_met = account is not None and account.has_greeted  # a session may have come up on this side alone
-        if has_met or now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s):
+        was_running = now_s - self.started_s >= uptime_to_report_s(now_s - started_s, now_s - ended_s)
+        if has_met or (was_running and set(self._host_scopes()).isdisjoint(notice.scopes)):
             effects += _reports(notice.node, notice.scopes, account, may_return=not notice.is_final)
         news = DepartedPublisher(
             notice.node, notice.incarnation, notice.scopes, started_s, ended_s, now_s, notice.is_final

@@ -8,8 +8,9 @@ from collections.abc import Callable
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
+from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.network.protocol.session.handshake import DIALS, RELAYED, Neighbour, NodeDescription
+from zmqcluster.network.protocol.session.handshake import DIALS, MESH, RELAYED, Neighbour, NodeDescription
 from zmqcluster.network.protocol.session.session_events import EndRequested, LeaveRequested
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport.addresses import tcp_address
@@ -48,6 +49,7 @@ class RelayDriver:
         if self.tunnels is not None:
             driver.dial_through(self.tunnels)
         self._mesh_ms = 0
+        self._node_local = scheduler.node_local
 
     def endpoints_of(self, peer: PeerRecord, announced: tuple[str, ...]) -> tuple[str, ...] | None:
         """Return the ways to a peer that only dials, and set its refusal if there are none. None: dial it as usual.
@@ -117,6 +119,12 @@ class RelayDriver:
         if (peer := self._peers.get(to)) and peer.outbox:
             peer.outbox.send(packet)
 
+    def _capabilities_in(self, introduction: Packet) -> list[str]:
+        """A node introduces all its clients to each other, but two Buses of one host still connect only on need."""
+        meetings = self._node_local.get(MEETINGS)
+        is_on_need = meetings is not None and meetings.decides_on(introduction.peer)
+        return [each for each in introduction.body[0] if each != MESH or not is_on_need]
+
     def on_frame(self, sender: PeerRecord, frame: bytes) -> None:
         try:
             packet = decode_packet(frame)
@@ -128,7 +136,7 @@ class RelayDriver:
         elif packet.kind == DIED:
             self._observer.on_died_at_relay(packet.peer, packet.number)
         elif packet.kind == UP and sender.dial:
-            body = [packet.body[0], moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
+            body = [self._capabilities_in(packet), moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
             self.tunnels.on_packet(sender.name, packet._replace(body=body))
             if DIALS in packet.body[0]:  # a topology may have named it, and a dial has failed for lack of a tunnel
                 self._driver.forget_problem(packet.peer)

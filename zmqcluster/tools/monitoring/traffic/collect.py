@@ -22,6 +22,7 @@ from zmqcluster.tools.monitoring.traffic.rows import Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
 from zmqcluster.tools.monitoring.traffic.summary import summarize
+from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
 __all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "collect", "measure", "store_at", "traffic_at"]
 
@@ -90,7 +91,7 @@ async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapsho
 
     try:
         async with asyncio.TaskGroup() as tasks:
-            follow(seeds, None)
+            follow(with_unconnected_programs(seeds), None)
     except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
         raise errors.exceptions[0] from None
     return snapshot

@@ -1,0 +1,303 @@
+"""``Meetings``: the Buses of one host connect on need. This drives protocol/dial_plan.py, which decides.
+
+    a new need ──> write the entry ──> read the others ──> ``Local`` dials ──> their greetings end the wait
+
+The first message on a topic waits meanwhile, because a queue group and ``replay_s=0`` get no replay. So two programs
+that meet late have missed nothing of each other, unless one was overdue: see loss_notes.py.
+
+Only the client of a Bus has meetings. On any other node, the functions of this module do nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from math import inf
+from pathlib import Path
+from typing import Protocol
+
+from zmqcluster.core import Gap, Scheduler, hash64
+from zmqcluster.errors import LinkBusy
+from zmqcluster.network.discovery.loss_notes import leave_note, read_notes, remove_notes
+from zmqcluster.network.discovery.protocol.dial_plan import DialPlan
+from zmqcluster.network.discovery.protocol.needs import SEND, Needs, path_of
+from zmqcluster.network.transport.name_lock import read_loop_lag_ms
+from zmqcluster.support.node_local import NodeKey
+
+__all__ = ["MEETINGS", "Meetings", "holding_at_most", "is_meeting", "meet", "need", "need_everybody"]
+
+log = logging.getLogger("zmqcluster.discovery")
+
+MEETINGS: NodeKey[Meetings] = NodeKey("runtime.meetings")
+NEEDS_EVERYBODY: NodeKey[bool] = NodeKey("runtime.needs_everybody")  # a service of a node starts before its topologies
+SURVEY_S = 1.0  # a short script has ended by then
+TICK_MS = 50  # a late tick counts no more, because this node could not have answered meanwhile
+SUSPENDED_MS = 3_000  # the loop of a program that rests still turns every second
+HIDDEN_PROGRAMS = "the programs of this host"  # in place of a name, while they restore their entries
+
+
+class HostEntries(Protocol):
+    """The run directories, as node_entries.py reads and writes them."""
+
+    is_incomplete: bool
+    host_scopes: list[str]
+
+    @property
+    def directories(self) -> list[Path]: ...
+
+    @property
+    def is_closing(self) -> bool: ...
+
+    def write_needs(self) -> bool: ...
+
+    def read_needs(self) -> dict[str, Needs | None]: ...
+
+    def lists_needs(self, node: str) -> bool: ...
+
+    def is_running(self, node: str) -> bool: ...
+
+    def confirm_running(self, node: str) -> bool: ...
+
+    def running_programs(self, *, on_need: bool = False) -> list[str]: ...
+
+
+def need(scheduler: Scheduler, role: str, channel: str, pattern: str) -> None:
+    """Connect to the programs whose needs meet this one, now and whenever one starts."""
+    if (meetings := scheduler.node_local.get(MEETINGS)) is not None:
+        meetings.need(role, channel, pattern)
+
+
+def need_everybody(scheduler: Scheduler) -> None:
+    """Connect to all programs from now on."""
+    scheduler.node_local[NEEDS_EVERYBODY] = True
+    if (meetings := scheduler.node_local.get(MEETINGS)) is not None:
+        meetings.need_everybody()
+
+
+def is_meeting(scheduler: Scheduler) -> bool:
+    """Return whether a program that this node needs has yet to be met, and is not overdue."""
+    meetings = scheduler.node_local.get(MEETINGS)
+    return meetings is not None and meetings.is_waiting
+
+
+async def meet(scheduler: Scheduler, limit_s: float | None = None) -> None:
+    """Wait while ``is_meeting``."""
+    if is_meeting(scheduler):
+        await asyncio.wait([scheduler.node_local[MEETINGS].end_of_wait()], timeout=limit_s)
+
+
+@contextmanager
+def holding_at_most(scheduler: Scheduler, limit_s: float) -> Iterator[None]:
+    """A close has a deadline. After ``limit_s``, no message waits for a meeting until the block ends."""
+    meetings = scheduler.node_local.get(MEETINGS)
+    with ExitStack() as stack:
+        if meetings is not None and limit_s < inf:
+            stack.callback(scheduler.loop.call_later(limit_s, lambda: stack.enter_context(meetings.hurry())).cancel)
+        yield
+
+
+class Meetings:
+    """Those of one node. ``dial`` makes its topology call ``look``, and dial the result at once.
+
+    Attributes:
+        followers: are called at once when a wait may have begun or ended.
+    """
+
+    def __init__(self, scheduler: Scheduler, entries: HostEntries, dial: Callable[[], None]) -> None:
+        self.plan = DialPlan(scheduler.node)
+        self.followers: list[Callable[[], None]] = []
+        self._scheduler = scheduler
+        self._entries = entries
+        self._dial = dial
+        self._dialled: list[str] = []
+        self._has_unchecked_need = False  # no look since then has seen all entries
+        self._hurries_count = 0
+        self._is_closed = False
+        self._end_of_wait: asyncio.Future[None] | None = None
+        self._ticker: asyncio.TimerHandle | None = None
+        self._survey_timer = scheduler.loop.call_later(SURVEY_S, self._survey)
+        if scheduler.routes or NEEDS_EVERYBODY in scheduler.node_local:
+            self.plan.needs.add_everybody()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._survey_timer.cancel()
+        if self._ticker is not None:
+            self._ticker.cancel()
+        self.plan.unmet.clear()
+        self._has_unchecked_need = False
+        self._on_change()
+
+    # --- needs
+
+    def need(self, role: str, channel: str, pattern: str) -> None:
+        if self.plan.needs.add(role, path_of(channel, pattern)):
+            self._on_widened()
+
+    def need_everybody(self) -> None:
+        if self.plan.needs.add_everybody():
+            self._on_widened()
+
+    def _on_widened(self) -> None:
+        if self._is_closed:
+            return
+        if not self._entries.write_needs():  # the others cannot see this need, so it must find them all itself
+            self.plan.needs.add_everybody()
+        self._has_unchecked_need = True
+        self._dial()
+
+    def look(self) -> list[str]:
+        """Return the programs to dial. Raises OSError and ConfigError if the run directory cannot be read."""
+        entries = self._entries
+        try:
+            others = entries.read_needs()
+            look = self.plan.on_look(others, entries.confirm_running, is_whole=not entries.is_incomplete)
+        finally:
+            self._has_unchecked_need = self._has_unchecked_need and entries.is_incomplete
+            self._on_change()
+        self._dialled = look.dialled
+        for publisher, needs in look.ended.items():
+            self._scheduler.loop.call_soon(self._report_gap, publisher, self._scopes_from(needs))
+        return look.dialled
+
+    def look_and_dial(self) -> list[str]:
+        if not self._is_closed:
+            self._dial()
+        return self._dialled
+
+    def _survey(self) -> None:
+        if not self._entries.is_closing and self.plan.on_survey(self._entries.running_programs()):
+            self._dial()
+
+    @property
+    def host_scopes(self) -> list[str]:
+        """See runtime/broadcasts/protocol/ledger.py."""
+        return self._entries.host_scopes
+
+    def is_stranger(self, node: str) -> bool:
+        return self.plan.is_stranger(node) and self.decides_on(node) and self._would_answer(node)
+
+    def _would_answer(self, node: str) -> bool:
+        lag_ms = read_loop_lag_ms((each.parent for each in self._entries.directories), node)
+        return lag_ms is None or lag_ms < SUSPENDED_MS
+
+    def strangers(self) -> list[str]:
+        """Return the running programs that would be connected if this node needed them."""
+        if self._is_closed:
+            return []
+        running = self._entries.running_programs(on_need=True)
+        return [node for node in running if self.plan.is_stranger(node) and self._would_answer(node)]
+
+    # --- waiting
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._has_unchecked_need or self.plan.is_waiting
+
+    def end_of_wait(self) -> asyncio.Future[None]:
+        if self._end_of_wait is None:
+            self._end_of_wait = self._scheduler.loop.create_future()
+        return self._end_of_wait
+
+    def _on_change(self) -> None:
+        loop = self._scheduler.loop
+        if self._ticker is None and self.plan.is_waiting:
+            self._ticker = loop.call_later(TICK_MS / 1000, self._tick)
+        if self._end_of_wait is not None and not self.is_waiting:
+            self._end_of_wait.set_result(None)
+            self._end_of_wait = None
+        if self._scheduler.publisher is not None:
+            self._scheduler.publisher.wake_refused()
+        for follower in self.followers:
+            follower()
+
+    def _tick(self) -> None:
+        """A program that has ended is never met. Only a look finds that out."""
+        self._ticker = None
+        awaited = [node for node, each in self.plan.unmet.items() if each.is_awaited]
+        if awaited and not self._entries.is_running(awaited[0]):
+            self._dial()
+        self.plan.on_waited(TICK_MS)
+        self._on_change()
+
+    @contextmanager
+    def hurry(self) -> Iterator[None]:
+        self._hurries_count += 1
+        self._on_change()
+        try:
+            yield
+        finally:
+            self._hurries_count -= 1
+
+    def is_awaited(self, node: str) -> bool:
+        return node == HIDDEN_PROGRAMS or (node in self.plan.unmet and self.plan.unmet[node].is_awaited)
+
+    def awaited_subscriber(self, scope: str, topic: str) -> str | None:
+        """This node is about to publish to a topic. Return a program for which the message must wait."""
+        path = path_of(scope, topic)
+        if self.plan.needs.add(SEND, path):
+            self._on_widened()
+        return HIDDEN_PROGRAMS if self._has_unchecked_need else self.plan.awaited_taker(path)
+
+    def before_publishing(self, scope: str, topic: str, *, can_wait: bool) -> None:
+        """Raise LinkBusy while the message must wait. Otherwise leave a note for each subscriber that misses it."""
+        node = self.awaited_subscriber(scope, topic)
+        if node is not None and can_wait and not self._hurries_count:
+            raise LinkBusy(node, "it is being connected")
+        if not self.plan.unmet:
+            return
+        directories = self._entries.directories
+        for subscriber in self.plan.on_sent(scope, path_of(scope, topic)):
+            if not leave_note(directories, subscriber, self._scheduler.node, scope):
+                text = "%s cannot write to the run directory, so %s may not learn that it has missed messages"
+                log.warning(text, self._scheduler.node, subscriber)
+            if not self._entries.is_running(subscriber):  # its entry may be gone, and nobody else would remove them
+                remove_notes(directories, subscriber)
+
+    # --- sessions
+
+    def decides_on(self, node: str) -> bool:
+        """Return whether the needs alone decide if this node and that one connect."""
+        return self._entries.lists_needs(node)
+
+    def has_missed_nothing(self, node: str) -> bool:
+        """Return whether a program was not connected so far only because no message was meant for it."""
+        unmet = self.plan.unmet.get(node)
+        return not (unmet and unmet.noted_channels) and self.decides_on(node)
+
+    def on_greeted(self, node: str) -> None:
+        """Call this after the frame of the greeting, which also has the peer's filters and members."""
+        program = self.plan.on_met(node)
+        if program is None:
+            return
+        if program.noted_channels:
+            remove_notes(self._entries.directories, node, self._scheduler.node)
+        if program.is_overdue:  # the processes of a PubSub get no replay
+            for scope in self._scopes_from(program.needs):
+                self._scheduler.routes[scope].report_skipped(None, Gap(0, "lost", node), ())
+        self._on_change()
+
+    def on_down(self, node: str, *, has_left: bool) -> None:
+        self.plan.on_down(node, has_left=has_left)
+        self._on_change()
+
+    # --- losses
+
+    def check_notes(self) -> None:
+        """Report a gap for the notes of each publisher that has ended."""
+        directories, own = self._entries.directories, self._scheduler.node
+        for publisher in sorted(read_notes(directories, own)):
+            if not self._entries.is_running(publisher):
+                hashes = read_notes(directories, own).get(publisher, ())  # it may have changed them before its end
+                remove_notes(directories, own, publisher)
+                self._report_gap(publisher, [each for each in self._scheduler.routes if str(hash64(each)) in hashes])
+
+    def _scopes_from(self, publisher: Needs) -> list[str]:
+        return [scope for scope in self._scheduler.routes if publisher.sends_to(self.plan.needs, scope)]
+
+    def _report_gap(self, publisher: str, scopes: Iterable[str]) -> None:
+        for scope in scopes:
+            if (routes := self._scheduler.routes.get(scope)) is not None:
+                self._scheduler.context.copy().run(routes.report_gap, None, Gap(0, "unreachable", publisher))

@@ -1,0 +1,26 @@
+"""The Buses of one host connect only on need, so a tool that follows the peers of one would miss the others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from zmqcluster.network.node_identity import is_client_name
+from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
+from zmqcluster.runtime.current_node import node as own_node
+
+__all__ = ["with_unconnected_programs"]
+
+
+def with_unconnected_programs(nodes: Iterable[str]) -> list[str]:
+    """Return ``nodes``, and the programs of this host to which one of them would connect on need."""
+    names = dict.fromkeys(nodes)
+    if not own_node().run_directories() or not any(map(is_client_name, names)):
+        return list(names)
+    entries = [each for each in list_entries() if each.is_alive and each.needs is not None]
+    clusters = {cluster for each in entries if each.name in names for cluster in _clusters_of(each)}
+    return list(names | {each.name: None for each in entries if not clusters.isdisjoint(_clusters_of(each))})
+
+
+def _clusters_of(entry: NodeEntry) -> list[tuple[str | None, str]]:
+    """Return the name of its cluster with each of its cookies."""
+    return [(entry.bus_cluster, cookie_id) for cookie_id in entry.cookie_ids or [""]]
