@@ -8,7 +8,7 @@ import traceback
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.failure_log import FAILURES_LOGGED_MAX, INTERVAL_S
+from zmqcluster.support.failure_limit import FAILURES_LOGGED_MAX, INTERVAL_S
 
 
 def set_exposure(ms: float, password: str = "hunter2", *more: int):
