@@ -233,7 +233,7 @@ class RecentEvents:
             if abs(now_ms - self._full_ms) < FULL_MS:
                 return
             self._full_ms = now_ms
-        if kind == "gen_server.terminated":
+        if kind == "gen_server.terminated" and "last_message" in fields:  # a program may emit this event too
             scheduler = current_scheduler()
             scheduler.node_local.setdefault(CRASH_HISTORY, CrashHistory(scheduler)).add(fields)
         if kind == OVERLOAD:
