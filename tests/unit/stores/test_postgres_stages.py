@@ -120,7 +120,7 @@ def test_a_role_that_cannot_use_the_new_tables_keeps_its_plain_states(url: str, 
     assert ask(as_shop(url), lambda store: store.save([Change(KEY, "w", 0, 1, b"1")])) == [True]
     assert ask(as_shop(url), lambda store: store.load([KEY]))[0].state == b"1"
     sql(url, "UPDATE zmqcluster_store SET format = 2")
-    with pytest.raises(ConfigError, match=r"no rights on them.*docs/workers/postgresql\.md"):
+    with pytest.raises(ConfigError, match=r"no rights on them.*docs/operation/postgresql\.md"):
         stage(as_shop(url))
 
 
