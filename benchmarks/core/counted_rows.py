@@ -10,7 +10,7 @@ import asyncio
 import gc
 
 import zmqcluster as zc
-from benchmarks.core import durable_rows
+from benchmarks.core import durable_rows, handler_rows
 from benchmarks.core.marks import counting, mark
 from benchmarks.node import local_ours
 from zmqcluster.runtime.lifecycle.collector import YOUNG_OBJECTS_MAX
@@ -19,7 +19,7 @@ from zmqcluster.testing import Simulation, VirtualLoop
 __all__ = ["ROWS"]
 
 LOCAL = ("local.burst", "local.ping_pong", "local.call", "local.cast", "local.spawn")
-ROWS = (*LOCAL, "link.call", "link.cast", *durable_rows.PATHS)
+ROWS = (*LOCAL, "link.call", "link.cast", *durable_rows.PATHS, *handler_rows.PATHS)
 CALLS_COUNT, CALLERS_COUNT, CASTS_COUNT = 40, 50, 5_000
 WARM_UP_COUNT = 15
 
@@ -92,3 +92,4 @@ if __name__ == "__main__":
         run_links()
         gc.disable()  # a full collection would fall into one row or another
         run_durable()
+        handler_rows.run_handlers()
