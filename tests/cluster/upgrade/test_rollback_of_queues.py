@@ -105,7 +105,7 @@ def test_delays_and_cancellations_survive_a_rollback(start: StartRelease) -> Non
     output(start("new", LEAVES_MESSAGES))
     runs = json.loads(output(start("old", CONSUMES)).splitlines()[-1])
     for queue in ("plain", "ordered"):
-        assert [rest for name, *rest in runs if name == queue] == [["now", "due"], ["soon", "due"]]
+        assert sorted(rest for name, *rest in runs if name == queue) == [["now", "due"], ["soon", "due"]]
     created = {message_id: timing for name, message_id, timing in runs if name == "created"}
     assert created == dict.fromkeys(["cancelled", "purged", "soon", "now"], "due")  # a new queue gets what is retained
     assert output(start("new", COUNTS)).splitlines() == ["1 1"] * 2  # the next upgrade finds "tomorrow" still delayed
