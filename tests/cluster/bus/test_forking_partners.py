@@ -120,7 +120,8 @@ def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import,
     ("option", "answer"), [("--py-call-osafterfork", "--lazy-apps"), ("--py-call-uwsgi-fork-hooks", "done")]
 )
 def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_an_open_store(tmp_path, option, answer):
-    with uwsgi(tmp_path, "bus = zc.Bus('f', store='f.db'); bus.consume('orders', repr, queue='q')", option) as get:
+    """The master is idle. Without a hook, a fork beside a consumer that is just starting can still hang the worker."""
+    with uwsgi(tmp_path, "bus = zc.Bus('f', store='f.db'); bus.enqueue('orders', 0)", option) as get:
         assert answer in get("/enqueue")
 
 
