@@ -13,6 +13,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.supervisor.scenario import TIMING
+from zmqcluster.cluster.replica import Flush
+from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.protocol import child_reconciler
 from zmqcluster.core import decode, encode
 from zmqcluster.testing import Simulation, checkers
@@ -146,6 +148,59 @@ def test_one_retry_after_ensure_is_enough_while_children_are_redistributed(has_n
         simulation.run_ms(15_000)
         moved = [child for child, host in hosts(simulation).items() if host == "c"]
         assert moved and Counter(retries) == dict.fromkeys(moved, 2)
+
+
+class Thinking(Worker):
+    @zc.call
+    async def think(self) -> None:
+        await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("has_name", [True, False])
+@pytest.mark.parametrize("late", ["the caller", "the next host"])
+def test_one_retry_after_ensure_is_enough_if_a_replica_learns_late_that_a_node_stops(late: str, has_name: bool) -> None:
+    workers = zc.ClusterSupervisor("workers")
+    retries: list[object] = []
+
+    async def think(child: str) -> None:
+        worker = await workers.ensure(child, Thinking, child, name=names.via(child) if has_name else None)
+        await worker.think()
+
+    async def call_until_it_moves(child: str) -> None:
+        try:
+            while True:
+                await think(child)
+        except RETRIED:
+            try:
+                await think(child)
+                retries.append(child)
+            except RETRIED as problem:
+                retries.append(problem)
+
+    def keep_replicas_busy() -> None:
+        for _ in range(5_000):
+            zc.send(SUPERVISORS.prefix + "workers", Flush())
+            zc.send(REGISTRIES.prefix + "names", Flush())
+
+    with started(1, 3, workers) as simulation:
+        for child in IDS[:12]:
+            simulation.spawn("a", partial(call_until_it_moves, child))
+        simulation.run_ms(500)
+        moved = [child for child, host in hosts(simulation).items() if host == "c"]
+        # These children keep the node connected for a while after the others have left it.
+        simulation.run_on("a", lambda: workers.start_many(Slow, {f"slow{n}": (f"slow{n}",) for n in range(9)}))
+        if late == "the caller":  # it then reads the exits of the children together with the message before them
+            simulation.block("a")
+        else:
+            simulation.cut("c", "b", one_way=True)
+        simulation.stop("c", wait=False)
+        simulation.run_ms(200)
+        if late == "the caller":
+            simulation.resume("a")
+            simulation.spawn("a", keep_replicas_busy)
+        simulation.heal()
+        simulation.run_ms(6_000)
+        assert moved and Counter(retries) == Counter(moved)
 
 
 def test_all_nodes_but_one_stop_at_once_then_it_runs_all_children() -> None:

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
@@ -49,7 +50,7 @@ from zmqcluster.cluster.supervisor.server import (
     SupervisorServer,
     Terminate,
 )
-from zmqcluster.core import current_scheduler, message
+from zmqcluster.core import current_scheduler, message, work_at
 from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
@@ -278,6 +279,11 @@ class ClusterSupervisor:
         await let_others_run(current_scheduler())
         child_id, supervisor = checked_id(child_id), self._with_quorum()
         pid: Any = supervisor.requests.ensured_pid(child_id)
+        if pid is not None and _has_unread_messages(supervisor):
+            # One of them may say that the child's node is leaving, and the caller may already have seen the child exit.
+            with suppress(*REPLICA_LOST):
+                await call(self._name, MailboxBarrier(), timeout_s=timeout_s)
+            pid = supervisor.requests.ensured_pid(child_id)
         if pid is None or _alive(pid) is None:
             spec = make_spec(child_id, server, args, kwargs, name, restart, shutdown_s, max_restarts, max_seconds)
             pid = await self._start(supervisor, child_id, spec, server.__name__, timeout_s)
@@ -530,6 +536,12 @@ def _alive(pid: Pid | None) -> Pid | None:
     """Return the pid, unless it is a local process that has exited: the replica learns that only in its next turn."""
     scheduler = current_scheduler()
     return None if pid is None or (pid.node == scheduler.node and not scheduler.is_alive(pid)) else pid
+
+
+def _has_unread_messages(supervisor: ReplicatedSupervisor) -> bool:
+    """Whether messages wait in the mailbox of this node's replica."""
+    _, _, messages_count = work_at(supervisor.me)
+    return messages_count > 0
 
 
 def _is_behind(found: object, child_id: str, pid: Pid, supervisor: ReplicatedSupervisor) -> bool:

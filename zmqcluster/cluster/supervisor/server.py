@@ -514,5 +514,5 @@ def _is_for_shutdown(message: Any) -> bool:
     Stale messages are received too, and dropped: if they stayed, each ``receive`` would scan the whole mailbox.
     """
     if isinstance(message, Call):
-        return isinstance(message.request, Ensure | Terminate)
+        return isinstance(message.request, Ensure | Terminate | MailboxBarrier)
     return isinstance(message, CHILD_REPORTS + STALE)
