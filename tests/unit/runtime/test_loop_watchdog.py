@@ -23,6 +23,11 @@ NAME = "a@127.0.0.1:7100"
 USLEEP = ctypes.PyDLL(None).usleep
 
 
+@pytest.fixture(autouse=True)
+def host_has_free_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(loop_watchdog, "core_wait_s", lambda _: 0.0)
+
+
 @pytest.fixture
 def watchdog() -> Iterator[Watchdog]:
     watchdog = Watchdog(NAME, LIMIT_MS)
@@ -101,6 +106,7 @@ def scene(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> 
     scene = Scene()
     monkeypatch.setattr(loop_watchdog, "time", scene)
     monkeypatch.setattr(loop_watchdog, "gc", scene)
+    monkeypatch.setattr(loop_watchdog, "core_wait_s", lambda _: scene.core_wait_s)
     scene.start()
     return scene
 
@@ -109,7 +115,7 @@ class Scene:
     """A watchdog with a limit of 1 s, whose clocks and looks the test controls. The test's thread is the loop."""
 
     def __init__(self) -> None:
-        self.now_s = self.loop_cpu_s = self.other_cpu_s = 0.0
+        self.now_s = self.loop_cpu_s = self.other_cpu_s = self.core_wait_s = 0.0
         self.collections_count = 0
 
     def start(self) -> None:
@@ -212,6 +218,38 @@ def test_repeats_are_summarised_and_a_new_cause_is_still_told(
     assert len(stalls) == 457
     read_device(scene)
     assert "in read_device" in caplog.text
+
+
+def test_waits_for_a_core_are_named_and_are_a_warning_only_if_they_continue(
+    scene: Scene, stalls: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+) -> None:
+    for _ in range(64):
+        scene.look(1, late_s=1)
+        scene.core_wait_s += 7
+        scene.look(7, late_s=7)
+        scene.turn()
+    assert [record.levelname for record in caplog.records] == [*3 * ["INFO"], "WARNING"]
+    assert all("The loop waited for a core" in text and "File" not in text for text in caplog.messages)
+    assert len(stalls) == 64
+
+
+@pytest.mark.parametrize("earlier", ["a block", "punctual turns"])
+def test_earlier_waits_for_a_core_do_not_explain_a_block(
+    earlier: str, scene: Scene, caplog: pytest.LogCaptureFixture
+) -> None:
+    scene.core_wait_s += 2
+    for after_s in [3] if earlier == "a block" else 6 * [0.5]:
+        scene.turn(after_s)
+        if earlier == "punctual turns":
+            scene.look(0)
+    scene.turn(2)
+    assert "The cause is unknown" in caplog.messages[-1]
+
+
+def test_code_that_blocks_is_blamed_on_a_busy_host_too(scene: Scene, caplog: pytest.LogCaptureFixture) -> None:
+    scene.core_wait_s += 2
+    read_device(scene)
+    assert "in read_device" in caplog.text and caplog.records[0].levelno == logging.WARNING
 
 
 def test_cause_is_logged_again_if_it_is_far_longer_or_after_an_hour() -> None:

@@ -7,7 +7,9 @@ from pathlib import Path
 
 from zmqcluster.support.system.clocks import lease_clock_ms
 
-__all__ = ["BOOT_ID", "PID_NAMESPACE", "ProcessStatus", "process_status", "program_name", "usable_cores_count"]
+__all__ = [
+    "BOOT_ID", "PID_NAMESPACE", "ProcessStatus", "core_wait_s", "process_status", "program_name", "usable_cores_count",
+]
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # its text differs between hosts
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # its inode differs between containers
@@ -39,6 +41,15 @@ def process_status(pid: int | None = None) -> ProcessStatus | None:
         return ProcessStatus(Path(f"/proc/{pid or 'self'}/stat").read_bytes())
     except (OSError, IndexError, ValueError):
         return None
+
+
+def core_wait_s(native_id: int) -> float:
+    """Return how long a thread of this process has waited for a core since its start; 0 if the system does not tell."""
+    try:
+        with open(f"/proc/self/task/{native_id}/schedstat", "rb", buffering=0) as file:
+            return int(file.read(128).split()[1]) / 1e9
+    except (OSError, IndexError, ValueError):
+        return 0.0
 
 
 def usable_cores_count() -> int:
