@@ -29,7 +29,15 @@ from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.known_peers import KnownPeers
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
-from zmqcluster.runtime.broadcasts.protocol.ledger import Effect, EndOfKept, PeerIncarnation, ReportGap, SendKept, Tell
+from zmqcluster.runtime.broadcasts.protocol.ledger import (
+    Effect,
+    EndOfKept,
+    PeerAccount,
+    PeerIncarnation,
+    ReportGap,
+    SendKept,
+    Tell,
+)
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     Attendance,
     ClientEnded,
@@ -63,6 +71,7 @@ log = logging.getLogger("zmqcluster.node")
 BROADCAST_DRIVER: NodeKey[BroadcastDriver] = NodeKey("runtime.broadcasts")  # on a node with a name
 GREETED_CLIENTS_MAX = 200  # a greeting must be short, or later envelopes would pass it
 ATTENDANCE_NOTICES = (Greeting, Interest, QueueMember)  # these may change who is known to be on a peer
+LOCK_POLL_S = 1.0
 NOT_CONNECTED = "the two nodes were not connected"
 DROPPED = "this node read them too slowly, or they could not be kept or encoded for it"
 
@@ -294,8 +303,23 @@ class BroadcastDriver:
             self._deadline_timer = self._scheduler.loop.call_later(delay_s, self._on_deadline, deadline_s)
 
     def _on_deadline(self, deadline_s: float) -> None:
-        self._perform(self._ledger.on_tick(max(deadline_s, self.now_s())))  # a timer may fire a little early
+        now_s = max(deadline_s, self.now_s())  # a timer may fire a little early
+        overdue = self._ledger.overdue_accounts(now_s) if MEETINGS in self._scheduler.node_local else []
+        suspended = [account for account in overdue if self._peers.holds_lock(account.peer.node)]
+        self._perform(self._ledger.on_tick(now_s))
         self._set_timer()
+        for account in suspended:
+            self._watch_lock(account)
+
+    def _watch_lock(self, account: PeerAccount) -> None:
+        """A suspended publisher of this host may wake up, publish and end before it has connected again."""
+        node = account.peer.node
+        if self._ledger.lost_account(node) is not account or self._connections.is_leaving:
+            return
+        if self._peers.holds_lock(node):
+            self._scheduler.loop.call_later(LOCK_POLL_S, self._watch_lock, account)
+        else:
+            self._perform(self._ledger.on_ended(account, self.now_s()))
 
     # --- notices
 

@@ -13,6 +13,7 @@ publisher has *departed* once it can no longer say what a node has missed. The n
     Dropped arrives                                                                reports that gap
     a session is lost                                                              doubts the scopes of the peer
     the peer stays away, or restarts                                               reports them; the peer has departed
+    a departed peer of this host ends                                              reports its scopes again
     the peer says goodbye                                                          has it all; the peer has departed
     Greeting arrives                                                               tells of the departures meanwhile
     Departed arrives                                                               if it is news, reports a gap
@@ -22,6 +23,8 @@ first_sessions.py has the rules for a node that the publisher has not met before
 
 Two Buses of one host connect only on need, so a departure says nothing to a Bus that has not met the publisher. Such a
 publisher names its *host scopes* as if it published in them, and any release passes those on with the departure.
+A Bus that has met the publisher may have no other peer to tell it, so it also watches the lock of the publisher's name.
+The end of a short script is not passed on among the Buses of its host, because it would wake them for nothing.
 """
 
 from __future__ import annotations
@@ -56,6 +59,7 @@ RETURN_S = 10.0  # for a lost node to return and say what was missed. After that
 UNNOTICED_S_MAX = 60.0  # a session may have carried nothing for this long before it was found to be lost
 LOST_NODES_MAX = 1_000  # the oldest is forgotten. If it returns, its counts differ, so it reports a gap
 DEPARTURES_MAX = 1_000
+SCRIPT_S_MAX = 1.0  # in such a short life, a publisher cannot be given up, and then wake up and publish
 TOLD_PEERS_MAX = 3  # each node tells so many of a departure, and they pass it on if it is news
 
 
@@ -321,6 +325,18 @@ class Ledger:
                 effects += self._depart(account, account.lost_s, now_s, is_final=False)
         return effects
 
+    def overdue_accounts(self, now_s: float) -> list[PeerAccount]:
+        """Return the accounts of the lost peers that ``on_tick`` would give up."""
+        return [account for account in self._lost.values() if account.doubt_ends_s <= now_s]
+
+    def on_ended(self, account: PeerAccount, now_s: float) -> list[Effect]:
+        """A peer that was given up has ended. It may have broadcast since it was given up."""
+        known = self._departures.get((account.peer.node, account.peer.incarnation))
+        if known is not None and known.is_final:
+            return []
+        reports = _reports(account.peer.node, account.received, account)
+        return reports + self._depart(account, now_s, now_s, is_final=True)
+
     def _accounts(self) -> list[PeerAccount]:
         return [*self.up.values(), *self._lost.values()]
 
@@ -432,6 +448,9 @@ class Ledger:
                 if lost.lost_s <= oldest.noted_s:
                     lost.foreign_gaps.update(oldest.scopes)
         peers = [node for node, account in self.up.items() if account.peer.is_meshed]
+        was_script = departure.ended_s - departure.started_s < SCRIPT_S_MAX
+        if was_script and not set(self._host_scopes()).isdisjoint(departure.scopes):
+            peers = [node for node in peers if not self.up[node].peer.has_missed_nothing]
         peers.sort(key=lambda node: (node < self._name, node))
         return [Tell(node, departure.notice(now_s)) for node in peers[:TOLD_PEERS_MAX]]
 
