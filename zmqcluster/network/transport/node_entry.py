@@ -133,6 +133,6 @@ def read_entry(directory: Path, name: str, *, tests_lock: bool = True) -> NodeEn
             patterns=_patterns(fields.get("patterns")),
             needs=None if fields.get("needs") is None else tuple(map(str, fields["needs"])),
         )
-    except (OSError, ValueError, KeyError, TypeError, ConfigError):
+    except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError, ConfigError):
         return None
     return entry if entry.name == name else None

@@ -162,7 +162,16 @@ def test_node_that_does_not_join_then_listed_and_not_found(tmp_path: Path) -> No
 
 @pytest.mark.parametrize(
     "text",
-    ["", "{", "[]", "{}", json.dumps({"name": B, "incarnation": 1, "pid": 1, "endpoints": []}), '{"name": 5}'],
+    [
+        "",
+        "{",
+        "[]",
+        "{}",
+        json.dumps({"name": B, "incarnation": 1, "pid": 1, "endpoints": []}),
+        '{"name": 5}',
+        '{"name": "x@127.0.0.1", "incarnation": 1e999}',
+        pytest.param("[" * 60_000, id="deeply nested"),
+    ],
 )
 def test_malformed_entry_then_ignored(text: str, tmp_path: Path) -> None:
     strategy = announced(tmp_path)
