@@ -358,7 +358,7 @@ class Supervisor(SystemServer):
             raise ConfigError(f"child {spec.id!r}: significant has no effect while auto_shutdown is 'never'")
         return spec
 
-    def _id_of(self, pid: Pid) -> str:
+    def _id_of_supervised_child(self, pid: Pid) -> str:
         """Return the id of a child, also during its ``init``."""
         entry = self._children.find_pid(pid)
         return self._starting_id if entry is None else entry.spec.id

@@ -103,7 +103,7 @@ def restart_identity(pid: Pid) -> Hashable:
     described = scheduler.describe(pid) or {}
     parent = described.get("parent")
     supervisor = None if parent is None else scheduler.server_of(parent)
-    id_of = getattr(supervisor, "child_id_of", None) or getattr(supervisor, "_id_of", None)
+    id_of = getattr(supervisor, "child_id_of", None) or getattr(supervisor, "_id_of_supervised_child", None)
     child = None if id_of is None else (parent, id_of(pid))
     server_class: Any = type(scheduler.server_of(pid))
     return server_class, tuple(described.get("names", ())), child

@@ -324,6 +324,8 @@ cdef int receive_call(Scheduler scheduler, PeerConnection connection, Cursor* cu
     try:
         if kind == CALL_METHOD:
             call.method = get_text(cursor)
+            if begins_with(call.method, "@"):
+                as_written(call)
         call.request = decode_value(cursor, 0)
         if kind == CALL_METHOD:
             call.request = <tuple?>call.request

@@ -281,7 +281,7 @@ cdef bint invites_retries(Process process) except -1:
 
 cdef object as_unhandled(Call call, bint may_repeat):
     """Mark a call for ``fail_caller``. A Bus always learns that its call did not run, and delivers it elsewhere."""
-    if call.is_of_bus or (call.method is not None and call.method.startswith(HANDLER_PREFIX)):
+    if call.is_of_bus or call._was_direct or (call.method is not None and call.method.startswith(HANDLER_PREFIX)):
         return (call,)
     return (call,) if may_repeat and not is_system_call(call) else call
 

@@ -385,18 +385,10 @@ def caller():
     """
     cdef Process process = require_running("caller()")
     if type(process.current_message) is Call and not (<Call>process.current_message).is_promise:
-        return as_written(<Call>process.current_message)    # in an async handler, or in handle_continue
+        return process.current_message              # in an async handler, or in handle_continue
     if current_server == <PyObject*>process and process.phase == SERVING:
-        return as_written(<Call>current_call)
+        return <object>current_call
     raise UsageError("caller() is for the handler of a call, before it has returned")
-
-
-cdef Call as_written(Call call):
-    """A method must see its own name in the call, also if a Bus has sent it: see otp/server/handler_calls.py."""
-    if call.method is not None and call.method.startswith(DIRECT_PREFIX):
-        call.method = call.method[len(DIRECT_PREFIX):]
-        call._was_direct = 1
-    return call
 
 
 def set_message_timeout(timeout_s):

@@ -285,6 +285,8 @@ cdef inline int call_local(Process process, Call call) except -1:
         return not_sent(call, NoProcessError(call.server))
     if process is running_process() and not is_receipted(call):
         return not_sent(call, CallingSelf(call.server))
+    if begins_with(call.method, "@"):
+        as_written(call)
     if process.scheduler.copy_messages:
         call.request = copy_message(call.request)
         call.keywords = copy_message(call.keywords)
@@ -293,6 +295,23 @@ cdef inline int call_local(Process process, Call call) except -1:
         if call.keywords is not None:
             call.keywords = copy_keywords(call.keywords)
     return deliver_call(process, call)
+
+
+cdef int as_written(Call call) except -1:
+    """Give a *direct* call of a Bus the name of its method, before the server's code or an observer can see the call.
+
+    See otp/server/handler_calls.py.
+    """
+    name = written_names.get(call.method)
+    if name is None:
+        if not call.method.startswith(DIRECT_PREFIX):
+            return 0
+        name = call.method[len(DIRECT_PREFIX):]
+        if not call.incoming:                       # another node may send any number of names
+            written_names[call.method] = name
+    call.method = <str>name
+    call._was_direct = 1
+    return 0
 
 
 cdef int call_remote(Scheduler scheduler, object dest, Call call) except -1:

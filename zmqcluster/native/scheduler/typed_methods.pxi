@@ -7,6 +7,8 @@ from zmqcluster.native.declared_errors import declare, refusing
 HANDLER_PREFIX = "@handle "         # of the hidden calls in otp/server/handler_calls.py
 DIRECT_PREFIX = HANDLER_PREFIX + "directly "
 
+cdef dict written_names = {}        # the name of a method, by that of its direct call: see as_written
+
 
 cdef object coroutine_marker():
     """Return what inspect.markcoroutinefunction, which is new in Python 3.12, sets on a function."""
@@ -320,8 +322,8 @@ def cast(dest=..., request=..., *, raises=...):
     Source: gen_server:cast/2.
     """
     if raises is not ...:
-        raise UsageError("@cast takes no raises=, because a cast has no caller to get the exception. Write "
-                         "@zc.call(raises=...), which bus.on accepts too")
+        raise TypeError("@cast takes no raises=, because a cast has no caller to get the exception. Write "
+                        "@zc.call(raises=...), which bus.on accepts too")
     if dest is ...:
         raise TypeError("write @cast without parentheses, or cast(dest, request)")
     if request is ...:

@@ -106,7 +106,7 @@ def test_call_and_cast_of_none_then_none_is_the_request() -> None:
 @pytest.mark.parametrize("function", [zc.call, zc.cast])
 @pytest.mark.parametrize("dest", ["name", ("name", "node"), zc.Pid("a@h", 1, 1)])
 def test_call_and_cast_without_a_request_then_usage_error(function: Any, dest: Any) -> None:
-    with pytest.raises(zc.UsageError, match=r"Write @zc.call\(raises="):
+    with pytest.raises(TypeError, match=r"Write @zc.call\(raises="):
         zc.cast(raises=KeyError)
     with pytest.raises(zc.UsageError, match="needs a request"):
         function(dest)
