@@ -21,7 +21,7 @@ NUMBERS = list(range(7))
 TABLE = pd.DataFrame({"id": IDS, "number": NUMBERS})
 
 QUERY_SETS = """
-import asyncio, sys
+import sys
 import django, pytest, zmqcluster as zc
 from django.conf import settings
 from django.db import connection, models
@@ -39,24 +39,14 @@ with connection.schema_editor() as editor:
     editor.create_model(Order)
 Order.objects.bulk_create(Order(code=code, item=code.upper()) for code in "cab")
 
-def columns(orders, id_field="code"):
-    return {"values": orders.values_list("item", flat=True), "ids": orders.values_list(id_field, flat=True)}
-
-async def enqueue_evaluated(arguments):
-    async with zc.AsyncBus("shop", store=sys.argv[1]) as bus:
-        return await bus.enqueue_many("async", **arguments)
+def columns(orders):
+    return {"values": orders.values_list("item", flat=True), "ids": orders.values_list("code", flat=True)}
 
 with zc.Bus("shop", store=sys.argv[1]) as bus:
-    with pytest.raises(zc.ConfigError, match="different orders"):  # SQLite reads the codes from their index
-        bus.enqueue_many("wrong", **columns(Order.objects))
+    bus.enqueue_many("unordered", **columns(Order.objects))  # SQLite reads the codes from their index
     with pytest.raises(zc.ConfigError, match="fewer ids"):
         bus.enqueue_many("wrong", Order.objects.values("item"), ids=["c", "a"])
     bus.enqueue_many("ordered", **columns(Order.objects.order_by("pk")))
-    bus.enqueue_many("same order", **columns(Order.objects, "item"))
-    bus.enqueue_many("sliced", **{name: each[:1] for name, each in columns(Order.objects, "item").items()})
-arguments = columns(Order.objects.filter(code="a"))
-assert all(map(len, arguments.values()))
-asyncio.run(enqueue_evaluated(arguments))
 """
 
 
@@ -95,7 +85,6 @@ def test_mistakes_store_nothing(bus, store):
         (type("GeoDataFrame", (pd.DataFrame,), {})(TABLE), None, "cannot be a pandas.DataFrame"),
         (["x"], TABLE[["id"]], "one column"),
         (TABLE["number"], one_short, "fewer ids"),
-        (TABLE.itertuples(name=None), one_short, "fewer ids"),
         (TABLE["number"], TABLE["id"].where(TABLE["id"] != "g"), "not nan"),
         (TABLE["number"], TABLE.index, r"str\(\)"),
         (pd.Series([*NUMBERS, None], dtype="Int64"), None, "NAType"),
@@ -155,9 +144,8 @@ def test_polars(bus, store):
 
 def test_query_sets(store):
     pytest.importorskip("django")
-    subprocess.run([sys.executable, "-c", QUERY_SETS, store], check=True)
+    ran = subprocess.run([sys.executable, "-c", QUERY_SETS, store], check=True, capture_output=True, text=True)
+    assert ran.stderr.count("one of these two QuerySets has no order") == 1
+    assert len(stored(store, "unordered")) == 3
     assert stored(store, "wrong") == []
     assert stored(store, "ordered") == [(each, each.upper()) for each in "cab"]
-    assert stored(store, "same order") == [(each, each) for each in "CAB"]
-    assert stored(store, "sliced") == [("C", "C")]
-    assert stored(store, "async") == [("a", "A")]

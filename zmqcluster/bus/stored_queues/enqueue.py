@@ -28,6 +28,7 @@ __all__ = ["EnqueueOptions", "checked_options", "checked_value", "enqueue_in_tas
 STORED_MS_MAX = 2**60
 RETRIED_S_MAX = 86_400
 YEAR_S = 365.25 * 86_400
+COMMON_YEAR_S = 365 * 86_400
 TIMESTAMP_RANGE_S = 5 * YEAR_S  # a delay that is this close to the current Unix time is refused
 
 
@@ -52,7 +53,9 @@ def _checked_delay_ms(delay_s: object) -> int:
     if delay_s > DELAY_S_MAX:
         raise ConfigError(f"delay_s is a number of seconds from now, at most 100 years, not {delay_s!r:.100}")
     # The first condition protects ordinary delays on a host whose clock has started at 1970.
-    if delay_s > 2 * TIMESTAMP_RANGE_S and abs(delay_s - time.time()) < TIMESTAMP_RANGE_S:
+    is_near_now = delay_s > 2 * TIMESTAMP_RANGE_S and abs(delay_s - time.time()) < TIMESTAMP_RANGE_S
+    is_whole_years = delay_s % YEAR_S == 0 or delay_s % COMMON_YEAR_S == 0  # a program's way to say "never"
+    if is_near_now and not is_whole_years:
         raise ConfigError(
             f"delay_s is a number of seconds from now, but {delay_s:.0f} looks like a Unix time, and would delay the "
             f"message by {delay_s / YEAR_S:.0f} years. For a point in time, write delay_s=due_time - time.time()"

@@ -18,7 +18,6 @@ from zmqcluster.bus.stored_queues.iterables import (
     can_read_twice,
     check_pairs,
     checked_iterable,
-    is_column,
     is_file_reader,
     stated_length,
     without_progress_bar,
@@ -113,14 +112,13 @@ class EnqueueManyCall:
             raise ConfigError(UNEQUAL.format("fewer" if len(checked) < values_count else "more"))
         if values_count is None and len(checked) < count_max:
             length = stated_length(self._values)
-            is_table = is_file_reader(values) or is_column(ids)
-            if length != len(checked) and (length is not None or is_table):
+            if length != len(checked) and (length is not None or is_file_reader(values)):
                 yield from self._read_values(len(checked), length)
 
     def _read_values(self, ids_count: int, length: int | None) -> Iterator[None]:
         """Read values that can be read only once into memory, to compare their number with that of the ids.
 
-        That is done for the rows of a table, and for a ``length`` that differs, because the length of a progress bar
+        That is done for the rows of a file, and for a ``length`` that differs, because the length of a progress bar
         may be an estimate. Any other generator is not read ahead, because its code may wait for the consumers.
         """
         chunks = _chunks(self._values, self._ids)
