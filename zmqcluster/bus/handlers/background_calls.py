@@ -106,6 +106,10 @@ class BackgroundCalls(ABC):
         """The Bus closes. By default it stops now, because it needs nothing of the other handlers."""
         self.start_stopping(limit_s)
 
+    def skip_plain_messages(self) -> None:
+        """If it ``MAY_OUTLAST``: from now on, take only the publications of this node that have ``wait=True``."""
+        raise NotImplementedError
+
     def is_calling(self) -> bool:
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
         return self._callback.is_calling()

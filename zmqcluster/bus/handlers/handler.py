@@ -6,8 +6,9 @@ and stop when none of them has anything left to do.
 At the shutdown of a node, the handlers that servers have registered for themselves keep working while the functions
 finish. Those that share their work then stop with the functions, because their results may need those functions, later
 servers, or the resources of ``main``. Any other would miss messages, so it only catches up, and continues until the
-turn of its server: see runtime/lifecycle/server_drains.py. While there is such a handler, the functions keep taking the
-messages of their own node, until the Bus or the node ends.
+turn of its server: see runtime/lifecycle/server_drains.py. Such a handler may pass its results to a function with
+``wait=True``, so the functions keep taking those messages of their own node. They take no others, because programs
+of 0.8 rely on it that no function runs during the cleanup of ``main``.
 """
 
 from __future__ import annotations
@@ -119,13 +120,18 @@ class Handlers:
         arrived = await self._finish_chains(until_s, is_spared)
         self._refuses_shared_work = spares_servers
         ending = [each for each in self._running if not is_spared(each)]
-        if len(ending) < len(self._running) and loop.time() < until_s:  # a spared server may still publish to them
-            ending = [each for each in ending if each.is_stopping or not each.MAY_OUTLAST]
-            shutdown_plan().finish_checks.append(self._has_caught_up)
         if endless := [each.name for each in ending if each in arrived and each not in hearing]:
             log.warning(ENDLESS, self._scope, ", ".join(endless))
         if keeps_own and loop.time() < until_s:
             return
+        if len(ending) < len(self._running):  # a spared server may still publish to the functions
+            lasting = [each for each in ending if each.MAY_OUTLAST and not each.is_stopping]
+            for each in lasting:
+                each.skip_plain_messages()
+            await wait_until(partial(_all_hold, [each.backlog_check() for each in lasting]), until_s - loop.time())
+            if loop.time() < until_s:
+                ending = [each for each in ending if each not in lasting]
+                shutdown_plan().finish_checks.append(self._has_caught_up)
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in ending])
 
     async def _finish_chains(

@@ -18,7 +18,7 @@ from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.bad_messages import CRASHES_MAX, bad_messages, key_of
 from zmqcluster.bus.handlers.binding import HandlerBinding
-from zmqcluster.bus.handlers.ownership import log_unread
+from zmqcluster.bus.handlers.ownership import log_unread, warn_once
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -43,6 +43,10 @@ STILL_WAITING = (
     "Bus before they end, as with `async with bus:`"
 )
 SKIPPED = f"%s skips a message to %r from %s, because that message has crashed its server {CRASHES_MAX} times"
+TOO_LATE = (
+    "%s misses what its own program publishes from now on, because it has finished for the shutdown, and main may "
+    "have closed its resources. A server whose results it must still get has to publish them with wait=True"
+)
 NO_READER = "%s has ended, because its event loop has: it gets no further messages"
 
 
@@ -235,6 +239,9 @@ class MessageHandler(BackgroundCalls):
     async def refuse_other_nodes(self, limit_s: float) -> None:
         if self._stopping is None and not await self._subscriptions.refuse_other_nodes(self._backlog):
             self.start_stopping(limit_s)
+
+    def skip_plain_messages(self) -> None:
+        self._subscriptions.skip_plain_messages(self._backlog, partial(warn_once, TOO_LATE, self._callback.name))
 
     def shares_work(self) -> bool:
         return self._subscriptions.has_member_elsewhere(self._backlog)

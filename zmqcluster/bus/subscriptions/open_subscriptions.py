@@ -15,7 +15,7 @@ The other methods choose which subscriptions end:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 from zmqcluster.bus.retained import Retainer
@@ -112,6 +112,11 @@ class OpenSubscriptions:
         receiver.count_as(None)
         await receiver.refuse_other_nodes()
         return True
+
+    def skip_plain_messages(self, backlog: Backlog, on_skipped: Callable[[], None]) -> None:
+        """After ``refuse_other_nodes``: see ``Receiver.skip_plain_messages``."""
+        if (receiver := self._receivers.get(backlog)) is not None:
+            receiver.skip_plain_messages(on_skipped)
 
     async def may_lack_messages(self, backlogs: Iterable[Backlog]) -> bool:
         """Return whether a replay, or the gap of an absent publisher, is still due for one of these subscriptions."""

@@ -48,6 +48,7 @@ class Receiver(BacklogSink):
         self._budget = _budget_of(self._scheduler)
         self.counted_backlog = backlog  # a member that leaves its queue gets another ``backlog``
         self._counts = backlog.counts
+        self._on_skipped: Callable[[], None] | None = None
         filters = tuple(Filter(each.text, each.is_pattern, backlog.latest) for each in backlog.filters)
         super().__init__(backlog, self._budget, filters)
         self.number = next(self._addressing.subscription_numbers)
@@ -94,7 +95,18 @@ class Receiver(BacklogSink):
         if self._topics.driver is not None:
             self._topics.driver.recoveries.add(self)
 
+    def skip_plain_messages(self, on_skipped: Callable[[], None]) -> None:
+        """Of this node's messages, take only those with ``wait=True``. Call ``on_skipped`` for each other."""
+        self._on_skipped = on_skipped
+        self.is_in_effect = False  # so the core passes each message to ``on_unusual``
+
     def on_unusual(self, delivery: Delivery) -> None:
+        if self._on_skipped is None or delivery.is_protected or delivery.publisher != self._scheduler.node:
+            self._take_unusual(delivery)
+        else:
+            self._on_skipped()
+
+    def _take_unusual(self, delivery: Delivery) -> None:
         self.add(delivery)
 
     def report_gap(self, gap: Gap) -> None:

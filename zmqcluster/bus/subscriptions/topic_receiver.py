@@ -110,7 +110,7 @@ class TopicReceiver(Receiver):
 
     # --- arrivals
 
-    def on_unusual(self, delivery: Delivery) -> None:
+    def _take_unusual(self, delivery: Delivery) -> None:
         self._hold_or_pass_on(delivery)
 
     def report_gap(self, gap: Gap) -> None:

@@ -35,7 +35,7 @@ class Clerk(zc.GenServer):
         if name.startswith("ask"):
             await Lingering.at("lingering").ping()
         events.append(name)
-        await bus.publish("results", name)
+        await bus.publish("results", name, wait=name == "awaited")
 
     async def terminate(self, reason):
         await asyncio.sleep(0.5)
@@ -219,14 +219,16 @@ def test_steady_publications_do_not_prolong_the_shutdown(shop, caplog):
 
 
 @pytest.mark.parametrize("is_bus_a_child", [True, False])
-def test_function_gets_what_a_server_publishes_until_its_turn(shop, is_bus_a_child):
+@pytest.mark.parametrize("queue", [None, "writers"])
+@pytest.mark.parametrize("name", ["awaited", "plain"])
+def test_function_gets_a_servers_late_result_only_if_that_waits(shop, caplog, is_bus_a_child, queue, name):
     async def write(message):
         await asyncio.sleep(1)
         events.append(f"wrote {message.value}")
 
     async def main():
         await zc.Supervisor.start_link([*[bus] * is_bus_a_child, Clerk, lingering(3)])
-        await bus.on("results", write)
+        await bus.on("results", write, queue=queue)
         await zc.forever()
 
     shop.cluster.start("a", main)
@@ -234,9 +236,10 @@ def test_function_gets_what_a_server_publishes_until_its_turn(shop, is_bus_a_chi
     shop.cluster.run_ms(3_000)
     shop.cluster.stop("a", wait=False)
     shop.cluster.run_ms(2_000)
-    shop.send("on", "late", 2.0)
+    shop.send("on", name, 2.0)
     shop.cluster.run_ms(10_000)
-    assert events == ["late", "terminated by Shutdown", "wrote late"]
+    assert events == [name, "terminated by Shutdown", *["wrote awaited"] * (name == "awaited")]
+    assert caplog.text.count("the handler of 'results' misses what its own program publishes") == (name == "plain")
 
 
 def test_server_that_restarts_after_the_drain_consumes_nothing(shop):
