@@ -12,8 +12,9 @@ through these steps:
 A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
 state without its threads, and would lose messages silently. ``check_fork`` raises an error there. It compares
 two counters, so it is cheap enough for every call; the compiled outbox of a Bus makes the same comparison.
-uWSGI's ``--py-call-osafterfork`` skips only step 1, which counts as a bypass if a guard had work to do.
-program/host/host_thread.py also warns in uWSGI's master, because such a child may hang before it can raise the error.
+uWSGI's ``--py-call-osafterfork`` skips only step 1. That counts as a bypass if another thread had ``fork_lock``, and
+stores/sqlite/forks.py checks its own locks. With either kind of fork, a child hangs inside uWSGI if another thread had
+the GIL, before any Python code runs. So program/host/host_thread.py warns in uWSGI's master.
 
 Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
 """
@@ -34,6 +35,7 @@ from weakref import ref
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.locks import signal_safe_lock
+from zmqcluster.support.private_names import PYTHON, private_attribute
 from zmqcluster.support.system.descriptors import replace_by_null
 from zmqcluster.support.system.fork_count import fork_depth
 from zmqcluster.support.system.processes import process_status
@@ -80,7 +82,6 @@ class HasDescriptor(Protocol):
 fork_lock = signal_safe_lock()
 
 _guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkStage.DESCRIPTORS: lambda: fork_lock}
-_needs_of_guards: list[Callable[[], bool]] = []
 _entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking
 _holders: set[ref[HasDescriptor]] = set()
 _callbacks: dict[object, Callable[[], object]] = {}
@@ -90,17 +91,9 @@ _known_depth = fork_depth()
 _is_unusable = False
 
 
-def guard_forks(
-    stage: ForkStage, guard: Callable[[], AbstractContextManager[object]], is_needed: Callable[[], bool] | None = None
-) -> None:
-    """Run each fork inside ``with guard():``. A stage has one guard.
-
-    Args:
-        is_needed: is called in a child whose fork has skipped the guards. If it returns True, that child is unusable.
-    """
+def guard_forks(stage: ForkStage, guard: Callable[[], AbstractContextManager[object]]) -> None:
+    """Run each fork inside ``with guard():``. A stage has one guard."""
     _guards[stage] = guard
-    if is_needed is not None:
-        _needs_of_guards.append(is_needed)
 
 
 @cache
@@ -171,6 +164,7 @@ def notice_bypass() -> None:
         _is_unusable = _is_unusable or bool(_callbacks)
         _known_depth = fork_depth()
         if _is_unusable:
+            _free_lost_lock()
             _forget_parent()
 
 
@@ -195,13 +189,21 @@ def _leave_guards() -> None:
 def _after_fork_in_child() -> None:
     global _known_depth, _is_unusable
     _known_depth = fork_depth()
-    was_guarded = threading.get_ident() in _entered  # even a refused worker of uWSGI can have a working child
-    _is_unusable = not was_guarded and any(is_needed() for is_needed in _needs_of_guards)
+    _is_unusable = _free_lost_lock()  # even a refused worker of uWSGI can have a working child
     _call_all([_leave_guards, _entered.clear, _forget_parent])
     caller = sys._getframe().f_back
     if caller is not None and caller.f_code.co_qualname == "Arbiter.spawn_worker":
         _call_all(_gunicorn_steps)
     _gunicorn_steps.clear()
+
+
+def _free_lost_lock() -> bool:
+    """In a child: return whether a thread of the parent had ``fork_lock``, which a caller would wait for forever."""
+    if fork_lock.acquire(blocking=False):
+        fork_lock.release()
+        return False
+    private_attribute(PYTHON, fork_lock, "_at_fork_reinit")()
+    return True
 
 
 def _forget_parent() -> None:

@@ -2,11 +2,13 @@
 
 import http.client
 import os
+import re
 import signal
 import socket
 import sqlite3
 import subprocess
 import sys
+import time
 from contextlib import closing, contextmanager, suppress
 
 import pytest
@@ -16,11 +18,19 @@ from tests.support.platforms import needs_proc
 pytestmark = pytest.mark.cluster
 
 APP = """
-import multiprocessing, os, time, zmqcluster as zc
+import multiprocessing, os, pathlib, sys, time
+
+note_worker = pathlib.Path("worker runs Python").touch
+os.register_at_fork(after_in_child=note_worker)  # it precedes the hook of zmqcluster
+if uwsgi := sys.modules.get("uwsgi"):
+    uwsgi.post_fork_hook = note_worker
+    if uwsgi.worker_id():
+        note_worker()
+
+import zmqcluster as zc
 bus = zc.Bus("f")
 client = zc.client()
 {at_import}
-time.sleep(0.5)  # uWSGI's fork hangs if the node's thread has the GIL, which it seldom has when it is idle
 
 USES = {{"/publish": lambda: bus.publish("orders", 1), "/run": lambda: client.run(int)}}
 USES["/request"] = lambda: bus.request("nobody", timeout_s=30)
@@ -84,9 +94,27 @@ def web_server(folder, at_import, *arguments):
             yield get
 
 
+@contextmanager
 def uwsgi(folder, at_import, *options):
+    """Yield ``get`` once a worker has run Python code. A hang in any hook of ours still fails the test.
+
+    A worker that uWSGI forks while another thread has the GIL waits forever in ``uwsgi_python_master_fixup``, also in
+    a program without zmqcluster: https://github.com/unbit/uwsgi/issues/2387. The master replaces one that is killed.
+    """
     pytest.importorskip("pyuwsgi")
-    return web_server(folder, at_import, *UWSGI, "--http-socket=fd://{fd}", *options)
+    with web_server(folder, at_import, *UWSGI, "--http-socket=fd://{fd}", *options) as get:
+        first_seen_s = {}
+        until_s = time.monotonic() + 90
+        while not (folder / "worker runs Python").exists():
+            log = (folder / "log").read_text()
+            assert time.monotonic() < until_s, log
+            for pid in re.findall(r"spawned uWSGI worker 1 \((?:new )?pid: (\d+)", log)[-1:]:
+                if time.monotonic() > first_seen_s.setdefault(pid, time.monotonic()) + len(first_seen_s):
+                    os.kill(int(pid), signal.SIGKILL)
+                    first_seen_s[pid] = until_s
+                    (folder / "worker runs Python").unlink(missing_ok=True)
+            time.sleep(0.02)
+        yield get
 
 
 @pytest.mark.parametrize("first", [pytest.param("/publish", marks=pytest.mark.always), "/request", "/run"])
@@ -113,16 +141,84 @@ def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import,
     with uwsgi(tmp_path, at_import, *options) as get:
         assert get("/publish") == "done"
         assert reader.stdout.readline() == "1\n"
-    assert ("uWSGI's master" in (tmp_path / "log").read_text()) == at_import.startswith("with")
+    is_warned = at_import.startswith("with") or options == ["--py-call-osafterfork"]
+    assert ("uWSGI's master" in (tmp_path / "log").read_text()) == is_warned
+
+
+CONSUMES = "bus = zc.Bus('f', store='f.db'); bus.consume('orders', repr, queue='q')"
+IDLE_STORE = """
+from zmqcluster.stores.sqlite import forks
+bus = zc.Bus("f", store="f.db")
+bus.enqueue("log", "loaded")
+while os.path.getsize("f.db-wal") or any(each.request.locked() for each in forks._stores):  # until its checkpoint
+    time.sleep(0.01)
+"""
+INTERRUPTED = "forked during a request of its parent to a SQLite store"
+
+
+def stored_orders(folder):
+    with closing(sqlite3.connect(folder / "f.db")) as database:
+        assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        return database.execute("SELECT count(*) FROM zmqcluster_messages WHERE topic = 'orders'").fetchone()[0]
+
+
+@pytest.mark.parametrize("option", ["--py-call-osafterfork", "--py-call-uwsgi-fork-hooks"])
+def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_a_consumer(tmp_path, option):
+    """Without that hook, the master warns, and a worker is refused if its fork has met a request to the store."""
+    with uwsgi(tmp_path, CONSUMES, option) as get:
+        answer = get("/enqueue")
+    has_hook = option == "--py-call-uwsgi-fork-hooks"
+    assert answer == "done" or (not has_hook and "--lazy-apps" in answer)
+    assert stored_orders(tmp_path) == (answer == "done")
+    assert ("use --py-call-uwsgi-fork-hooks" in (tmp_path / "log").read_text()) != has_hook
+
+
+def test_worker_of_uwsgi_enqueues_beside_the_idle_store_of_its_master(tmp_path):
+    with uwsgi(tmp_path, IDLE_STORE, "--py-call-osafterfork") as get:
+        assert [get("/enqueue"), get("/child"), get("/enqueue")] == ["done"] * 3
+    assert stored_orders(tmp_path) == 2
+
+
+# As --py-call-osafterfork, but with the GIL, and while another thread has a lock.
+FORK_WITH_LOCK = """
+import ctypes
+from zmqcluster.support.forks import fork_lock
+is_held = threading.Event()
+def hold(lock):
+    with lock:
+        is_held.set()
+        time.sleep(60)
+threading.Thread(target=hold, args=[{lock}], daemon=True).start()
+is_held.wait()
+if ctypes.PyDLL(None).fork() == 0:
+    ctypes.pythonapi.PyOS_AfterFork_Child()
+    signal.alarm(40)
+    for use in (bus.enqueue, bus.publish):
+        try:
+            use("orders", 1)
+            print("done")
+        except zc.UsageError as error:
+            print(error)
+else:
+    os.wait()
+os._exit(0)
+"""
 
 
 @pytest.mark.parametrize(
-    ("option", "answer"), [("--py-call-osafterfork", "--lazy-apps"), ("--py-call-uwsgi-fork-hooks", "done")]
+    ("lock", "answers"),
+    [("next(iter(forks._stores)).request", [INTERRUPTED, "done"]), ("fork_lock", ["without Python's fork hooks"] * 2)],
 )
-def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_an_open_store(tmp_path, option, answer):
-    """The master is idle. Without a hook, a fork beside a consumer that is just starting can still hang the worker."""
-    with uwsgi(tmp_path, "bus = zc.Bus('f', store='f.db'); bus.enqueue('orders', 0)", option) as get:
-        assert answer in get("/enqueue")
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python aborts after a fork without PyOS_BeforeFork")
+def test_child_is_refused_if_a_fork_without_guards_has_met_a_lock(start, tmp_path, lock, answers):
+    printed, logged = start(
+        f"os.chdir({str(tmp_path)!r})" + IDLE_STORE + FORK_WITH_LOCK.format(lock=lock)
+    ).communicate()
+    lines = printed.splitlines()
+    assert len(lines) == 2 and all(answer in line for answer, line in zip(answers, lines, strict=True)), (
+        printed + logged
+    )
+    assert stored_orders(tmp_path) == 0
 
 
 def test_child_of_a_refused_worker_of_uwsgi_publishes(start, tmp_path):

@@ -36,8 +36,8 @@ __all__ = [
     "disconnect_all",
     "explain_error",
     "explained_errors",
-    "is_any_connected",
     "is_busy",
+    "keep_inherited",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -65,6 +65,7 @@ NETWORK_FILE_SYSTEMS = {
 }
 
 _connected: WeakSet[SqliteFile] = WeakSet()
+_inherited: list[SqliteFile] = []
 
 
 def disconnect_all() -> None:
@@ -75,8 +76,10 @@ def disconnect_all() -> None:
         file._is_suspended = True
 
 
-def is_any_connected() -> bool:
-    return bool(_connected)
+def keep_inherited() -> None:
+    """In a forked child: never close the parent's connections, because that would release the parent's pins."""
+    _inherited.extend(_connected)
+    _connected.clear()
 
 
 def is_busy(error: BaseException) -> bool:

@@ -5,6 +5,10 @@ use those that it has inherited. It would wait forever for a transaction of its 
 since been deleted, which loses the commit. Source: https://sqlite.org/howtocorrupt.html
 
 A thread uses a connection only with a lock of its executor's ``StoreThreadLocks``. A fork takes them all.
+
+uWSGI's ``--py-call-osafterfork`` runs no hook before the fork, so the child inherits open connections. The locks then
+tell exactly whether one was in use. An idle connection is as harmless as one of the program: see inherited.py. If one
+was in use, SQLite's own locks are lost, so the child and its descendants refuse all SQLite stores.
 """
 
 from __future__ import annotations
@@ -14,13 +18,20 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from weakref import WeakSet
 
-from zmqcluster.stores.sqlite.file import disconnect_all, is_any_connected
-from zmqcluster.support.forks import ForkStage, guard_forks
+from zmqcluster.errors import UsageError
+from zmqcluster.stores.sqlite.file import disconnect_all, keep_inherited
+from zmqcluster.support.forks import ForkStage, guard_forks, reset_in_child
 
 __all__ = ["StoreThreadLocks"]
 
+INTERRUPTED = (
+    "this process was forked during a request of its parent to a SQLite store, and without Python's hook before the "
+    "fork, so it cannot use SQLite. Start uWSGI with --lazy-apps or --py-call-uwsgi-fork-hooks"
+)
+
 _stores: WeakSet[StoreThreadLocks] = WeakSet()
 _stores_lock = threading.Lock()
+_was_interrupted = False
 
 
 class StoreThreadLocks:
@@ -31,8 +42,10 @@ class StoreThreadLocks:
         self.request = threading.Lock()
 
     def register(self) -> None:
-        """Call this before taking one."""
+        """Call this before taking one. Raises UsageError if a fork has interrupted a request."""
         if self not in _stores:
+            if _was_interrupted:
+                raise UsageError(INTERRUPTED)
             with _stores_lock:
                 _stores.add(self)
 
@@ -48,4 +61,15 @@ def _disconnected() -> Iterator[None]:
         yield
 
 
-guard_forks(ForkStage.SQLITE, _disconnected, is_any_connected)
+def _after_fork() -> None:
+    """The child has left the guard, so there is something to do only if the fork has skipped that guard."""
+    global _stores_lock, _was_interrupted
+    _stores_lock = threading.Lock()
+    if any(store.long_query.locked() or store.request.locked() for store in _stores):
+        _was_interrupted = True
+        _stores.clear()
+    keep_inherited()
+
+
+guard_forks(ForkStage.SQLITE, _disconnected)
+reset_in_child(_after_fork)
