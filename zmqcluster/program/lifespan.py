@@ -6,7 +6,8 @@
 An application without a lifespan says so by raising an exception before it reads the startup event, or by taking that
 event for a request. Any other exception before its first reply may also be a failed startup. The server gets that
 exception and decides, as it would without ``wrap``. If the server continues, it sends no shutdown event, so the block
-then lasts until the end of the event loop.
+then lasts until the end of the event loop. After SIGTERM, uvicorn does not reach that end. So if uvicorn is set to
+continue, it does not get the exception, and then sends the shutdown event.
 
 A client skips the application's own lifespan, as it has in each release, unless that is the lifespan of a Bus.
 """
@@ -22,6 +23,7 @@ from typing import Any
 from weakref import WeakSet
 
 from zmqcluster.errors import UsageError
+from zmqcluster.program.web_server import is_lifespan_optional
 
 __all__ = ["AsgiApplication", "with_lifespan"]
 
@@ -36,6 +38,10 @@ NO_SHUTDOWN_EVENT = (
     "the wrapped application has raised an exception at lifespan.startup. If the web server continues, it will not "
     "announce its shutdown, and unsent messages can then be lost. If the application has no lifespan, begin it with: "
     'if scope["type"] == "lifespan": return'
+)
+CONTINUES = (
+    "the wrapped application has raised an exception at lifespan.startup, and uvicorn continues because of --lifespan "
+    'auto. If the application has no lifespan, begin it with: if scope["type"] == "lifespan": return'
 )
 
 _wrapped_by_bus: WeakSet[AsgiApplication] = WeakSet()
@@ -130,8 +136,12 @@ class Lifespan:
             await application(scope, self._receive, self._send)
         except Exception as error:
             expects_request = isinstance(error, NoLifespan) or self._startup.is_taken_for_request
-            if self._has_replied or (self._has_read_startup and not expects_request):
+            may_have_failed = self._has_read_startup and not expects_request
+            if self._has_replied or (may_have_failed and not is_lifespan_optional(self._send_to_server)):
                 raise
+            if may_have_failed:
+                log.warning(CONTINUES, exc_info=True)
+                return
             log.info("the wrapped application has no lifespan: %r", error)  # ASGI has it say so by an exception
 
     async def _receive(self) -> Any:

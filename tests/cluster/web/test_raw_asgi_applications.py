@@ -9,8 +9,15 @@ pytestmark = pytest.mark.cluster
 SERVER = """
     import http.client, socket, uvicorn
     bus = zc.AsyncBus("f")
+    async def count(message):
+        while not server.should_exit:
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(1)  # longer than the shutdown of uvicorn itself
+        print("counted")
     async def application(scope, receive, send):
         await receive()
+        if scope["type"] == "http":
+            pass  # registers
         await bus.publish("visits", scope["path"])  # a lifespan has no path
         await send({{"type": "http.response.start", "status": 200}})
         await send({{"type": "http.response.body", "body": b"hello"}})
@@ -33,4 +40,13 @@ def test_server_decides_about_an_exception_at_its_startup(tmp_path, lifespan, an
         printed, logged = start(SERVER.format(lifespan)).communicate()
     assert printed == answer, logged
     assert ("Application startup failed" in logged) == (lifespan == "on")
-    assert "it will not announce its shutdown" in logged and "KeyError: 'path'" in logged
+    assert "has raised an exception at lifespan.startup" in logged and "KeyError: 'path'" in logged
+
+
+def test_bus_closes_gracefully_at_sigterm_if_uvicorn_has_continued(tmp_path):
+    """uvicorn raises the signal again when it has stopped, so only the lifespan can let the handler finish."""
+    pytest.importorskip("uvicorn")
+    source = SERVER.format("auto").replace("server.should_exit = True", "os.kill(os.getpid(), signal.SIGTERM)")
+    with scripts(tmp_path) as start:
+        printed, logged = start(source.replace("pass  # registers", "await bus.on('visits', count)")).communicate()
+    assert printed.split() == ["hello", "counted"], logged
