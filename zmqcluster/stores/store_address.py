@@ -93,11 +93,9 @@ def without_password(text: str) -> str:
 
 
 def _has_odd_database_name(rest: str) -> bool:
-    """Return whether what follows ``://`` names its server, so that a path such as ``a:b@c`` is no misplaced login."""
-    before_query, _, query = rest.partition("?")
-    authority, _, name = before_query.partition("/")
-    names_server = bool(authority) or re.search(r"(?:^|&)(?:host|hostaddr|service)=", query) is not None
-    return names_server and re.search(r"[/=]", name) is None
+    """Return whether a path such as ``a:b@c`` may be the name of a database. postgres/url.py may still hide it."""
+    _, _, name = rest.partition("?")[0].partition("/")
+    return re.search(r"[/=]", name) is None
 
 
 def _parts(rest: str) -> tuple[str | None, str | None, str]:

@@ -46,7 +46,6 @@ REFUSED = [
     "postgresql/app:hunter2@db/shop",
     "//app:hunter2@db/shop",
     "postgresql:///app:hunter2@db/shop",
-    "postgresql:///app:hunter2@db",
     "postgresql://app@db/shop&password=hunter2",
     "mysql:///app:hunter2@db/shop",
     "redis://hunter2@db",
@@ -66,6 +65,7 @@ REFUSED = [
     "file:state.db?mode=memory",
     "${DATABASE_URL}",
 ]
+BARE = "postgresql:///app:hunter2@db"  # a database of that name, or a slash too many
 
 
 @pytest.fixture(autouse=True)
@@ -110,6 +110,11 @@ def test_name_of_a_database_may_look_like_a_login(url: str) -> None:
     assert "a:b@c" in repr(open_store(url))
 
 
+def test_such_a_name_is_accepted_but_not_shown_if_the_url_names_no_server() -> None:
+    assert conninfo_to_dict(postgres_conninfo(BARE) or "") == {"dbname": "app:hunter2@db"}
+    assert not has_password(repr(open_store(BARE)))
+
+
 @pytest.mark.parametrize("text", REFUSED)
 def test_another_address_is_refused_and_becomes_no_file(text: str) -> None:
     with pytest.raises(ConfigError) as refusal:
@@ -118,7 +123,9 @@ def test_another_address_is_refused_and_becomes_no_file(text: str) -> None:
     assert refusal.value.__context__ is None
 
 
-@pytest.mark.parametrize("text", [*UNDERSTOOD, *REFUSED, *(f"postgres://app:{each}@db/shop" for each in PASSWORDS)])
+@pytest.mark.parametrize(
+    "text", [*UNDERSTOOD, *REFUSED, BARE, *(f"postgres://app:{each}@db/shop" for each in PASSWORDS)]
+)
 def test_config_shows_no_password(
     text: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -26,6 +26,12 @@ DEFAULTS = {
 PRIMARY = ("", "primary", "read-write")  # values of target_session_attrs
 # libpq ends the user and password at a slash, and would take the rest of the password for the name of the database.
 SLASH_IN_PASSWORD = re.compile(r"postgres(ql)?://[^/@]*:[^/@]*/[^?]*@|postgres(ql)?://[^/]*@[^/?]*/[^?]*@[^?]*/")
+LOGIN = re.compile(r":.*@", re.DOTALL)
+HIDDEN = "..."
+MAY_BE_PASSWORD = (
+    "The name of the database is not shown, because it seems to contain a password. If it does, write "
+    "postgresql://user:password@host:port/database, with only two slashes before the user"
+)
 INVALID = (
     "the connection string of the PostgreSQL store is invalid, and is not shown because it may contain a password. "
     "Write postgresql://user:password@host:port/database?parameter=value with the parameters of libpq, and "
@@ -59,6 +65,9 @@ class PostgresUrl:
         self.connect_s = max(CONNECT_S_MIN, int(timeout)) if timeout.isdecimal() and int(timeout) else CONNECT_S
         target = setting("target_session_attrs", "PGTARGETSESSIONATTRS")
         self.needs_primary = target in PRIMARY
+        # postgresql:///app:secret@db names a database, but may also be a login after a slash too many.
+        names_server = not given.keys().isdisjoint(("host", "hostaddr", "service"))
+        self._may_name_password = not names_server and LOGIN.search(given.get("dbname", "")) is not None
         self.parameters = DEFAULTS | given | {"client_encoding": "UTF8"}
         if len(self.hosts) > 1 and not target:
             self.parameters["target_session_attrs"] = "read-write"
@@ -66,7 +75,18 @@ class PostgresUrl:
     def __str__(self) -> str:
         user, hosts = self.parameters.get("user"), ",".join(map(str, self.hosts))
         before, database = f"postgresql://{user}@" if user else "postgresql://", self.parameters.get("dbname", "")
+        database = HIDDEN if self._may_name_password else database
         return f"{before}/{database}?host={hosts}" if "/" in hosts else f"{before}{hosts}/{database}"
+
+    def without_secret(self, problem: str) -> str:
+        """Return the reason of a failed connection as it may be shown. The server quotes the database, or its start."""
+        if not self._may_name_password:
+            return problem
+        name = self.parameters["dbname"]
+        user, _, _ = name.partition(":")
+        quotes = [name[:length] for length in range(len(name), len(user), -1)]  # the longest first
+        shown = re.sub("|".join(map(re.escape, quotes)), HIDDEN, problem)
+        return problem if shown == problem else f"{shown}. {MAY_BE_PASSWORD}"
 
 
 def _parse(text: str) -> dict[str, str]:
