@@ -25,6 +25,13 @@ def _is_own_import(outer: tuple[str, int, str, str], inner: tuple[str, int, str,
     return outer[3] == "zmqcluster" and inner[0] == "<frozen importlib._bootstrap>"
 
 
+def _is_of_user(call: tuple[str, int, str, str]) -> bool:
+    """Generated code, such as the constructor of a ``NamedTuple``, has no module, so its caller decides."""
+    file, _, _, package = call
+    is_generated = file == "<string>" and (package == "None" or package.startswith("namedtuple_"))
+    return package not in OWN_PACKAGES and not is_generated
+
+
 class Stack:
     """Calls, the outermost first: file, line, function and top-level package. It keeps no frame alive."""
 
@@ -32,7 +39,7 @@ class Stack:
         self.calls = calls
         self.functions = tuple((file, function) for file, _, function, _ in calls)
         self.is_own_import = any(_is_own_import(outer, inner) for outer, inner in pairwise(calls))
-        self.has_user_code = not self.is_own_import and any(package not in OWN_PACKAGES for *_, package in calls)
+        self.has_user_code = not self.is_own_import and any(map(_is_of_user, calls))
 
     @classmethod
     def of_callback(cls, thread: int) -> Stack:

@@ -2,12 +2,12 @@
 
     while the block lasts, the thread looks at the loop's stack, keeps a ``BlockFile``, and calls ``while_blocked``
         two looks find the same code of the user, and the thread was on time ──> that code blocks the loop
-        it has lasted for 4 × limit since the first look, and is no wait for a core ─> unknown, with the stack
+        it has lasted for 4 × limit more, and the host is not overloaded ──────> unknown, with the stack
     otherwise, when the loop turns again, it compares the CPU time that was used with the lag
         a look has found our own import ───────────────────────────────────────> that import, which is no warning
         it is at least half, and a full garbage collection has ended ──────────> that collection
         the loop has used half, or other threads have ─────────────────────────> they have computed
-        the loop has waited for a core for half of it ─────────────────────────> the host is busy
+        many threads of the host wait for each core ───────────────────────────> the host is overloaded
         else ──────────────────────────────────────────────────────────────────> unknown
     each late turn ──> telemetry zmqcluster.loop.stalled(node, lag_ms, stack)
 
@@ -34,7 +34,7 @@ from types import FrameType
 from zmqcluster import telemetry
 from zmqcluster.runtime.loop_stack import BlockFile, Stack
 from zmqcluster.support.node_log import log_fields
-from zmqcluster.support.system.processes import core_wait_s
+from zmqcluster.support.system.processes import is_host_overloaded
 from zmqcluster.support.system.threads import Thread
 
 __all__ = ["Repeats", "Watchdog", "is_idle"]
@@ -42,8 +42,7 @@ __all__ = ["Repeats", "Watchdog", "is_idle"]
 LOG_AGAIN_FACTOR = 4  # a cause is logged again when its count or its lag has grown by this factor
 LOG_AGAIN_S = 3600.0  # or after this time
 CAUSES_MAX = 32  # further ones are counted as one
-BUSY_HOST_COUNT = 64  # blocks, from which a busy host is a warning. Hundreds of programs that start at once cause fewer
-CORE_WAIT_READ_S = 1.0  # between two readings while the loop turns
+OVERLOADS_MAX = 64  # blocks before an overloaded host is a warning. Hundreds of programs that start at once cause fewer
 
 BLOCKED = "%(node)s: the event loop has been blocked for %(lag_ms)d ms"
 IN_USER_CODE = "; it is at\n%(stack)s\nRun code that blocks in a thread: await asyncio.to_thread(function, *arguments)"
@@ -59,7 +58,7 @@ LOOP_COMPUTED = ", and has resumed. The loop itself computed meanwhile"
 THREADS_COMPUTED = (
     ", and has resumed. Other threads computed meanwhile. If they keep the GIL, run their work in another process"
 )
-BUSY_HOST = ", and has resumed. The loop waited for a core, because the host is busy or a CPU limit was reached"
+OVERLOADED = ", and has resumed. The host is overloaded: many threads wait for each core"
 SEEN_AT = ". The loop was seen at this line, which need not be the cause:\n%(stack)s"
 REPEATED = "\nThis has happened %(count)d times, and is logged ever more rarely"
 
@@ -86,7 +85,6 @@ class Watchdog:
         self._loop_thread = threading.get_ident()
         self._turned_s = time.monotonic()
         self._usage = Usage()  # at the last turn
-        self._core_waits = CoreWaits()
         self._block = Block(self._turned_s)
         self._repeats = Repeats()
         self._reading = threading.Lock()  # held for a look or a report
@@ -134,7 +132,6 @@ class Watchdog:
                 log.warning("%s: the event loop has resumed after %d ms", self._name, lag_ms)
             elif not block.reported_lag_s:
                 self._report_cause(block, lag_s, self._usage.cause_since(before, lag_s))
-            self._core_waits.restart()
         telemetry.emit("zmqcluster.loop.stalled", node=self._name, lag_ms=lag_ms, stack=str(block.shown))
 
     def _report_cause(self, block: Block, lag_s: float, cause: str) -> None:
@@ -142,8 +139,8 @@ class Watchdog:
         if block.has_own_import:
             self._log(block, lag_s, OWN_IMPORT, block.since_s, is_serious=False)
             return
-        if cause is UNKNOWN and self._core_waits.explain(lag_s):
-            self._log(block, lag_s, BUSY_HOST, None, is_serious=False)
+        if cause is UNKNOWN and is_host_overloaded():
+            self._log(block, lag_s, OVERLOADED, None, is_serious=False)
             return
         if cause in (UNKNOWN, LOOP_COMPUTED):
             block.shown = block.last_of_user
@@ -167,7 +164,7 @@ class Watchdog:
             text += SEEN_AT
         if count > 1:
             text += REPEATED
-        is_frequent = count >= (BUSY_HOST_COUNT if cause is BUSY_HOST else LOG_AGAIN_FACTOR)
+        is_frequent = count >= (OVERLOADS_MAX if cause is OVERLOADED else LOG_AGAIN_FACTOR)
         level = logging.WARNING if is_serious or is_frequent else logging.INFO
         fields = {"node": self._name, "lag_ms": round(lag_s * 1000), "stack": str(block.shown)}
         log.log(level, text, {**fields, "count": count}, extra=log_fields("loop.stalled", **fields))
@@ -199,7 +196,6 @@ class Watchdog:
         since_s = self._turned_s
         lag_s = time.monotonic() - since_s
         if lag_s <= self._limit_s / 2:
-            self._core_waits.restart(after_s=CORE_WAIT_READ_S)
             return self._limit_s
         block = self._block_since(since_s)
         stack = Stack.of_callback(self._loop_thread)
@@ -213,11 +209,10 @@ class Watchdog:
 
     def _report_lasting(self, block: Block, stack: Stack, lag_s: float) -> None:
         was_on_time = block.late_s < lag_s / 4
+        is_long = lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s
         if was_on_time and block.lasting.has_user_code:
             cause = IN_USER_CODE
-        elif self._core_waits.explain(lag_s):
-            return
-        elif lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s and not stack.is_own_import:
+        elif is_long and not stack.is_own_import and not is_host_overloaded():
             cause = STILL_UNKNOWN
         else:
             return
@@ -272,29 +267,6 @@ class Usage:
         if self.collections_count > before.collections_count:
             return COLLECTION
         return LOOP_COMPUTED if loop_cpu_s > process_cpu_s / 2 else THREADS_COMPUTED
-
-
-class CoreWaits:
-    """The time for which the loop's thread could run, but had no core. The loop's thread creates this object.
-
-    A reading opens a file, which releases the GIL. So unlike ``Usage``, it is not taken at each tick, and the time
-    counts from a reading shortly before the block.
-    """
-
-    def __init__(self) -> None:
-        self._native_id = threading.get_native_id()
-        self._waited_s = core_wait_s(self._native_id)
-        self._read_s = time.monotonic()
-
-    def restart(self, after_s: float = 0.0) -> None:
-        """Count from now, unless the last reading is more recent than ``after_s``."""
-        if time.monotonic() - self._read_s >= after_s:
-            self._waited_s = core_wait_s(self._native_id)
-            self._read_s = time.monotonic()
-
-    def explain(self, lag_s: float) -> bool:
-        """Return whether the waits make up at least half of a block."""
-        return core_wait_s(self._native_id) - self._waited_s >= lag_s / 2
 
 
 class Repeats:

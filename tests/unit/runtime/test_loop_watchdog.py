@@ -16,7 +16,9 @@ import pytest
 from tests.support.loops import LoopFactory
 from zmqcluster import telemetry
 from zmqcluster.runtime import loop_watchdog
+from zmqcluster.runtime.loop_stack import Stack
 from zmqcluster.runtime.loop_watchdog import Repeats, Watchdog
+from zmqcluster.support.system import processes
 
 LIMIT_MS = 20
 NAME = "a@127.0.0.1:7100"
@@ -24,8 +26,10 @@ USLEEP = ctypes.PyDLL(None).usleep
 
 
 @pytest.fixture(autouse=True)
-def host_has_free_cores(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop_watchdog, "core_wait_s", lambda _: 0.0)
+def loadavg(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The host is not overloaded, unless the test writes this file."""
+    monkeypatch.setattr(processes, "LOADAVG", tmp_path / "loadavg")
+    return processes.LOADAVG
 
 
 @pytest.fixture
@@ -106,7 +110,6 @@ def scene(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> 
     scene = Scene()
     monkeypatch.setattr(loop_watchdog, "time", scene)
     monkeypatch.setattr(loop_watchdog, "gc", scene)
-    monkeypatch.setattr(loop_watchdog, "core_wait_s", lambda _: scene.core_wait_s)
     scene.start()
     return scene
 
@@ -115,7 +118,7 @@ class Scene:
     """A watchdog with a limit of 1 s, whose clocks and looks the test controls. The test's thread is the loop."""
 
     def __init__(self) -> None:
-        self.now_s = self.loop_cpu_s = self.other_cpu_s = self.core_wait_s = 0.0
+        self.now_s = self.loop_cpu_s = self.other_cpu_s = 0.0
         self.collections_count = 0
 
     def start(self) -> None:
@@ -220,36 +223,38 @@ def test_repeats_are_summarised_and_a_new_cause_is_still_told(
     assert "in read_device" in caplog.text
 
 
-def test_waits_for_a_core_are_named_and_are_a_warning_only_if_they_continue(
-    scene: Scene, stalls: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
+def test_overloaded_host_is_named_and_is_a_warning_only_if_it_continues(
+    scene: Scene, loadavg: Path, stalls: list[dict[str, Any]], caplog: pytest.LogCaptureFixture
 ) -> None:
+    loadavg.write_text("0.52 0.40 0.31 90000/91000 4711\n")
     for _ in range(64):
         scene.look(1, late_s=1)
-        scene.core_wait_s += 7
         scene.look(7, late_s=7)
         scene.turn()
     assert [record.levelname for record in caplog.records] == [*3 * ["INFO"], "WARNING"]
-    assert all("The loop waited for a core" in text and "File" not in text for text in caplog.messages)
+    assert all("The host is overloaded" in text and "File" not in text for text in caplog.messages)
     assert len(stalls) == 64
 
 
-@pytest.mark.parametrize("earlier", ["a block", "punctual turns"])
-def test_earlier_waits_for_a_core_do_not_explain_a_block(
-    earlier: str, scene: Scene, caplog: pytest.LogCaptureFixture
+def test_overload_that_has_ended_does_not_explain_a_block(
+    scene: Scene, loadavg: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    scene.core_wait_s += 2
-    for after_s in [3] if earlier == "a block" else 6 * [0.5]:
-        scene.turn(after_s)
-        if earlier == "punctual turns":
-            scene.look(0)
+    loadavg.write_text("90000.00 90000.00 90000.00 2/91000 4711\n")
     scene.turn(2)
-    assert "The cause is unknown" in caplog.messages[-1]
+    assert "The cause is unknown" in caplog.text
 
 
-def test_code_that_blocks_is_blamed_on_a_busy_host_too(scene: Scene, caplog: pytest.LogCaptureFixture) -> None:
-    scene.core_wait_s += 2
+def test_code_that_blocks_is_blamed_on_an_overloaded_host_too(
+    scene: Scene, loadavg: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    loadavg.write_text("0.52 0.40 0.31 90000/91000 4711\n")
     read_device(scene)
     assert "in read_device" in caplog.text and caplog.records[0].levelno == logging.WARNING
+
+
+@pytest.mark.parametrize(("package", "is_of_user"), [("namedtuple_Point", False), ("None", False), ("__main__", True)])
+def test_generated_code_is_not_taken_for_code_of_the_user(package: str, is_of_user: bool) -> None:
+    assert Stack((("<string>", 1, "<lambda>", package),)).has_user_code == is_of_user
 
 
 def test_cause_is_logged_again_if_it_is_far_longer_or_after_an_hour() -> None:

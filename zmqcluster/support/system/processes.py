@@ -8,12 +8,20 @@ from pathlib import Path
 from zmqcluster.support.system.clocks import lease_clock_ms
 
 __all__ = [
-    "BOOT_ID", "PID_NAMESPACE", "ProcessStatus", "core_wait_s", "process_status", "program_name", "usable_cores_count",
+    "BOOT_ID",
+    "PID_NAMESPACE",
+    "ProcessStatus",
+    "is_host_overloaded",
+    "process_status",
+    "program_name",
+    "usable_cores_count",
 ]
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # its text differs between hosts
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # its inode differs between containers
 FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags
+LOADAVG = Path("/proc/loadavg")
+OVERLOAD_THREADS = 16  # for each core. A thread that computes then waits for a tenth of a second at a time
 
 
 class ProcessStatus:
@@ -43,13 +51,13 @@ def process_status(pid: int | None = None) -> ProcessStatus | None:
         return None
 
 
-def core_wait_s(native_id: int) -> float:
-    """Return how long a thread of this process has waited for a core since its start; 0 if the system does not tell."""
+def is_host_overloaded() -> bool:
+    """Return whether many threads of the host wait for each core at this moment; False if the system does not tell."""
     try:
-        with open(f"/proc/self/task/{native_id}/schedstat", "rb", buffering=0) as file:
-            return int(file.read(128).split()[1]) / 1e9
+        runnable_count = int(LOADAVG.read_bytes().split()[3].partition(b"/")[0])  # see proc_loadavg(5)
     except (OSError, IndexError, ValueError):
-        return 0.0
+        return False
+    return runnable_count >= OVERLOAD_THREADS * (os.cpu_count() or 1)
 
 
 def usable_cores_count() -> int:
