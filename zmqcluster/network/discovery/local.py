@@ -128,14 +128,26 @@ class Local(Discovery):
         if self._entries.is_incomplete:
             await asyncio.sleep(RESTORING_S)
             return
-        if self._find_problem is None and self._known.keys() <= self._up:
+        if self._find_problem is None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RARE_INTERVALS * self.interval_s):
-                    await self._has_changed.wait()
+                    await self._wait_for_change()
         await super().wait()
         if len(self._known.keys() - self._up) > DIALS_MAX:  # reading their entries again would delay the dials
             await asyncio.sleep(BUSY_INTERVALS * self.interval_s)
         self._has_changed.clear()
+
+    async def _wait_for_change(self) -> None:
+        """A Bus that connects on need does not read the entries again while the programs that it dials still run.
+
+        Otherwise hundreds of programs that wait for one busy partner would use up the CPU time that it needs.
+        """
+        while missing := self._known.keys() - self._up:
+            is_on_need = self._entries.meetings is not None
+            if not is_on_need or self._has_changed.is_set() or not all(map(self._entries.is_running, missing)):
+                return
+            await super().wait()
+        await self._has_changed.wait()
 
     async def _try_connect(self, address: Address) -> bool:
         """Dial a few nodes at a time, because they share this host's cores. No partner waits behind other nodes."""

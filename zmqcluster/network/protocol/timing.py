@@ -59,7 +59,7 @@ class Timing:
         round_trip_ms: a healthy peer answers within this time. Half of the longest delay, at least 250.
         setup_ms: an attempt to connect that takes longer has failed. 16 × round_trip_ms, because the two connections of
             a session take seven, and at least 7 s. Source: OTP net_setuptime. On a busy host, an attempt
-            continues while other handshakes succeed and the peer's loop turns, for at most hung_ms more.
+            continues while other handshakes succeed or the host is overloaded, for at most hung_ms more.
         retry_ms: the delay before the first retry of a connect; doubled at each failure, with jitter.
         retry_ms_max: the longest wait between attempts. silence_ms, at most 5 s, so that the end of a partition is
             detected about as fast as its start.

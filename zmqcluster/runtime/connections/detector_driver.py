@@ -107,6 +107,7 @@ class DetectorDriver:
         awaited: Callable[[], Mapping[str, int]] = dict,
         loop_lag_ms: Callable[[str], int | None] = lambda _: None,
         reported: Callable[[], Iterable[str]] = tuple,
+        is_host_overloaded: Callable[[], bool] = bool,
     ) -> None:
         self._name = name
         self._incarnation = incarnation
@@ -117,7 +118,9 @@ class DetectorDriver:
         sample = Random(random.getrandbits(64)).sample
         self.core = FailureDetector(timing.limits, sample)
         self.watch_list = WatchList(name, incarnation, self.core, timing.limits, sample, sessions.unacknowledged)
-        self._quiet = QuietPeers(self.core, timing.limits, self.watch_list.unwatched, awaited, loop_lag_ms, reported)
+        self._quiet = QuietPeers(
+            self.core, timing.limits, self.watch_list.unwatched, awaited, loop_lag_ms, reported, is_host_overloaded
+        )
         self._on_watched_changed: Callable[[list[str] | None], None] = lambda _: None
         self._on_work: Callable[[], None] = lambda: None
         self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others

@@ -159,6 +159,7 @@ class Network:
             awaited=self._awaited_peers,
             loop_lag_ms=self._transport.loop_lag_ms,
             reported=self._reported_peers,
+            is_host_overloaded=self.connections.is_host_overloaded,
         )
         self.gossip = GossipChannel(
             name,

@@ -53,6 +53,7 @@ from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE
 from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, PROBLEMS, SessionDriver, SessionObserver
 from zmqcluster.support.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.system import processes
 
 __all__ = ["PeerConnections", "Resolve", "split_neighbours"]
 
@@ -490,15 +491,20 @@ class PeerConnections:
     def _is_only_slow(self, peer: PeerRecord, now_ms: int, deadline_ms: int) -> bool:
         """Return whether an overdue handshake only waits for its turn on a busy host. A new attempt would add load.
 
-        That is so while other handshakes of this node still succeed, and the peer's loop still turns.
+        That is so while the host is overloaded, or other handshakes of this node succeed and the peer's loop turns.
         """
         timing = self._timing
         if peer.name in self.up or peer.dial is None or not self._transport.is_local(peer.dial.endpoint):
             return False
-        if now_ms - self._driver.latest_up_ms >= timing.setup_ms or now_ms - deadline_ms >= timing.hung_ms:
-            return False
         lag_ms = self._transport.loop_lag_ms(peer.name)
-        return lag_ms is not None and lag_ms < timing.setup_ms
+        if lag_ms is None or max(lag_ms, now_ms - deadline_ms) >= timing.hung_ms:
+            return False
+        has_progress = now_ms - self._driver.latest_up_ms < timing.setup_ms and lag_ms < timing.setup_ms
+        return has_progress or self.is_host_overloaded()
+
+    def is_host_overloaded(self) -> bool:
+        """The load of the real host must not change a simulation."""
+        return not self._scheduler.virtual and processes.is_host_overloaded()
 
 
 def split_neighbours(neighbours: Iterable[Neighbour]) -> Iterator[tuple[Neighbour, ...]]:

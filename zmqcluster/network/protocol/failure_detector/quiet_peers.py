@@ -14,7 +14,9 @@ The peers that ``Bus.watch_programs`` reports on are inspected every ``beat_ms``
 
 On an overloaded host every peer is late, and watching them all would keep it overloaded. So a node begins at most
 ``WATCHES_MAX`` watches for waiting work, and inspects the further peers instead. While its own ticks are late, it
-begins only one, and a further peer's loop must be ``OVERLOAD_FACTOR`` times as late.
+begins only one, and a further peer's loop must be ``OVERLOAD_FACTOR`` times as late. That applies to the first peer too
+while the system reports the overload: a node that mostly sleeps gets a core at once, so its own ticks are on time, and
+yet a peer with hundreds of partners is starved.
 
 Invariant: all of this only begins watches. The failure detector alone decides that a peer is down.
 """
@@ -62,6 +64,7 @@ class QuietPeers:
         awaited: returns the peers for which work waits, each with a number that grows when it is heard.
         loop_lag_ms: returns the time since the loop of a peer last turned; None: it is unknown.
         reported: returns the peers whose suspension the program wants to hear of.
+        is_host_overloaded: returns whether many threads of the host wait for each core.
     Attributes:
         members: the quiet peers, each with the time of its next inspection; the earliest first.
         is_changed: set when the watched peers may have changed, until ``on_change_handled``.
@@ -75,6 +78,7 @@ class QuietPeers:
         awaited: Callable[[], Mapping[str, int]],
         loop_lag_ms: Callable[[str], int | None],
         reported: Callable[[], Iterable[str]],
+        is_host_overloaded: Callable[[], bool],
     ) -> None:
         self.members: dict[str, int] = {}
         self.is_changed = False
@@ -84,6 +88,7 @@ class QuietPeers:
         self._awaited = awaited
         self._loop_lag_ms = loop_lag_ms
         self._reported = reported
+        self._is_host_overloaded = is_host_overloaded
         self._reported_due_ms = 0
         self._watches: dict[str, QuietWatch] = {}
         self._waits: dict[str, PeerWait] = {}
@@ -159,7 +164,7 @@ class QuietPeers:
             self._inspect(peer, now_ms)
 
     def _must_spare_host(self) -> bool:
-        return bool(self._watches and self._detector.health.score)
+        return bool(self._watches and self._detector.health.score) or self._is_host_overloaded()
 
     def _inspect_due(self, now_ms: int) -> None:
         for peer in list(takewhile(lambda peer: self.members[peer] <= now_ms, self.members)):
@@ -177,11 +182,9 @@ class QuietPeers:
     def _inspect(self, peer: str, now_ms: int) -> None:
         lag_ms = self._loop_lag_ms(peer)
         lag_ms_max = LOOP_LAG_MS_MAX + self._limits.tick_ms
-        if self._must_spare_host():
-            is_late = lag_ms is not None and lag_ms > OVERLOAD_FACTOR * lag_ms_max
-        else:
-            is_late = lag_ms is None or lag_ms > lag_ms_max
-        if is_late:
+        if lag_ms is not None and lag_ms <= lag_ms_max:
+            return
+        if not self._must_spare_host() or (lag_ms is not None and lag_ms > OVERLOAD_FACTOR * lag_ms_max):
             self.watch(peer, now_ms)
 
     def _release(self, peer: str) -> None:
