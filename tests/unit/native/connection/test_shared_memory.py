@@ -29,7 +29,7 @@ from zmqcluster.network.transport.shared_memory.sharing import PROCESS, Sharing
 from zmqcluster.support.constants import WINDOW_BYTES_MAX
 from zmqcluster.support.system.clocks import real_monotonic_s
 
-pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
+pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux, and a Python with os.memfd_create")
 
 LONG_BYTES = 600_000
 
