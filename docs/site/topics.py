@@ -80,7 +80,8 @@ INTERNAL = {
     "TaskServer": "init",
     "Supervisor": f"{_CALLBACKS} listed size",
     "DynamicSupervisor": f"{_CALLBACKS} listed size",
-    "Node": "scheduler transport links gossip loop_lag has_suspects process_of run_directories is_wanted",
+    "Node": "scheduler transport links gossip loop_lag has_suspects process_of run_directories is_wanted "
+    "connected_nodes watch_sessions monitor_sessions",
     "Timing": "catch_up_ms dial_ms digest_ms resting_tick_ms limits",
     "Keyring": "keys_for find watch",
     **dict.fromkeys(("Local", "Static", "HostsFile", "DNS", "DNSSRV", "Kubernetes", "EtcdDiscovery"), _OF_DISCOVERY),

@@ -98,7 +98,8 @@ class Program:
         self.journal = journal
 
     def read_journal(self) -> None:
-        self.journal.read()
+        for time_s, _ in self.journal.find("opening"):  # a visitor may wait long before that, and imports may be slow
+            self.life.started_s = time_s
         self.life.name = self.journal.name
 
     def tell(self, command: str) -> None:
@@ -116,8 +117,6 @@ class Program:
     def wait_for_close(self) -> None:
         assert self.process.wait(SHUTDOWN_S + WITHIN_S) == 0, f"{self.life} has failed"
         self.read_journal()
-        for time_s, _ in self.journal.find("opening"):  # a visitor may wait long before it starts its Bus
-            self.life.started_s = time_s
         self.life.closing_s = self.journal.find("closing")[0][0]
         self.life.ended_s, _, unreached = self.journal.find("closed")[0]
         if unreached is None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 
 from zmqcluster.core import BaseOutbox, Scheduler
-from zmqcluster.network.discovery.meetings import MEETINGS
+from zmqcluster.network.discovery.meetings import MEETINGS, TICK_MS, is_meeting
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.node_log import RateLimit
@@ -38,6 +38,7 @@ class Outbox(BaseOutbox):
         self.required_queues: dict[str, set[tuple[str, bool]]] = {}
         self.unsubscribed_s: dict[str, float] = {}
         self._failures = RateLimit()
+        self._is_held = False  # by a meeting
 
     def call_before_flush(self, function: Callable[[], None] | None) -> None:
         """On the loop: let ``function`` finish what callers had done before they added their items. None ends that."""
@@ -55,6 +56,15 @@ class Outbox(BaseOutbox):
         meetings = scheduler.node_local.get(MEETINGS)
         if meetings is None or not meetings.is_awaited(node):
             report_overload(scheduler, "sender_paused", node)
+        elif not self._is_held:
+            self._hold_later_messages(scheduler)
+
+    def _hold_later_messages(self, scheduler: Scheduler) -> None:
+        """Repeat this during a meeting, because callers add messages without waking the loop."""
+        self._is_held = not self.is_empty and is_meeting(scheduler)
+        if self._is_held:
+            scheduler.loop.call_later(TICK_MS / 1000, self._hold_later_messages, scheduler)
+            scheduler.node_local[MEETINGS].hold(self.routes.scope, sorted(self.waiting_topics()))
 
     def on_failure(self, failure: Exception) -> None:
         """The rate is limited, because a handler of logging may publish this record, and fail in the same way."""

@@ -144,7 +144,7 @@ class MapReplica(Replica):
             for _ in ("a greeting", "the answer to it"):
                 await self._scheduler.call(self._me, (), None, "$get_statistics")
                 await self._scheduler.call((self._name, peer), (), None, "$get_statistics")
-            await wait_until(lambda: self._map.has_merged(peer) or peer not in self._node.nodes(), None)
+            await wait_until(lambda: self._map.has_merged(peer) or peer not in self._node.connected_nodes(), None)
             self._caught_up.add(peer)
 
     def on_core_removed(self) -> None:

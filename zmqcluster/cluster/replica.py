@@ -157,12 +157,13 @@ class Replica(CoreDriver, SystemServer):
         self._suspended_s = host_suspended_s()
         self._is_flush_due = False
         self._flushed_s = 0.0
-        self._node.subscribe(name, self._me)
-        self._node.monitor_nodes(self._me)
+        if self._node.gossip is not None:
+            self._node.gossip.subscribe(name, self._me)
+        self._node.monitor_sessions(self._me)
         scheduler.node_local[self._key] = core
         self._parent = parent()
         at_end(self._me, name, self._on_own_end)
-        for peer in filter(self.may_have_replica, self._node.nodes()):
+        for peer in filter(self.may_have_replica, self._node.connected_nodes()):
             self.perform(core.on_node_up(peer, self.now_ms()))
         self._set_timer()
 

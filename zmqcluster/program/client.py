@@ -217,7 +217,7 @@ def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
 async def meet_peers(node: Node) -> None:
     """Wait for the other nodes that the first peers name, and for their names and members."""
     await wait_until(node.scheduler.node_local[BROADCAST_DRIVER].stopping.is_meshed, JOIN_S_MAX / 2)
-    await catch_up(node.scheduler, node.nodes(), node.timing.catch_up_ms / 1000)
+    await catch_up(node.scheduler, node.connected_nodes(), node.timing.catch_up_ms / 1000)
 
 
 def client(*parts: Part, shutdown_s: float | None = None, **node: Unpack[NodeOptions]) -> Client:

@@ -8,7 +8,6 @@ from __future__ import annotations
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
-from zmqcluster.network.discovery.meetings import MEETINGS, need_everybody
 from zmqcluster.network.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.runtime.connections.node_subscriptions import NodeSelection
 from zmqcluster.runtime.node import Node, NodeKind
@@ -48,15 +47,7 @@ def nodes(*kinds: NodeKind) -> list[str]:
     Raises:
         ConfigError: There is no such kind.
     """
-    connected = node().nodes(*kinds)
-    if kinds and {"visible", "connected", "known"}.isdisjoint(kinds):
-        return connected
-    return sorted({*connected, *_unconnected_programs()})
-
-
-def _unconnected_programs() -> list[str]:
-    meetings = current_scheduler().node_local.get(MEETINGS)
-    return [] if meetings is None else meetings.strangers()
+    return node().nodes(*kinds)
 
 
 def is_connected(peer: str) -> bool:
@@ -75,9 +66,6 @@ def node_state(name: str) -> NodeState:
         stalled or suspect node is still connected, and messages to it are queued or in transit. This node itself is
         always up.
     """
-    meetings = current_scheduler().node_local.get(MEETINGS)
-    if meetings is not None and not is_connected(name) and meetings.is_stranger(name):
-        return "up"
     return node().state(name)
 
 
@@ -146,11 +134,7 @@ def monitor_nodes(flag: bool = True, pid: Pid | None = None, *, node_type: NodeS
         pid: The process. Defaults to the current process.
         node_type: Which nodes to report: ``"visible"``, the default, ``"hidden"`` or ``"all"``.
     """
-    pid = current_pid() if pid is None else pid
-    node().monitor_nodes(pid, flag, node_type=node_type)
-    if flag and node_type != "hidden":
-        node()._subscriptions.presume_up(pid, [each for each in _unconnected_programs() if not is_connected(each)])
-        need_everybody(current_scheduler())
+    node().monitor_nodes(current_pid() if pid is None else pid, flag, node_type=node_type)
 
 
 def monitor_node(name: str, flag: bool = True) -> None:

@@ -26,6 +26,7 @@ from zmqcluster.core import THREAD_POOL, BusyPoll, Scheduler
 from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
 from zmqcluster.ids import NodeName, Pid
 from zmqcluster.integrations.django.detection import imported_django
+from zmqcluster.network.discovery.meetings import MEETINGS, need_everybody
 from zmqcluster.network.node_identity import NO_NAME, capabilities_of, new_incarnation, of_client
 from zmqcluster.network.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.network.protocol.session import nodedown_reasons
@@ -256,7 +257,8 @@ class Node:
         """How long the node has been looking for its first peer, in seconds. 0 if it has no topologies, or has already
         had a peer.
         """
-        return self._isolation.duration_s
+        duration_s = self._isolation.duration_s
+        return 0.0 if duration_s and self._has_company() else duration_s
 
     def _expect_no_peer(self) -> None:
         self._isolation.expect_no_peer()
@@ -301,7 +303,7 @@ class Node:
             if threads is not None and CLIENT not in self.capabilities and django.uses_database_server():
                 make_default(loop, threads)  # or a handler's ``to_thread`` would keep a broken connection
         if self._copies:
-            self.monitor_nodes(self._copies.start(self._scheduler, self, self._may_find_nodes), node_type="all")
+            self.monitor_sessions(self._copies.start(self._scheduler, self, self._may_find_nodes), "all")
         if self._transport:
             try:
                 await self._open(self._transport)
@@ -435,7 +437,8 @@ class Node:
 
     def nodes(self, *kinds: NodeKind) -> list[str]:
         """Return a sorted list of node names. By default it lists the connected nodes, without this node and without
-        hidden nodes.
+        hidden nodes. On the node of a Bus, the other programs of its host count as connected, although they connect on
+        need.
 
         Args:
             *kinds: The kinds of nodes to list. ``"visible"``, the default, and ``"hidden"`` nodes are connected, and
@@ -446,6 +449,26 @@ class Node:
 
         Source: nodes/0,1.
         """
+        connected = self.connected_nodes(*kinds)
+        if kinds and {"visible", "connected", "known"}.isdisjoint(kinds):
+            return connected
+        return sorted({*connected, *self._strangers()})
+
+    def _strangers(self) -> list[str]:
+        """Return the programs of this host that would be connected if this node needed them."""
+        meetings = None if self._scheduler is None else self._scheduler.node_local.get(MEETINGS)
+        if meetings is None or self.links is None:
+            return []
+        return [each for each in meetings.strangers() if each not in self.links.up]
+
+    def _is_stranger(self, node: str) -> bool:
+        if self.links is None or node in self.links.up or node == self.name:
+            return False
+        meetings = self.scheduler.node_local.get(MEETINGS)
+        return meetings is not None and meetings.is_stranger(node)
+
+    def connected_nodes(self, *kinds: NodeKind) -> list[str]:
+        """``nodes`` without the programs of this host to which a Bus has had no need to connect."""
         if wrong := [kind for kind in kinds if kind not in get_args(NodeKind)]:
             raise ConfigError(f"nodes are of kind {', '.join(get_args(NodeKind))}, not {wrong[0]!r}")
         return sorted(set().union(*(self._of_kind(kind) for kind in kinds or ("visible",))))
@@ -475,7 +498,7 @@ class Node:
             stalled or suspect node is still connected, and messages to it are queued or in transit. This node itself is
             always up.
         """
-        if node == self.name:
+        if node == self.name or self._is_stranger(node):
             return "up"
         return self._network.detector.state(node) if self._network else "down"
 
@@ -491,8 +514,14 @@ class Node:
         Args:
             node: The name of the other node.
         """
-        their = self.links.up.get(node) if self.links else None
+        their = self._description_of(node)
         return terms(self.links.own, their) if self.links and their else None
+
+    def _description_of(self, node: str) -> NodeDescription | None:
+        """A stranger is the client of a Bus, like this node."""
+        if self.links is None:
+            return None
+        return self.links.up.get(node) or (self.links.own if self._is_stranger(node) else None)
 
     def is_client(self, node: str | None = None) -> bool:
         """Return whether a node belongs to a ``zc.client``.
@@ -500,12 +529,12 @@ class Node:
         Args:
             node: The name of a connected node. Defaults to this node.
         """
-        described = self if node is None else self.links.up.get(node) if self.links else None
+        described = self if node is None else self._description_of(node)
         return described is not None and CLIENT in described.capabilities
 
     def nodes_without_clients(self) -> list[str]:
         """Return a sorted list of the connected, visible nodes that do not belong to a ``zc.client``."""
-        return [node for node in self.nodes() if not self.is_client(node)]
+        return [node for node in self.connected_nodes() if not self.is_client(node)]
 
     def process_of(self, node: str) -> NameHolder | None:
         """Return the OS process that runs ``node``, for the caller to close; None: it is not known on this host."""
@@ -608,7 +637,7 @@ class Node:
             if len(self.nodes_without_clients()) >= min_nodes:
                 enough.set()
 
-        unwatch = self.watch(count_nodes)
+        unwatch = self.watch_sessions(count_nodes)
         count_nodes()
         try:
             async with asyncio.timeout(timeout_s) as timeout:
@@ -660,7 +689,18 @@ class Node:
         Returns:
             A function without arguments that cancels the subscription.
         """
+        unwatch = self.watch_sessions(callback)
+        self._follow_strangers(callback)
+        return unwatch
+
+    def watch_sessions(self, callback: Callable[[NodeEvent], None]) -> Callable[[], None]:
+        """``watch`` for the ``connected_nodes``."""
         return self._subscriptions.watch(callback)
+
+    def _follow_strangers(self, subscriber: Pid | Callable[[NodeEvent], None]) -> None:
+        if self._scheduler is not None:
+            self._subscriptions.presume_up(subscriber, self._strangers())
+            need_everybody(self._scheduler)
 
     def monitor_nodes(self, pid: Pid, flag: bool = True, *, node_type: NodeSelection = "visible") -> None:
         """Subscribe a process to ``NodeUp`` and ``NodeDown`` messages. Each call adds a subscription, so two calls
@@ -676,10 +716,16 @@ class Node:
 
         Source: net_kernel:monitor_nodes/2.
         """
-        if flag:
-            self._subscriptions.subscribe(self.scheduler, pid, node_type)
-        else:
+        if not flag:
             self._subscriptions.unsubscribe(pid, node_type)
+            return
+        self.monitor_sessions(pid, node_type)
+        if node_type != "hidden":
+            self._follow_strangers(pid)
+
+    def monitor_sessions(self, pid: Pid, node_type: NodeSelection = "visible") -> None:
+        """``monitor_nodes`` for the ``connected_nodes``."""
+        self._subscriptions.subscribe(self.scheduler, pid, node_type)
 
     def monitor_node(self, node: str, pid: Pid, flag: bool = True) -> None:
         """Send a process one ``NodeDown`` when a node goes down, or immediately if that node is unreachable. A monitor
@@ -741,3 +787,4 @@ class Node:
         self._check_thread("Node.subscribe()")
         if self.gossip:
             self.gossip.subscribe(topic, pid)
+            need_everybody(self.scheduler)

@@ -662,7 +662,7 @@ class Simulation:
             raise UsageError(f"{what}({short_name(machine.full_name)!r}) would end the test, which runs there")
 
     async def _trace_node_events(self, name: str, node: Node) -> None:
-        node.monitor_nodes(this_process())
+        node.monitor_sessions(this_process())
         while True:
             match await receive():
                 case NodeUp(peer):

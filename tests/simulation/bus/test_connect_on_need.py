@@ -1,15 +1,19 @@
 """The Buses of one host connect only if their needs meet, and lose nothing silently in the races that this opens."""
 
 import asyncio
+import json
 import random
 from contextlib import contextmanager
 
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.bus_world import BusWorld
 from tests.support.bus.host_simulation import HostSimulation
+from tests.support.bus.queue_world import ObservedStore, QueueWorld, takes
 from tests.support.bus.quiet_simulation import let_clients_use_ipc
+from zmqcluster.bus.stored_queues.wakeups import Wakeups
+from zmqcluster.network.discovery import loss_notes
+from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.discovery.protocol import dial_plan
 from zmqcluster.network.discovery.protocol.needs import PATHS_MAX
 
@@ -27,8 +31,9 @@ def host(tmp_path, monkeypatch):
     @contextmanager
     def start(labels="abc", *, seed=1, age_s=15, small_max=0, listeners=(), **options):
         monkeypatch.setattr(dial_plan, "SMALL_HOST_MAX", small_max)
-        with HostSimulation(seed, labels, tmp_path, listeners=listeners, timing=zc.Timing.lan()) as cluster:
-            world = BusWorld(cluster)
+        settings = {"listeners": listeners, "timing": zc.Timing.lan(), "store": ObservedStore()}
+        with HostSimulation(seed, labels, tmp_path, **settings) as cluster:
+            world = QueueWorld(cluster)
             for name in (*listeners, *labels):
                 world.start(name, **options)
             world.meet(age_s)
@@ -39,6 +44,11 @@ def host(tmp_path, monkeypatch):
 
 def partners(world, labels="abc"):
     return ["".join(world.cluster.partners(each)) for each in labels]
+
+
+def begin_to_publish(world, topic, value, **options):
+    """An AsyncBus returns only when its message has left. That of a Bus may still wait when ``publish`` returns."""
+    world.cluster.spawn("a", lambda: world.buses["a"].publish(topic, value, **options))
 
 
 def notes(tmp_path):
@@ -126,6 +136,7 @@ def test_first_message_waits_a_second_for_a_frozen_subscriber_and_is_replayed(ho
         world.publish(1)
         assert world.run("c", healthy.subscription.get, 2).value == 1
         assert 1_000 <= world.cluster.loop.now_ms - began_ms < 1_200
+        world.cluster.run_ms(1)
         assert len(notes(tmp_path)) == 1
         world.cluster.resume("b")
         assert frozen.read(3) == [1]
@@ -144,6 +155,94 @@ def test_frozen_subscriber_gets_a_gap_for_a_publisher_that_it_has_never_met(host
         world.cluster.run_ms(NOTES_MS)
         assert reader.read() == ["unreachable"]
         assert notes(tmp_path) == []
+
+
+def test_crash_while_a_first_message_waits_is_a_gap_for_the_subscribers_of_all_that_wait(host):
+    with host("abcde") as world:
+        frozen, healthy = world.subscribe(), world.subscribe(name="c")
+        of_later, also_frozen = world.subscribe("later", name="d"), world.subscribe("later", name="e")
+        world.cluster.stall("b")
+        world.cluster.stall("e")
+        begin_to_publish(world, "t", 1)
+        world.cluster.run_ms(200)
+        begin_to_publish(world, "later", 2)
+        world.cluster.run_ms(200)
+        world.cluster.crash("a")
+        world.cluster.resume("b")
+        world.cluster.resume("e")
+        world.cluster.run_ms(15_000)
+        assert [each.read() for each in (frozen, healthy, of_later, also_frozen)] == [["unreachable"]] * 4
+
+
+def test_notes_of_a_wait_are_gone_when_its_message_has_left(host, tmp_path):
+    with host() as world:
+        reader = world.subscribe()
+        world.publish(1)
+        world.cluster.run_ms(1)
+        assert notes(tmp_path) == []
+        world.cluster.stop("a")
+        assert reader.read(NOTES_MS / 1000) == [1]
+
+
+def test_frozen_subscribers_of_several_topics_delay_a_publisher_for_a_second_in_all(host):
+    with host("abcde") as world:
+        healthy = world.subscribe("last", name="e")
+        for name in "bcd":
+            world.subscribe(name, name=name)
+            world.cluster.stall(name)
+        for topic in ("b", "c", "d", "last"):
+            begin_to_publish(world, topic, 1)
+        assert world.run("e", healthy.subscription.get, 1.2).value == 1
+
+
+def test_waiting_publisher_waits_for_a_subscriber_whose_loop_is_blocked(host):
+    with host() as world:
+        readers = [world.subscribe(name=name, replay_s=0) for name in "bc"]
+        world.cluster.stall("b")
+        begin_to_publish(world, "t", 1, wait=True)
+        world.cluster.run_ms(4_000)
+        world.cluster.resume("b")
+        assert [each.read(3) for each in readers] == [[1], [1]]
+
+
+def test_waiting_publisher_goes_on_when_an_overdue_subscriber_is_killed(host):
+    with host() as world:
+        _, reader = [world.subscribe(name=name) for name in "bc"]
+        world.cluster.stall("b")
+        begin_to_publish(world, "t", 1, wait=True)
+        world.cluster.run_ms(4_000)
+        world.cluster.crash("b")
+        assert reader.read(2) == [1]
+
+
+def test_notes_for_a_frozen_subscriber_have_a_bound(host, tmp_path, monkeypatch):
+    monkeypatch.setattr(loss_notes, "NOTES_MAX", 2)
+    with host("abcdef") as world:
+        reader = world.subscribe()
+        world.cluster.stall("b")
+        for name in "acdef":
+            world.publish(1, name=name)
+            world.cluster.run_ms(100)
+            world.cluster.crash(name)
+        assert len(notes(tmp_path)) == 3
+        world.cluster.resume("b")
+        world.cluster.run_ms(NOTES_MS)
+        assert "unreachable" in reader.read()
+        assert notes(tmp_path) == []
+
+
+def test_starts_remove_the_files_of_killed_programs_that_nobody_needed(tmp_path, monkeypatch):
+    let_clients_use_ipc(monkeypatch)
+    with HostSimulation(1, "abcdefg", tmp_path, listeners=["h"]) as cluster:
+        cluster.start("h")
+        (tmp_path / "nodes/gone@127.0.0.1.notes").mkdir()
+        (tmp_path / "nodes/gone@127.0.0.1.notes/script@127.0.0.1 1").touch()
+        cluster.stall("h")  # it would remove them
+        for name in "abcdefg":
+            cluster.start(name)
+            cluster.run_ms(100)
+            cluster.crash(name)
+        assert sorted(each.name[0] for each in tmp_path.glob("nodes/*@*")) == ["g", "h"]
 
 
 def test_notes_for_a_killed_subscriber_are_removed_with_its_entry(host, tmp_path):
@@ -198,6 +297,78 @@ def test_consumer_hands_over_beyond_its_nearest_ones(host):
         heir = world.subscribe(name="d", queue="q")
         world.run("a", readers["a"].subscription.__aexit__, None, None, None)
         assert heir.read() == [1, 2]
+
+
+def test_crash_of_a_consumer_is_a_gap_although_its_former_neighbours_have_left_the_group(host):
+    with host("abcdefgp") as world:
+        readers = {name: world.subscribe(name=name, queue="q") for name in "bcefgda"}
+        assert "d" not in world.cluster.partners("a")
+        for name in "bcefg":
+            world.run(name, readers[name].subscription.__aexit__, None, None, None)
+        world.publish(1, 2, name="p")
+        world.cluster.run_ms(100)
+        world.cluster.stop("p")
+        world.cluster.crash("a")
+        readers["d"].read(5)
+        assert readers["d"].gaps
+
+
+@any_age
+@pytest.mark.parametrize("options", [{"queue": "q"}, {"replay_s": 0}])
+def test_first_copy_of_an_enqueue_reaches_its_subscribers(host, age_s, options):
+    with host(age_s=age_s) as world:
+        reader = world.subscribe(**options)
+        world.enqueue("first")
+        world.publish("second")
+        assert reader.read() == ["first", "second"]
+
+
+def test_copy_of_an_enqueue_stays_behind_a_message_that_waits_for_a_subscriber(host):
+    with host() as world:
+        reader, _ = world.subscribe(["t", "job"]), world.subscribe(name="c")
+        world.enqueue("first", topic="job")
+        world.cluster.stall("c")
+        begin_to_publish(world, "t", "second")
+        world.enqueue("third", topic="job")
+        assert reader.read(2) == ["first", "second", "third"]
+
+
+def test_frozen_consumer_delays_no_enqueue(host):
+    with host() as world:
+        world.consume("b")
+        world.consume("c")
+        world.pass_s(1)
+        world.cluster.stall("b")
+        world.enqueue("first", timeout_s=0.2)
+        world.pass_s(0.2)
+        assert world.begun() == [("c", "first", 1)]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_batch_wakes_idle_consumers_beyond_busy_neighbours(host, seed):
+    names = "bcdefghijklmnopq"
+    with host(f"a{names}", seed=seed, age_s=0) as world:
+        for name in random.Random(seed).sample(names, len(names)):
+            world.consume(name, takes(60))
+        world.enqueue(*"12345678")
+        world.pass_s(0.5)
+        world.run("a", world.buses["a"].enqueue_many, "t", list(range(8)))
+        world.pass_s(0.5)
+        assert len(world.tries) == len(names)
+
+
+def test_wake_up_that_nobody_accepts_goes_round_only_once(host, monkeypatch):
+    names = "bcdefghi"
+    with host(f"a{names}", age_s=0) as world:
+        for name in names:
+            world.consume(name, takes(60))
+        hops = []
+        pass_round = Wakeups._pass_round
+        monkeypatch.setattr(Wakeups, "_pass_round", lambda *given: (hops.append(given), pass_round(*given)))
+        world.run("a", world.buses["a"].enqueue_many, "t", list(range(20)))
+        world.pass_s(1)
+        assert len(world.tries) == len(names)
+        assert len(names) <= len(hops) == len(set(hops))
 
 
 def test_waiting_publisher_finds_all_subscribers_and_later_ones(host):
@@ -271,3 +442,54 @@ def test_nodes_lists_unconnected_programs_and_a_monitor_gets_only_changes(host):
         cluster.run_ms(100)
         cluster.stop("b")
         assert events == [(zc.NodeDown, others[0])]
+
+
+def test_methods_of_the_node_count_unconnected_programs_as_connected(host):
+    with host() as world:
+        cluster, events = world.cluster, []
+        node, others = cluster.node("a"), [world.name_of("b"), world.name_of("c")]
+        assert node.nodes() == others
+        assert all(node.state(each) == "up" and node.is_client(each) and node.terms(each) for each in others)
+        assert (node.nodes_without_clients(), node.alone_s) == ([], 0)
+        assert partners(world) == ["", "", ""]
+        cluster.run_on("a", lambda: node.watch(lambda event: events.append((type(event), event.node))))
+        cluster.run_ms(100)
+        cluster.stop("b")
+        assert events == [(zc.NodeDown, others[0])]
+
+
+def test_subscriber_of_gossip_hears_every_program(host):
+    with host() as world:
+        cluster, heard = world.cluster, []
+
+        async def listen():
+            zc.node().subscribe("news", zc.self())
+            heard.append((await zc.receive()).message)
+
+        cluster.spawn("b", listen)
+        cluster.run_ms(1_000)
+        cluster.run_on("a", lambda: zc.node().publish("news", 1))
+        cluster.run_ms(1_000)
+        assert heard == [1]
+
+
+def test_each_new_need_is_in_the_entry_before_the_other_entries_are_read(host, tmp_path, monkeypatch):
+    """The simulator runs one program at a time, so it cannot find this race of two real programs by itself."""
+    read_needs = NodeEntries.read_needs
+    looks = []
+
+    def checked_read(entries):
+        written = json.loads((tmp_path / "nodes" / entries._file_name).read_text())["needs"]
+        looks.append(tuple(written) == entries.meetings.plan.needs.listed())
+        return read_needs(entries)
+
+    with host() as world:
+        monkeypatch.setattr(NodeEntries, "read_needs", checked_read)
+        world.subscribe()
+        world.subscribe(name="c", queue="q")
+        world.run("c", world.buses["c"].serve, "who", _answering("c"))
+        world.consume("c")
+        world.publish(1)
+        world.enqueue("first", topic="job")
+        assert world.run("a", world.buses["a"].request, "who") == "c"
+        assert len(looks) >= 8 and all(looks)

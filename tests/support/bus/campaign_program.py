@@ -409,6 +409,7 @@ def main(label: str, seed: str, style: str, history_bytes: str, name: str, hub: 
     if name != hub:
         options["topologies"] = [zc.Static([hub])]
     member = Member(label, seed)
+    member.note("opening")
     with member.noting_close():
         if style == "blocking":
             run_blocking(member, options)

@@ -31,4 +31,4 @@ class HostSimulation(Simulation):
         super().crash(name)
 
     def partners(self, name):
-        return sorted(each.partition("@")[0].partition("-")[0] for each in self.node(name).nodes())
+        return sorted(each.partition("@")[0].partition("-")[0] for each in self.node(name).connected_nodes())

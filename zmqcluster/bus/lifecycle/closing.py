@@ -26,6 +26,7 @@ from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer
 from zmqcluster.core import PendingRequest, current_scheduler
 from zmqcluster.network.discovery.meetings import holding_at_most, meet
+from zmqcluster.runtime.broadcasts.stopping import OFFERS_S
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
@@ -52,8 +53,8 @@ async def finish_work(
         limit_s = DRAIN_SHARE * deadline.left_s
     await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
     await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
-    if endpoint.stored_queues is not None:  # the copies for subscribers have not waited for their connections
-        await meet(current_scheduler(), DRAIN_SHARE * deadline.left_s)
+    if endpoint.stored_queues is not None:  # the wake-ups have not waited for their connections
+        await meet(current_scheduler(), min(OFFERS_S, DRAIN_SHARE * deadline.left_s))
 
 
 def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, None]]:

@@ -148,7 +148,7 @@ def unreached_addresses(node: Node) -> list[str]:
     if not all(map(local.knows, node.nodes_without_clients())):
         return []
     lists = [each for each in others if isinstance(each, Discovery)]
-    met = [peer for peer in node.nodes("known") if peer in node.links.up or node.links.has_had_session(peer)]
+    met = [peer for peer in node.connected_nodes("known") if peer in node.links.up or node.links.has_had_session(peer)]
     if any(each.knows(peer) for each in lists for peer in met):
         return []
     return sorted({name for each in lists for name in each.unreached(set())})

@@ -93,7 +93,7 @@ class ServiceMember(SystemServer):
         self._refuses_all = False
         self._cancelled: set[Call] = set()  # until their tasks have ended
         self._log = FailureLog(function.name, self._loop)
-        node().monitor_nodes(current_pid(), node_type="all")
+        node().monitor_sessions(current_pid(), "all")
         at_end(current_pid(), "service", self._on_end)
 
     def handle_call(self, request: Any, caller: Call) -> Any:

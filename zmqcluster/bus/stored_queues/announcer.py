@@ -8,6 +8,9 @@ Invariant: copies are published in the order of their commits, and each keeps it
 thread. The caller waits for the announcement if the outbox still holds earlier calls, and the outbox announces the
 deferred commits before it runs later calls. The exception is a busy link: a copy overtakes the calls that wait for it,
 because an ``enqueue`` must not wait for a slow subscriber.
+
+The first copy on a topic waits, with its caller, until the subscribers of that topic are connected. The consumers are
+woken before that.
 """
 
 from __future__ import annotations
@@ -20,12 +23,14 @@ from typing import NamedTuple
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.core import Delivery
+from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.support.system.clocks import real_monotonic_s
 
 __all__ = ["Announcement", "Announcer"]
 
 INTERVAL_S = 0.002
+MEETING_POLL_S = 0.005
 DEFERRED_MAX = 64  # commits
 DEFERRED_BYTES_MAX = 64 * 1024  # of each. A larger commit is deferred only if no other is
 
@@ -62,7 +67,12 @@ class Announcer:
         self._endpoint = attachment.endpoint
         self._topics = attachment.endpoint.topics
         self._deferred: deque[Announcement] = deque()
-        self._awaited: deque[Announcement] = deque()  # by their callers. They are all later than the deferred ones
+        # These are awaited by their callers, whom each function wakes. They are all later than the deferred ones.
+        self._awaited: deque[tuple[Announcement, Callable[[], None]]] = deque()
+        self._scheduler = queues.node.scheduler
+        self._meetings = self._scheduler.node_local.get(MEETINGS)
+        self._is_polling = False
+        self._is_stopped = False
         self._quiet_until_s = -inf
         self._outbox.call_before_flush(self._announce_deferred)
 
@@ -84,6 +94,8 @@ class Announcer:
             return False
         if self._topics.has_local_subscribers or self._endpoint.shares_scope:  # they do not use this outbox
             return False
+        if self._meetings is not None and self._meetings.may_hold(self._topics.scope, announcement.topics):
+            return False
         return len(self._deferred) < (DEFERRED_MAX if announcement.size_bytes <= DEFERRED_BYTES_MAX else 1)
 
     def defer(self, announcement: Announcement) -> None:
@@ -98,37 +110,67 @@ class Announcer:
         self._portal.call_soon(self._announce_deferred)
 
     def announce_soon(self, announcement: Announcement, on_done: Callable[[], None]) -> None:
-        self._awaited.append(announcement)
-        self._portal.call_soon(self._announce_awaited, on_done)
+        self._awaited.append((announcement, on_done))
+        self._portal.call_soon(self._announce_awaited)
 
     # --- on the node's loop
 
     def announce(self, announcement: Announcement, on_done: Callable[[], None]) -> None:
-        try:
-            self._outbox.flush()  # the deferred commits, and the callers' earlier calls
-            self._announce([announcement])
-        finally:
-            on_done()
+        self._awaited.append((announcement, on_done))
+        self._announce_awaited()
 
     def stop(self) -> None:
+        self._is_stopped = True
         self._outbox.call_before_flush(None)
         self._announce_deferred()
+        self._announce_awaited()
 
-    def _announce_awaited(self, on_done: Callable[[], None]) -> None:
-        def finish() -> None:
-            self._awaited.popleft()  # only now, or the flush could announce a later commit first
-            on_done()
+    def _announce_awaited(self) -> None:
+        while self._awaited:
+            announcement, on_done = self._awaited[0]
+            is_flushed = self._outbox.flush()  # the deferred commits, and the callers' earlier calls
+            if self._must_wait(announcement, is_flushed=is_flushed):
+                self._wake_consumers([announcement])
+                self._awaited[0] = (announcement._replace(has_woken=True), on_done)
+                self._poll_later()
+                return
+            try:
+                self._announce([announcement])
+            finally:
+                self._awaited.popleft()  # only now, or the flush could announce a later commit first
+                on_done()
 
-        self.announce(self._awaited[0], finish)
+    def _must_wait(self, announcement: Announcement, *, is_flushed: bool) -> bool:
+        """A node that starts keeps its first broadcasts for late subscribers, so a short script need not wait."""
+        meetings, driver, scope = self._meetings, self._topics.driver, self._topics.scope
+        if meetings is None or driver is None or self._is_stopped or not announcement.copies:
+            return False
+        if not is_flushed and meetings.is_waiting:
+            return True
+        if driver.publishing.ledger.first.is_complete(scope):
+            return False
+        return any(meetings.awaited_subscriber(scope, topic) for topic in announcement.topics)
+
+    def _poll_later(self) -> None:
+        def poll() -> None:
+            self._is_polling = False
+            self._announce_awaited()
+
+        if not self._is_polling:
+            self._is_polling = True
+            self._scheduler.loop.call_later(MEETING_POLL_S, poll)
 
     def _announce_deferred(self) -> None:
         if self._deferred:
             self._announce([self._deferred.popleft() for _ in range(len(self._deferred))])
 
-    def _announce(self, announcements: list[Announcement]) -> None:
+    def _wake_consumers(self, announcements: list[Announcement]) -> None:
         if unwoken := [each for each in announcements if not each.has_woken]:
             queues = {queue for each in unwoken for queue in each.queues}
             self._queues.wakeups.wake(queues, min(each.first_number for each in unwoken))
+
+    def _announce(self, announcements: list[Announcement]) -> None:
+        self._wake_consumers(announcements)
         self._queues.note_enqueued(self._scope, [topic for each in announcements for topic in each.topics])
         for each in announcements:
             for copy in each.copies:

@@ -153,7 +153,7 @@ class Appender:
                 return
         try:
             await self._queues.open(self._scope)
-            await self._queues.wakeups.meet_consumers(self._scope)
+            self._queues.wakeups.seek_consumers(self._scope)
             checks = [append_probe(self._scope)] if self._failed_count else []
             version, definitions = await read_scope(self._database, self._scope, *checks)
         except OSError as problem:

@@ -108,7 +108,7 @@ class QueueControl:
         except OSError as problem:
             raise NoConnectionError(repr(queues.store), UNCONFIRMED.format(problem)) from None
         if changed_count:
-            await queues.wakeups.meet_consumers(self.scope)
+            queues.wakeups.seek_consumers(self.scope)
             queues.wakeups.wake([queue.id])  # a retry is due, or an ordered queue can go on
         return changed_count
 

@@ -4,12 +4,16 @@ A node *searches* for one idle consumer: it asks its own consumers, and then its
 accepts. That consumer passes the wake-up on if it leaves work behind: see planner.py. If a peer does not answer
 promptly, all remaining peers are woken, so a frozen program delays nothing for long.
 
+A consumer that connects on need knows only the nearest consumers of its host. If they all decline, the wake-up goes
+round the *ring* of that host's consumers, in the order of their names, until one accepts.
+
 Each node with stored queues has a process of one name, which takes these messages from those of its peers:
 
     ("members", node, store, scopes, queues, is_first)    the queues that have a consumer there. The first is answered
     ("answers", node)                                     ignored. Without it, a node of 0.8 sends no "wake"
     ("wake", node, queue, first_number, serial)           messages from that number on may be new
     ("woken", queue, serial, is_accepted)                 the answer
+    ("ring", origin, queue, first_number)                 a wake-up that goes on if nobody accepts it
     ("work", queues)                                      wakes all consumers of these queues
 """
 
@@ -17,13 +21,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
 from zmqcluster.exits import Shutdown
-from zmqcluster.network.discovery.meetings import meet, need
-from zmqcluster.network.discovery.protocol.needs import SEND, SHARE, TAKE
+from zmqcluster.network.discovery.meetings import MEETINGS, join_pool, leave_pool, need, refill_pools
+from zmqcluster.network.discovery.protocol.dial_plan import NEAREST_COUNT
+from zmqcluster.network.discovery.protocol.needs import SEND, TAKE, path_of
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive
@@ -43,7 +48,7 @@ OTHER_STORE = (
 )
 
 
-class Wakeable(Protocol):
+class Wakeable(Hashable, Protocol):
     """A consumer."""
 
     definition: QueueDefinition
@@ -88,7 +93,7 @@ class Wakeups:
         self._is_closed = False
         self._pid = self._scheduler.spawn(self._listen(), label="the wake-ups of stored queues")
         self._scheduler.register(NAME, self._pid)
-        self._unwatch = node.watch(self._on_node_event)
+        self._unwatch = node.watch_sessions(self._on_node_event)
 
     def close(self) -> None:
         self._is_closed = True
@@ -103,24 +108,24 @@ class Wakeups:
         """Call this once the store is open."""
         if scope not in self._scopes:
             self._scopes.add(scope)
-            self._announce(self._node.nodes(), is_first=True)
+            self._announce(self._node.connected_nodes(), is_first=True)
 
-    async def meet_consumers(self, scope: str) -> None:
-        """Call this before an enqueue or a command. Consumers themselves know only their nearest ones."""
+    def seek_consumers(self, scope: str) -> None:
+        """Call this before an enqueue or a command. A consumer that connects after the wake-up is woken then."""
         need(self._scheduler, SEND, NAME, scope)
-        await meet(self._scheduler)
 
     def add_consumer(self, consumer: Wakeable) -> None:
         need(self._scheduler, TAKE, NAME, consumer.definition.scope)
-        need(self._scheduler, SHARE, NAME, str(consumer.definition.id))
+        join_pool(self._scheduler, consumer, NAME, str(consumer.definition.id))
         consumers = self._consumers.setdefault(consumer.definition.id, [])
         consumers.append(consumer)
         if len(consumers) == 1:
-            self._announce(self._node.nodes(), is_first=True)
+            self._announce(self._node.connected_nodes(), is_first=True)
 
     def remove_consumer(self, consumer: Wakeable) -> None:
         consumers = self._consumers[consumer.definition.id]
         consumers.remove(consumer)
+        leave_pool(self._scheduler, consumer)
         if not consumers:
             del self._consumers[consumer.definition.id]
             self._announce(list(self._peers), is_first=False)
@@ -175,9 +180,28 @@ class Wakeups:
             if search.peers:
                 self._ask_next(queue)
                 return
+            self._begin_ring(queue, search.first_number)
         del self._searches[queue]
         if search.next_number is not None:
             self._search(queue, search.next_number)
+
+    def _begin_ring(self, queue: int, first_number: int) -> None:
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        if meetings is None or len(self._peers_to_ask(queue)) < 2 * NEAREST_COUNT:
+            return
+        sent = meetings.plan.needs.paths[SEND]
+        if not all(sent.covers(path_of(NAME, scope)) for scope in self._scopes):  # an enqueuer knows all consumers
+            self._pass_round(self._scheduler.node, queue, first_number)
+
+    def _pass_round(self, origin: str, queue: int, first_number: int) -> None:
+        """Pass a wake-up to the next consumer of the ring, unless it has come full circle."""
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        own = self._scheduler.node
+        ring = sorted({origin, *self._peers_to_ask(queue)} - {own}, key=lambda node: (node < own, node))
+        for peer in ring if origin == own else ring[: ring.index(origin)]:
+            if meetings is not None and meetings.decides_on(peer) and self._node.state(peer) == "up":
+                self._scheduler.offer_internal((NAME, peer), ("ring", origin, queue, first_number))
+                return
 
     def _wake_remaining(self, queue: int) -> None:
         """End a search without waiting for further answers."""
@@ -218,6 +242,9 @@ class Wakeups:
                         self._scheduler.offer_internal((NAME, peer), ("woken", queue, serial, is_accepted))
                 case ("woken", int(queue), int(serial), bool(is_accepted)):
                     self._on_answer(queue, serial, is_accepted)
+                case ("ring", str(origin), int(queue), int(first_number)):
+                    if not self._wake_one_here(queue, first_number):
+                        self._pass_round(origin, queue, first_number)
                 case ("work", list(queues)):
                     self._wake_all_here(queues)
                 case ("members", str(peer), str(store), list(scopes), list(queues), bool(is_first)):
@@ -245,9 +272,11 @@ class Wakeups:
         if self._node.state(peer) == "down":  # a short script
             self._wake_all_here(self._consumers)
             return
-        new = queues.difference(self._peers.get(peer, ()))
+        before = self._peers.get(peer, frozenset())
         self._peers[peer] = queues
-        self._wake_all_of_peer(peer, new & self._woken)
+        self._wake_all_of_peer(peer, (queues - before) & self._woken)
+        if not (before - queues).isdisjoint(self._consumers):
+            refill_pools(self._scheduler)
 
     def _compare_store(self, peer: str, store: str, scopes: list[str]) -> None:
         if store == self._store.identity:

@@ -85,7 +85,7 @@ async def _unreached_subscribers(topics: Topics, topic: str) -> list[str]:
     if local_nodes is None:
         return []
     asked = OneTopic(topics.scope, topic)
-    strangers = local_nodes.sought_nodes(scheduler.owner.nodes("connected"))
+    strangers = local_nodes.sought_nodes(scheduler.owner.connected_nodes("connected"))
     nodes = [each for each in strangers if not _has_met(topics, each) and local_nodes.may_subscribe(each, asked)]
     if nodes:  # most are only starting
         await wait_until(lambda: all(_has_met(topics, each) for each in nodes), ANSWER_S_MAX)

@@ -130,7 +130,7 @@ class GroupsServer(MapReplica):
         if not picker.profile_of(me).is_picking:
             profile = replace(picker.profile_of(me), is_picking=True)
             picker.set_profile(me, profile)
-            for peer in self._node.nodes():
+            for peer in self._node.connected_nodes():
                 self._send_now(peer, profile)
         if near is not None and near not in self._missing_labels and not picker.labels_named(me, near):
             self._missing_labels.add(near)
@@ -146,7 +146,7 @@ class GroupsServer(MapReplica):
         picker, me = self._memberships.picker, self._me.node
         profile = replace(picker.profile_of(me), is_stopping=True)
         picker.set_profile(me, profile)
-        return self._call_peers(self._node.nodes(), PeerMessage(me, profile))
+        return self._call_peers(self._node.connected_nodes(), PeerMessage(me, profile))
 
     def _call_peers(self, peers: Iterable[str], request: Any) -> dict[str, Call]:
         return {peer: self._scheduler.call_internal((self._name, peer), request, None, None) for peer in peers}

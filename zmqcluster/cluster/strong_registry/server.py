@@ -109,7 +109,7 @@ class StrongRegistryServer(MapReplica):
             here.gossip.watch_blocked(me)
         if backend is not None:
             self._join_etcd(backend)
-        for peer in here.nodes("connected"):
+        for peer in here.connected_nodes("connected"):
             self._on_peer_up(peer)
         silent_ms = 0 if self._strong.voter is None else self._strong.voter.silent_until_ms - self.now_ms()
         if silent_ms > 0:

@@ -75,7 +75,7 @@ class WriterProcess(StateWriter):
         """Serve until the node stops. Then commit the last changes of the servers, until all have exited."""
         register(NAME)
         self._sweeper.plan()
-        node().monitor_nodes(current_pid(), node_type="all")
+        node().monitor_sessions(current_pid(), "all")
         spawn(self._listen)
         try:
             await self._open_store()

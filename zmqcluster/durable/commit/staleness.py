@@ -48,7 +48,7 @@ class Staleness:
         self._joined_s = -SETTLE_S  # when the last peer came
         self.peer_lost_s = -math.inf  # when the last peer went without a goodbye
         self._missing_since_s: dict[str, float] = {}
-        self._unwatch = node.watch(self._on_node)
+        self._unwatch = node.watch_sessions(self._on_node)
         self._on_node(None)
         self._timer = self._tick_later()
 

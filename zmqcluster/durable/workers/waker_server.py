@@ -54,7 +54,7 @@ class WakerServer(GenServer):
             writer.indexes.host(starter.server._durable)
             writer.subscribe_to_mail(on_mail)
             spawn_link(DueScan(waker).run)
-        node().monitor_nodes(current_pid(), node_type="all")
+        node().monitor_sessions(current_pid(), "all")
         self._is_joining = any(getattr(each, "expects_peers", False) for each in node().topologies)
         if not self._is_joining:
             waker.begin_scan(is_periodic=False)

@@ -78,7 +78,7 @@ cdef class BaseOutbox:
     cdef bint is_open                   # the fields below are set by ``open``
     cdef readonly double opened_s
     cdef Scheduler scheduler
-    cdef Routes routes
+    cdef readonly Routes routes
     cdef object is_loop_running
     cdef bint has_own_thread            # its loop runs until the Bus has ended
     cdef object context                 # for ``route_at_once``
@@ -213,6 +213,11 @@ cdef class BaseOutbox:
         return unsent
 
     # --- on the loop
+
+    def waiting_topics(self):
+        with self.lock:
+            items = ring_list(&self.items)
+        return {message_in(item).topic for item in items if message_in(item) is not None}
 
     cpdef bint flush(self) except -1:
         """Run the items that wait now, unless one of them is the caller. Return False if a link is busy."""

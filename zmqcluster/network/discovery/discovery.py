@@ -226,7 +226,7 @@ class Discovery(ABC):
         await self.announce(node)
         self._node = node
         self._random = Random(node.random.getrandbits(64))
-        self._unwatch = node.watch(self._on_event)
+        self._unwatch = getattr(node, "watch_sessions", node.watch)(self._on_event)
         self._poller = asyncio.get_running_loop().create_task(self._poll())
 
     async def stop(self) -> None:
@@ -324,7 +324,12 @@ class Discovery(ABC):
             self._connect_if_missing(address, pause_s=self._random.random() * self._node.timing.retry_ms / 1000)
 
     def _connected(self) -> Collection[str]:
-        return list(self._list_nodes()) if self._list_nodes else self._node.nodes()
+        return list(self._list_nodes()) if self._list_nodes else self._connected_nodes()
+
+    def _connected_nodes(self) -> list[str]:
+        """The ``nodes`` of a Bus's node include programs that it has yet to dial."""
+        names: list[str] = getattr(self._node, "connected_nodes", self._node.nodes)()
+        return names
 
     def _is_missing(self, address: Address) -> bool:
         is_reached = not {self._node.name, *self._connected()}.isdisjoint(self._spellings(address))

@@ -1,24 +1,30 @@
-"""Notes for a subscriber that did not answer in time. A note becomes a gap if its publisher ends before the two meet.
+"""Notes for a subscriber whose message waits, or has left without it. A note becomes a gap if its publisher ends.
 
     <run directory>/nodes/SUBSCRIBER.notes/PUBLISHER SCOPE_HASH      an empty file
 
-A publisher removes its notes when it meets the subscriber. The other notes are removed with the subscriber's entry.
+A publisher removes its notes once it has met the subscriber, and no message waits. The other notes are removed with the
+subscriber's entry. A subscriber that stays suspended while many scripts come and go gets one note for all further
+publishers of a scope.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from pathlib import Path
 
 from zmqcluster.core import hash64
 
-__all__ = ["leave_note", "read_notes", "remove_notes"]
+__all__ = ["MANY_PUBLISHERS", "leave_note", "read_notes", "remove_notes", "subscribers_with_notes"]
+
+SUFFIX = ".notes"
+NOTES_MAX = 1_000
+MANY_PUBLISHERS = "many"  # the name of a node has an @
 
 
 def _folder(directory: Path, subscriber: str) -> Path:
-    return directory / f"{subscriber}.notes"
+    return directory / f"{subscriber}{SUFFIX}"
 
 
 def leave_note(directories: Iterable[Path], subscriber: str, publisher: str, scope: str) -> bool:
@@ -26,10 +32,17 @@ def leave_note(directories: Iterable[Path], subscriber: str, publisher: str, sco
     is_written = False
     for directory in directories:
         with contextlib.suppress(OSError):
-            _folder(directory, subscriber).mkdir(mode=0o700, exist_ok=True)
-            (_folder(directory, subscriber) / f"{publisher} {hash64(scope)}").touch()
+            folder = _folder(directory, subscriber)
+            folder.mkdir(mode=0o700, exist_ok=True)
+            has_room = len(os.listdir(folder)) < NOTES_MAX
+            (folder / f"{publisher if has_room else MANY_PUBLISHERS} {hash64(scope)}").touch()
             is_written = True
     return is_written
+
+
+def subscribers_with_notes(directory: Path) -> list[str]:
+    """Raises OSError."""
+    return [name.removesuffix(SUFFIX) for name in os.listdir(directory) if name.endswith(SUFFIX)]
 
 
 def read_notes(directories: Iterable[Path], subscriber: str) -> dict[str, set[str]]:
@@ -43,13 +56,13 @@ def read_notes(directories: Iterable[Path], subscriber: str) -> dict[str, set[st
     return notes
 
 
-def remove_notes(directories: Iterable[Path], subscriber: str, publisher: str | None = None) -> None:
-    """Remove the notes of one publisher, or all notes and their folder."""
+def remove_notes(directories: Iterable[Path], subscriber: str, publishers: Container[str] | None = None) -> None:
+    """Remove the notes of some publishers, or all notes and their folder."""
     for directory in directories:
         folder = _folder(directory, subscriber)
         with contextlib.suppress(OSError):
             for name in os.listdir(folder):
-                if publisher in (None, name.partition(" ")[0]):
+                if publishers is None or name.partition(" ")[0] in publishers:
                     (folder / name).unlink(missing_ok=True)
-            if publisher is None:  # otherwise another publisher may be about to write
+            if publishers is None:  # otherwise another publisher may be about to write
                 folder.rmdir()

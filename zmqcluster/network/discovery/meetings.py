@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
@@ -20,13 +20,24 @@ from typing import Protocol
 
 from zmqcluster.core import Gap, Scheduler, hash64
 from zmqcluster.errors import LinkBusy
-from zmqcluster.network.discovery.loss_notes import leave_note, read_notes, remove_notes
+from zmqcluster.network.discovery.loss_notes import MANY_PUBLISHERS, leave_note, read_notes, remove_notes
 from zmqcluster.network.discovery.protocol.dial_plan import DialPlan
-from zmqcluster.network.discovery.protocol.needs import SEND, Needs, path_of
-from zmqcluster.network.transport.name_lock import read_loop_lag_ms
+from zmqcluster.network.discovery.protocol.needs import SEND, SHARE, NeedPath, Needs, path_of
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["MEETINGS", "Meetings", "holding_at_most", "is_meeting", "meet", "need", "need_everybody"]
+__all__ = [
+    "MEETINGS",
+    "TICK_MS",
+    "Meetings",
+    "holding_at_most",
+    "is_meeting",
+    "join_pool",
+    "leave_pool",
+    "meet",
+    "need",
+    "need_everybody",
+    "refill_pools",
+]
 
 log = logging.getLogger("zmqcluster.discovery")
 
@@ -34,7 +45,6 @@ MEETINGS: NodeKey[Meetings] = NodeKey("runtime.meetings")
 NEEDS_EVERYBODY: NodeKey[bool] = NodeKey("runtime.needs_everybody")  # a service of a node starts before its topologies
 SURVEY_S = 1.0  # a short script has ended by then
 TICK_MS = 50  # a late tick counts no more, because this node could not have answered meanwhile
-SUSPENDED_MS = 3_000  # the loop of a program that rests still turns every second
 HIDDEN_PROGRAMS = "the programs of this host"  # in place of a name, while they restore their entries
 
 
@@ -58,6 +68,8 @@ class HostEntries(Protocol):
 
     def is_running(self, node: str) -> bool: ...
 
+    def is_suspended(self, node: str) -> bool: ...
+
     def confirm_running(self, node: str) -> bool: ...
 
     def running_programs(self, *, on_need: bool = False) -> list[str]: ...
@@ -67,6 +79,24 @@ def need(scheduler: Scheduler, role: str, channel: str, pattern: str) -> None:
     """Connect to the programs whose needs meet this one, now and whenever one starts."""
     if (meetings := scheduler.node_local.get(MEETINGS)) is not None:
         meetings.need(role, channel, pattern)
+
+
+def join_pool(scheduler: Scheduler, member: Hashable, channel: str, pattern: str) -> None:
+    """Connect to the nearest other members of a pool."""
+    if (meetings := scheduler.node_local.get(MEETINGS)) is not None:
+        meetings.join_pool(member, path_of(channel, pattern))
+
+
+def leave_pool(scheduler: Scheduler, member: Hashable) -> None:
+    """Call this before the other members are told, because they then read the entries."""
+    if (meetings := scheduler.node_local.get(MEETINGS)) is not None:
+        meetings.leave_pool(member)
+
+
+def refill_pools(scheduler: Scheduler) -> None:
+    """A peer has left a pool, in which it may have been one of the nearest members."""
+    if (meetings := scheduler.node_local.get(MEETINGS)) is not None and meetings.plan.is_in_pool:
+        meetings.look_and_dial()
 
 
 def need_everybody(scheduler: Scheduler) -> None:
@@ -112,6 +142,7 @@ class Meetings:
         self._entries = entries
         self._dial = dial
         self._dialled: list[str] = []
+        self._shares: dict[Hashable, NeedPath] = {}  # by member of a pool
         self._has_unchecked_need = False  # no look since then has seen all entries
         self._hurries_count = 0
         self._is_closed = False
@@ -128,6 +159,7 @@ class Meetings:
             self._ticker.cancel()
         self.plan.unmet.clear()
         self._has_unchecked_need = False
+        self._remove_needless_notes()
         self._on_change()
 
     # --- needs
@@ -135,6 +167,17 @@ class Meetings:
     def need(self, role: str, channel: str, pattern: str) -> None:
         if self.plan.needs.add(role, path_of(channel, pattern)):
             self._on_widened()
+
+    def join_pool(self, member: Hashable, path: NeedPath) -> None:
+        self._shares[member] = path
+        if self.plan.needs.add(SHARE, path):
+            self._on_widened()
+
+    def leave_pool(self, member: Hashable) -> None:
+        path = self._shares.pop(member, None)
+        is_last = path is not None and path not in self._shares.values()
+        if is_last and self.plan.needs.set_shares(self._shares.values()) and not self._is_closed:
+            self._entries.write_needs()
 
     def need_everybody(self) -> None:
         if self.plan.needs.add_everybody():
@@ -177,18 +220,14 @@ class Meetings:
         return self._entries.host_scopes
 
     def is_stranger(self, node: str) -> bool:
-        return self.plan.is_stranger(node) and self.decides_on(node) and self._would_answer(node)
-
-    def _would_answer(self, node: str) -> bool:
-        lag_ms = read_loop_lag_ms((each.parent for each in self._entries.directories), node)
-        return lag_ms is None or lag_ms < SUSPENDED_MS
+        return self.plan.is_stranger(node) and self.decides_on(node) and not self._entries.is_suspended(node)
 
     def strangers(self) -> list[str]:
         """Return the running programs that would be connected if this node needed them."""
         if self._is_closed:
             return []
         running = self._entries.running_programs(on_need=True)
-        return [node for node in running if self.plan.is_stranger(node) and self._would_answer(node)]
+        return [node for node in running if self.plan.is_stranger(node) and not self._entries.is_suspended(node)]
 
     # --- waiting
 
@@ -203,6 +242,7 @@ class Meetings:
 
     def _on_change(self) -> None:
         loop = self._scheduler.loop
+        self.plan.give_up_on_suspended(self._entries.is_suspended)
         if self._ticker is None and self.plan.is_waiting:
             self._ticker = loop.call_later(TICK_MS / 1000, self._tick)
         if self._end_of_wait is not None and not self.is_waiting:
@@ -210,6 +250,8 @@ class Meetings:
             self._end_of_wait = None
         if self._scheduler.publisher is not None:
             self._scheduler.publisher.wake_refused()
+        if self.plan.has_notes and not self.is_waiting:
+            loop.call_soon(self._remove_needless_notes)  # after the messages that have waited
         for follower in self.followers:
             follower()
 
@@ -241,20 +283,49 @@ class Meetings:
             self._on_widened()
         return HIDDEN_PROGRAMS if self._has_unchecked_need else self.plan.awaited_taker(path)
 
+    def late_subscriber(self, scope: str, topic: str) -> str | None:
+        """``awaited_subscriber`` for ``wait=True``, which waits for as long as a connection would last."""
+        if (node := self.awaited_subscriber(scope, topic)) is not None:
+            return node
+        overdue = self.plan.overdue_takers(path_of(scope, topic))
+        return next((each for each in overdue if not self._entries.is_suspended(each)), None)
+
+    def may_hold(self, scope: str, topics: Iterable[str]) -> bool:
+        """In any thread: return whether a message to one of these topics may have to wait."""
+        if self._ticker is not None or self._has_unchecked_need:
+            return True
+        sent = self.plan.needs.paths[SEND]
+        return not all(sent.covers(path_of(scope, topic)) for topic in topics)
+
     def before_publishing(self, scope: str, topic: str, *, can_wait: bool) -> None:
         """Raise LinkBusy while the message must wait. Otherwise leave a note for each subscriber that misses it."""
         node = self.awaited_subscriber(scope, topic)
         if node is not None and can_wait and not self._hurries_count:
+            self.hold(scope, [topic])
             raise LinkBusy(node, "it is being connected")
-        if not self.plan.unmet:
-            return
+        if self.plan.unmet:
+            self._leave_notes(self.plan.on_sent(scope, path_of(scope, topic)), scope)
+
+    def hold(self, scope: str, topics: Iterable[str]) -> None:
+        """Messages to these topics wait. Dial their subscribers now, and make sure that a crash is a gap for them."""
+        paths = [path_of(scope, topic) for topic in topics]
+        if sum(self.plan.needs.add(SEND, path) for path in paths):
+            self._on_widened()
+        for path in paths:
+            self._leave_notes(self.plan.on_held(scope, path), scope)
+
+    def _leave_notes(self, subscribers: list[str], scope: str) -> None:
         directories = self._entries.directories
-        for subscriber in self.plan.on_sent(scope, path_of(scope, topic)):
+        for subscriber in subscribers:
             if not leave_note(directories, subscriber, self._scheduler.node, scope):
                 text = "%s cannot write to the run directory, so %s may not learn that it has missed messages"
                 log.warning(text, self._scheduler.node, subscriber)
             if not self._entries.is_running(subscriber):  # its entry may be gone, and nobody else would remove them
                 remove_notes(directories, subscriber)
+
+    def _remove_needless_notes(self) -> None:
+        for subscriber in () if self.is_waiting else self.plan.take_needless_notes():
+            remove_notes(self._entries.directories, subscriber, [self._scheduler.node])
 
     # --- sessions
 
@@ -265,16 +336,14 @@ class Meetings:
     def has_missed_nothing(self, node: str) -> bool:
         """Return whether a program was not connected so far only because no message was meant for it."""
         unmet = self.plan.unmet.get(node)
-        return not (unmet and unmet.noted_channels) and self.decides_on(node)
+        return not (unmet and unmet.has_missed) and self.decides_on(node)
 
     def on_greeted(self, node: str) -> None:
         """Call this after the frame of the greeting, which also has the peer's filters and members."""
         program = self.plan.on_met(node)
-        if program is None:
+        if program is None and not self.plan.has_notes:
             return
-        if program.noted_channels:
-            remove_notes(self._entries.directories, node, self._scheduler.node)
-        if program.is_overdue:  # the processes of a PubSub get no replay
+        if program is not None and program.is_overdue:  # the processes of a PubSub get no replay
             for scope in self._scopes_from(program.needs):
                 self._scheduler.routes[scope].report_skipped(None, Gap(0, "lost", node), ())
         self._on_change()
@@ -288,16 +357,19 @@ class Meetings:
     def check_notes(self) -> None:
         """Report a gap for the notes of each publisher that has ended."""
         directories, own = self._entries.directories, self._scheduler.node
-        for publisher in sorted(read_notes(directories, own)):
-            if not self._entries.is_running(publisher):
-                hashes = read_notes(directories, own).get(publisher, ())  # it may have changed them before its end
-                remove_notes(directories, own, publisher)
-                self._report_gap(publisher, [each for each in self._scheduler.routes if str(hash64(each)) in hashes])
+        ended = {each for each in read_notes(directories, own) if not self._entries.is_running(each)}
+        if not ended:
+            return
+        notes = read_notes(directories, own)  # a publisher may have changed its notes before its end
+        remove_notes(directories, own, ended)
+        for publisher in sorted(ended.intersection(notes)):
+            scopes = [each for each in self._scheduler.routes if str(hash64(each)) in notes[publisher]]
+            self._report_gap(None if publisher == MANY_PUBLISHERS else publisher, scopes)
 
     def _scopes_from(self, publisher: Needs) -> list[str]:
         return [scope for scope in self._scheduler.routes if publisher.sends_to(self.plan.needs, scope)]
 
-    def _report_gap(self, publisher: str, scopes: Iterable[str]) -> None:
+    def _report_gap(self, publisher: str | None, scopes: Iterable[str]) -> None:
         for scope in scopes:
             if (routes := self._scheduler.routes.get(scope)) is not None:
                 self._scheduler.context.copy().run(routes.report_gap, None, Gap(0, "unreachable", publisher))

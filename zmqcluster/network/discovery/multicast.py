@@ -202,7 +202,7 @@ class Multicast(Discovery):
 
     def _warn_unless_hosts_have_met(self) -> None:
         """The Buses of one host always meet, so their nodes do not warn that they are alone."""
-        peers = self._node.nodes()
+        peers = self._connected_nodes()
         if peers and not self._has_met_other_host:
             reasons = [f"{node}: {problem}" for node in self._known if (problem := self._node.last_problem(node))]
             text = "%s has not found a program of another host with %s in %.0f s; %s"

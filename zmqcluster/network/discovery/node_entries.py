@@ -29,15 +29,30 @@ from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.entry_cache import EntryCache
 from zmqcluster.network.discovery.hidden_programs import has_hidden_programs, stamps_of
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
-from zmqcluster.network.discovery.loss_notes import remove_notes
+from zmqcluster.network.discovery.loss_notes import remove_notes, subscribers_with_notes
 from zmqcluster.network.discovery.meetings import MEETINGS, Meetings
 from zmqcluster.network.discovery.protocol.needs import TAKE, Needs
 from zmqcluster.network.node_identity import is_client_name
-from zmqcluster.network.transport.name_lock import NameLock, acquire_name, is_name_held, remove_stale_sockets
+from zmqcluster.network.transport.name_lock import (
+    NameLock,
+    acquire_name,
+    is_name_held,
+    read_loop_lag_ms,
+    remove_stale_sockets,
+)
 from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
-from zmqcluster.network.transport.node_entry import SUFFIX, NodeEntry, entry_directories, list_entries, live_entry, scan
+from zmqcluster.network.transport.node_entry import (
+    SUFFIX,
+    NodeEntry,
+    entry_directories,
+    entry_names,
+    list_entries,
+    live_entry,
+    scan,
+)
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.support.system.processes import process_status
 
 __all__ = ["NodeEntries", "NodeEntry", "list_entries"]
 
@@ -48,6 +63,9 @@ PATTERNS_MAX = 32  # likewise. With more, the entry lists only the scopes in whi
 PATTERN_LENGTH_MAX = 100  # a longer one is listed as ``ANY_TOPIC``, so that the entry stays within ENTRY_BYTES_MAX
 ANY_TOPIC = ">"
 HOST_SCOPES_MAX = 32
+DRAFT_SUFFIX = ".draft"
+SUSPENDED_MS = 3_000  # the loop of a program that rests still turns every second
+HUNG_MS = 60_000  # the default of ``Timing.hung_ms``
 
 
 class NodeEntries:
@@ -143,6 +161,29 @@ class NodeEntries:
         for directory in self._directories:
             _remove(directory, node)
         return False
+
+    def is_suspended(self, node: str) -> bool:
+        """Return whether a connected peer would count a program as down. A blocked loop has longer than a signal."""
+        lag_ms = read_loop_lag_ms((each.parent for each in self._directories), node)
+        if lag_ms is None or lag_ms < SUSPENDED_MS:
+            return False
+        cached = self._cache.read(self._directories, node)
+        status = None if cached is None else process_status(cached.entry.pid)
+        return status is None or status.is_stopped or lag_ms >= HUNG_MS
+
+    def _remove_leftovers(self) -> None:
+        """Remove files of killed programs that nobody has needed. To test all locks would make a start quadratic.
+
+        Each start clears the names on both sides of its own, up to a running program, so the directory levels off.
+        """
+        with contextlib.suppress(OSError):  # no descriptors left, which the first look reports
+            names = entry_names(self._directories)
+            others = sorted(names - {self._name}, key=lambda name: (name < self._name, name))
+            for side in (others, others[::-1]):
+                any(map(self.confirm_running, side))
+            for directory in self._directories:
+                for subscriber in set(subscribers_with_notes(directory)) - names:  # release 0.8 has removed its entry
+                    self.confirm_running(subscriber)
 
     def running_programs(self, *, on_need: bool = False) -> list[str]:
         """Return the other sought nodes that run, or only those that connect ``on_need``."""
@@ -243,6 +284,8 @@ class NodeEntries:
         self._note_directories()
         if not any((directory / self._file_name).exists() for directory in locks.held):
             raise ConfigError("; ".join(sorted(self._problems)))
+        if self.meetings is not None:
+            self._remove_leftovers()
         self._keeping = asyncio.get_running_loop().create_task(self._keep(entry, locks, on_change))
 
     def _follow_scopes(self, scheduler: Scheduler | None) -> None:
@@ -410,7 +453,7 @@ def _address_of(entry: NodeEntry) -> Address:
 
 def _replace(path: Path, text: str) -> None:
     """Write a file atomically: a reader finds the old one, none, or the new one."""
-    draft = path.with_suffix(".draft")
+    draft = path.with_suffix(DRAFT_SUFFIX)
     try:
         draft.write_text(text)
         draft.replace(path)
@@ -424,7 +467,8 @@ def _remove(directory: Path, name: str) -> None:
     lock = NameLock(directory, name)
     with contextlib.suppress(ConfigError, OSError):  # NameInUse is one; or the disk is full or read-only
         lock.acquire()
-        (directory / f"{name}{SUFFIX}").unlink(missing_ok=True)
+        for suffix in (SUFFIX, DRAFT_SUFFIX):
+            (directory / f"{name}{suffix}").unlink(missing_ok=True)
         remove_stale_sockets(directory.parent, name)
         remove_notes([directory], name)
     lock.release()

@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.network.discovery.local_nodes import announce_subscription
-from zmqcluster.network.discovery.meetings import is_meeting, meet, need
-from zmqcluster.network.discovery.protocol.needs import SEND, SHARE
+from zmqcluster.network.discovery.meetings import is_meeting, join_pool, leave_pool, meet, need, refill_pools
+from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.credit import Credits
 from zmqcluster.runtime.broadcasts.link import Link
@@ -156,7 +156,7 @@ class Addressing(BaseAddressing):
     async def join(self, notice: QueueMember) -> None:
         """Announce a new member, and wait while this node meets its peers, so that a normal start is no gap."""
         announce_subscription(self._scheduler, notice.scope, notice.topic)
-        need(self._scheduler, SHARE, f"{notice.scope} {notice.queue}", notice.topic)
+        join_pool(self._scheduler, notice.subscription, f"{notice.scope} {notice.queue}", notice.topic)
         self.announce(notice)
         self._joining.add(notice.subscription)
         try:
@@ -169,6 +169,8 @@ class Addressing(BaseAddressing):
         """A member on this node has joined, is leaving, or has left."""
         if self.windows is not None:
             self.windows.on_member_changing(self._scheduler.node, notice)
+        if notice.state == LEFT:
+            leave_pool(self._scheduler, notice.subscription)
         self._update_member(self._scheduler.node, notice, self._now_s())
         self.tell_all(notice)
 
@@ -237,6 +239,8 @@ class Addressing(BaseAddressing):
         self._update_member(link.node, notice, since_s)
         if has_lost_work:  # it could not hand that over, or this node was blocked and has assigned it too late
             self.report_lost_work(link.node, notice)
+        if notice.state == LEFT:
+            refill_pools(self._scheduler)
         if notice.state == JOINED and since_s < inf:
             self._catch_up(self.table.member(link.node, notice.subscription), since_s)
 

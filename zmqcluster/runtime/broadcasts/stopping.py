@@ -35,7 +35,7 @@ from zmqcluster.runtime.broadcasts.protocol.verdicts import Contact, PeerFacts, 
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.node_log import log_fields
 
-__all__ = ["ANY_NODE", "BusRules", "Stopping"]
+__all__ = ["ANY_NODE", "OFFERS_S", "BusRules", "Stopping"]
 
 log = logging.getLogger("zmqcluster.node")
 

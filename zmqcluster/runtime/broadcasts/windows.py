@@ -149,7 +149,7 @@ class Windows(BaseWindows):
         """Return the windows that a message needs now. This asks the nodes whose windows are not known yet."""
         if self._is_changing:
             return Obstacle("a subscription to begin or end", is_brief=True)
-        if self._meetings is not None and (unmet := self._meetings.awaited_subscriber(scope, topic)) is not None:
+        if self._meetings is not None and (unmet := self._meetings.late_subscriber(scope, topic)) is not None:
             return Obstacle(f"the connection to {program_name(unmet)}", is_brief=True)
         queues = self._addressing.table.queues_of(scope, topic)
         member_nodes = {member.node for members in queues.values() for member in members}

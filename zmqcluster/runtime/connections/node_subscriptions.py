@@ -23,6 +23,7 @@ log = logging.getLogger("zmqcluster.node")
 
 NodeEvent = NodeUp | NodeDown
 NodeSelection = Literal["visible", "hidden", "all"]
+Subscriber = Pid | Callable[[NodeEvent], None]
 
 
 class NodeSubscriptions:
@@ -35,7 +36,7 @@ class NodeSubscriptions:
         self.processes: list[tuple[Pid, NodeSelection]] = []
         self.callbacks: list[Callable[[NodeEvent], None]] = []
         self._swept_count = SWEPT_MIN
-        self._presumed: dict[str, set[Pid]] = {}  # by node, the processes that get no NodeUp for its first session
+        self._presumed: dict[str, list[Subscriber]] = {}  # by node, those that get no NodeUp for its first session
 
     def subscribe(self, scheduler: Scheduler, pid: Pid, selection: NodeSelection) -> None:
         """Send events to ``pid``. Each call adds a copy of every event.
@@ -50,9 +51,9 @@ class NodeSubscriptions:
             self._swept_count = max(SWEPT_MIN, len(self.processes))
         self.processes.append((pid, selection))
 
-    def presume_up(self, pid: Pid, nodes: Iterable[str]) -> None:
-        """These programs ran before ``pid`` subscribed, although they are not connected yet. Others are forgotten."""
-        self._presumed = {node: {pid, *self._presumed.get(node, ())} for node in nodes}
+    def presume_up(self, subscriber: Subscriber, nodes: Iterable[str]) -> None:
+        """These programs ran before the subscription, although they are not connected yet. Others are forgotten."""
+        self._presumed = {node: [subscriber, *self._presumed.get(node, ())] for node in nodes}
 
     def unsubscribe(self, pid: Pid, selection: NodeSelection) -> None:
         """Remove all subscriptions of ``pid`` with this selection.
@@ -77,10 +78,12 @@ class NodeSubscriptions:
         """Send ``event`` to all subscribers."""
         self.processes = [each for each in self.processes if scheduler.is_alive(each[0])]
         pids = [pid for pid, selection in self.processes if selection in ("all", event.node_type)]
+        callbacks = list(self.callbacks) if event.node_type == "visible" else []
         if presumed := self._presumed.pop(event.node, None):
             pids = [pid for pid in pids if pid not in presumed]
+            callbacks = [callback for callback in callbacks if callback not in presumed]
         publish_locally(scheduler, pids, event, ("nodes", "", None))
-        for callback in list(self.callbacks) if event.node_type == "visible" else ():
+        for callback in callbacks:
             try:
                 callback(event)
             except Exception:  # it must not affect the session

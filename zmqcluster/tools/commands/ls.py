@@ -30,6 +30,7 @@ from zmqcluster.tools.commands.command import (
 from zmqcluster.tools.monitoring.cluster_nodes import MemberRow, list_members, members_table, overviews
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.host_nodes import HostRow, list_nodes, nodes_table
+from zmqcluster.tools.monitoring.unconnected_programs import unconnected_counts
 
 __all__ = ["LS"]
 
@@ -63,13 +64,20 @@ def _show_host(options: Options) -> None:
     has_cookie = security["cookie"] is not None
     names = {row.node for row in nodes if row.state == "up" and row.has_cookie == has_cookie}
     if names:
-        answers = run_hidden_node(overviews, sorted(names), purpose="ls", **security)
-        nodes = [row.with_answer(answers.get(row.node)) if row.node in names else row for row in nodes]
+        nodes = run_hidden_node(_with_answers, nodes, names, purpose="ls", **security)
     _show(options, nodes, nodes_table(nodes))
     if not nodes:
         print_remark(f"no node of this user has an entry in {run_dirs}; zc.run and zc.Local() make one")
     elif not has_cookie and any(row.has_cookie for row in nodes):
         print_remark("to see peers and workers: --cookie-file, or ZMQCLUSTER_COOKIE")
+
+
+async def _with_answers(rows: list[HostRow], names: set[str]) -> list[HostRow]:
+    answers = await overviews(sorted(names))
+    counts = unconnected_counts(answers)
+    return [
+        row.with_answer(answers.get(row.node), counts.get(row.node, 0)) if row.node in names else row for row in rows
+    ]
 
 
 def _show(options: Options, rows: Sequence[HostRow | MemberRow], table: Sequence[str]) -> None:

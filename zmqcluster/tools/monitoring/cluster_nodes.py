@@ -12,7 +12,7 @@ from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to
 from zmqcluster.tools.monitoring.node_overview import Overview
 from zmqcluster.tools.monitoring.text_table import columns, count
-from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
+from zmqcluster.tools.monitoring.unconnected_programs import unconnected_counts, with_unconnected_programs
 
 __all__ = ["MemberRow", "list_members", "members_table", "overviews"]
 
@@ -52,21 +52,21 @@ async def list_members(target: str) -> list[MemberRow]:
     peers = [peer for peer in overview.peers if peer.node != own]
     unconnected = set(with_unconnected_programs([target])) - {target, *(peer.node for peer in peers)}
     answers = await overviews([*(peer.node for peer in peers), *unconnected], target)
-    rows = [MemberRow(target, "up", "this", None, len(peers), overview.workers)]
-    for peer in peers:
-        answer = answers.get(peer.node)
-        counts = (None, None) if answer is None else (_peers_count(answer, own), answer.workers)
-        rows.append(MemberRow(peer.node, peer.state, peer.node_type, peer.version, *counts))
+    answers[target] = overview
+    further = unconnected_counts(answers)
+
+    def counts(name: str) -> tuple[int | None, int | None]:
+        if (answer := answers.get(name)) is None:
+            return None, None
+        return sum(peer.node != own for peer in answer.peers) + further[name], answer.workers
+
+    rows = [MemberRow(target, "up", "this", None, *counts(target))]
+    rows += [MemberRow(peer.node, peer.state, peer.node_type, peer.version, *counts(peer.node)) for peer in peers]
     for name in unconnected:
-        answer, terms = answers.get(name), own_node().terms(name)
-        counts = (None, None) if answer is None else (_peers_count(answer, own), answer.workers)
-        state = "suspect" if answer is None else "up"
-        rows.append(MemberRow(name, state, "visible", None if terms is None else terms.version, *counts))
+        terms = own_node().terms(name)
+        state = "up" if name in answers else "suspect"
+        rows.append(MemberRow(name, state, "visible", None if terms is None else terms.version, *counts(name)))
     return sorted(rows, key=lambda row: row.node)
-
-
-def _peers_count(overview: Overview, own: str | None) -> int:
-    return sum(peer.node != own for peer in overview.peers)
 
 
 async def _overview_or_none(node: str, known_to: str | None) -> Overview | None:

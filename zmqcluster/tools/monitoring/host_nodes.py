@@ -32,7 +32,8 @@ STALLED_MS_MIN = 2_000  # two ticks of the slowest preset, and a margin for a bu
 class HostRow:
     """A node of this host. Fields are None if unknown: for a dead node, or one that was not asked.
 
-    ``peers`` counts the nodes it is connected to, ``workers`` the children of cluster supervisors that run on it.
+    ``peers`` counts the nodes it is connected to, also only on need. ``workers`` counts the children of cluster
+    supervisors that run on it.
     """
 
     node: str
@@ -45,12 +46,12 @@ class HostRow:
     workers: int | None = None
     has_cookie: bool = True
 
-    def with_answer(self, overview: Overview | None) -> HostRow:
+    def with_answer(self, overview: Overview | None, unconnected_count: int = 0) -> HostRow:
         """Return this row with the node's own overview; None: the node did not answer."""
         if overview is None:
             return replace(self, state="silent") if self.state == "up" else self
         visible = sum(peer.node_type == "visible" for peer in overview.peers)
-        return replace(self, peers=visible, workers=overview.workers)
+        return replace(self, peers=visible + unconnected_count, workers=overview.workers)
 
 
 def list_nodes(run_dirs: RunDirectories) -> list[HostRow]:

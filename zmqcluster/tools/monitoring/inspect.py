@@ -272,7 +272,7 @@ def node() -> NodeInfo:
 
 
 def _peers(scheduler: Scheduler) -> Iterator[Peer]:
-    for name in own_node().nodes():
+    for name in own_node().connected_nodes():
         connection = scheduler.connection_to(name)
         if connection is not None:
             yield Peer(

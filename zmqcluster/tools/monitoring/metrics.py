@@ -122,7 +122,7 @@ def _per_peer(name: str, help: str, read: Callable[[PeerConnection], int]) -> Me
     """Return a metric of the connection to each peer."""
 
     def samples(node: Node) -> Iterator[Sample]:
-        peers = node.nodes("connected")
+        peers = node.connected_nodes("connected")
         found = [(peer, node.scheduler.connection_to(peer)) for peer in peers]
         values = [(peer, read(connection)) for peer, connection in found if connection is not None]
         yield from (Sample((peer,), value) for peer, value in values[:PEERS_MAX])

@@ -65,7 +65,7 @@ def overview() -> Overview:
         time.time_ns() // 1_000_000,
         scheduler.process_count,
         sum(children_counts().values()) + instead_of_shards,
-        tuple(map(_peer, own_node().nodes("connected"))),
+        tuple(map(_peer, own_node().connected_nodes("connected"))),
     )
 
 

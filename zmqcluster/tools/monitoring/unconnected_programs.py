@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.tools.monitoring.node_overview import Overview
 
-__all__ = ["with_unconnected_programs"]
+__all__ = ["unconnected_counts", "with_unconnected_programs"]
 
 
 def with_unconnected_programs(nodes: Iterable[str]) -> list[str]:
@@ -19,6 +20,19 @@ def with_unconnected_programs(nodes: Iterable[str]) -> list[str]:
     entries = [each for each in list_entries() if each.is_alive and each.needs is not None]
     clusters = {cluster for each in entries if each.name in names for cluster in _clusters_of(each)}
     return list(names | {each.name: None for each in entries if not clusters.isdisjoint(_clusters_of(each))})
+
+
+def unconnected_counts(answers: Mapping[str, Overview]) -> dict[str, int]:
+    """Return for each node that has answered how many of the others it would connect to on need."""
+    counts = dict.fromkeys(answers, 0)
+    if not own_node().run_directories() or not any(map(is_client_name, answers)):
+        return counts
+    entries = [each for each in list_entries() if each.name in answers and each.needs is not None]
+    clusters = {each.name: set(_clusters_of(each)) for each in entries}
+    for name, own in clusters.items():
+        others = clusters.keys() - {name, *(peer.node for peer in answers[name].peers)}
+        counts[name] = sum(not own.isdisjoint(clusters[each]) for each in others)
+    return counts
 
 
 def _clusters_of(entry: NodeEntry) -> list[tuple[str | None, str]]:

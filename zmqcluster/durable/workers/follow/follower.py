@@ -110,7 +110,7 @@ class Follower:
 
     async def _run(self) -> None:
         register(FOLLOWER + self._kind)
-        node().monitor_nodes(current_pid(), node_type="all")
+        node().monitor_sessions(current_pid(), "all")
         children = spawn_link(self._reads.run), spawn_link(self._declared.run, CHECK_S)
         for child in children:
             register(f"zmqcluster.log_reads:{child!r}", child)  # so a test does not report it as its own leak
@@ -173,7 +173,7 @@ class Follower:
         """Tell the publishers what has changed. One that has missed a message is told everything."""
         added = self._added
         self._added = []
-        for peer in node().nodes("this", "connected") if self.feeds and not self._scheduler.has_left else ():
+        for peer in node().connected_nodes("this", "connected") if self.feeds and not self._scheduler.has_left else ():
             is_all = peer not in self._informed
             if is_all or added or removed:
                 self._informed.pop(peer, None)
@@ -446,7 +446,8 @@ class ReadQueue:
                 log.warning(NO_HOST, self._kind)
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._has_new_host.wait(), RETRY_S)
-            hosts = list(self.hosts) or node().nodes("connected")  # a busy connection may have lost a host's answer
+            # A busy connection may have lost a host's answer.
+            hosts = list(self.hosts) or node().connected_nodes("connected")
 
 
 UNDECLARED_S_MAX = 60.0
@@ -499,7 +500,7 @@ class DeclaredLogs:
             found |= await answers_of_all(logs_of, self._kind, timeout_s=READ_S_MAX)
         except ClusterError:
             return {}
-        connected = node().nodes("this", "connected")
+        connected = node().connected_nodes("this", "connected")
         return {host: logs for host, logs in found.items() if logs is not None and host in connected}
 
     def _tell_readers(self, missing: list[str]) -> None:

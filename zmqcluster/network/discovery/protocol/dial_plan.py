@@ -9,17 +9,17 @@
     was running at the survey of a small host            yes          no
 
 A program is *met* when its greeting has arrived. The wait for it ends after ``PATIENCE_MS`` in which no awaited program
-was met. It is then *overdue*, and is still dialled, but nothing waits for it.
+was met, or at once if all of those are suspended. It is then *overdue*, and is still dialled, but nothing waits for it.
 
 Invariant: a node writes its needs before it looks at those of the others. So of two nodes whose needs begin to meet, at
 least one sees the other. That one waits, or else answers for a loss: a publisher leaves a note for an overdue
-subscriber, and a subscriber reports a gap if an overdue publisher ends.
+subscriber, and a subscriber reports a gap if an overdue publisher ends. A crash would also lose the messages that wait,
+so all their subscribers have a note until the wait ends.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import field
 from itertools import islice
 from typing import NamedTuple
 
@@ -35,12 +35,12 @@ SMALL_HOST_MAX = 32  # programs, which all connect to each other
 
 @mutable
 class UnmetProgram:
-    """``noted_channels`` are those in which it has missed a message of this node."""
+    """It ``has_missed`` a message if that has left without it."""
 
     needs: Needs
     was_lost: bool  # it had a session, so the ledger accounts for its messages
     waited_ms: int = 0
-    noted_channels: set[str] = field(default_factory=set)
+    has_missed: bool = False
 
     @property
     def is_awaited(self) -> bool:
@@ -68,6 +68,8 @@ class DialPlan:
         self._met: set[str] = set()
         self._lost: set[str] = set()
         self._surveyed: set[str] = set()
+        self._partners: dict[str, Needs] = {}  # of the last look
+        self._noted_channels: dict[str, set[str]] = {}  # by subscriber
 
     # --- whom to dial
 
@@ -85,8 +87,10 @@ class DialPlan:
         partners.update(self._nearest_in_pools(listed, runs))
         for node in sorted(partners - self._met):
             self.unmet.setdefault(node, UnmetProgram(listed[node], node in self._lost)).needs = listed[node]
+        self._partners = {node: listed[node] for node in sorted(partners)}
         ended = {}
         if is_whole:
+            self._noted_channels = {node: each for node, each in self._noted_channels.items() if node in others}
             self._lost.intersection_update(others)
             for node in [each for each in self.unmet if each not in partners and not is_running(each)]:
                 if (program := self._remove_unmet(node)) is not None and program.is_overdue:
@@ -156,16 +160,48 @@ class DialPlan:
         for each in self._awaited():
             each.waited_ms += elapsed_ms
 
+    def give_up_on_suspended(self, is_suspended: Callable[[str], bool]) -> None:
+        """A program that is suspended would delay each new partner, for as long as it stays so."""
+        if all(is_suspended(node) for node, each in self.unmet.items() if each.is_awaited):
+            self.on_waited(PATIENCE_MS)
+
+    def overdue_takers(self, path: NeedPath) -> list[str]:
+        return [node for node, each in self._takers(path) if each.is_overdue]
+
     def awaited_taker(self, path: NeedPath) -> str | None:
         """Return a program for which a message must wait."""
         return next((node for node, each in self._takers(path) if each.is_awaited), None)
 
-    def on_sent(self, channel: str, path: NeedPath) -> list[str]:
-        """A message leaves now. Return the programs that miss it, and have no note for its channel yet."""
-        missing = [node for node, each in self._takers(path) if channel not in each.noted_channels]
-        for node in missing:
-            self.unmet[node].noted_channels.add(channel)
-        return missing
-
     def _takers(self, path: NeedPath) -> list[tuple[str, UnmetProgram]]:
         return [(node, each) for node, each in self.unmet.items() if each.needs.paths[TAKE].meets_path(path)]
+
+    # --- notes
+
+    def on_sent(self, channel: str, path: NeedPath) -> list[str]:
+        """A message leaves now. Return the programs that miss it, and have no note for its channel yet."""
+        takers = dict(self._takers(path))
+        for each in takers.values():
+            each.has_missed = True
+        return self._add_notes(takers, channel)
+
+    def on_held(self, channel: str, path: NeedPath) -> list[str]:
+        """A message waits. Return the programs that take it, and have no note for its channel yet."""
+        takers = [node for node, needs in self._partners.items() if needs.paths[TAKE].meets_path(path)]
+        return self._add_notes(takers, channel)
+
+    def _add_notes(self, nodes: Iterable[str], channel: str) -> list[str]:
+        new = [node for node in nodes if channel not in self._noted_channels.get(node, ())]
+        for node in new:
+            self._noted_channels.setdefault(node, set()).add(channel)
+        return new
+
+    @property
+    def has_notes(self) -> bool:
+        return bool(self._noted_channels)
+
+    def take_needless_notes(self) -> list[str]:
+        """No message waits any longer. Return the programs whose sessions now account for what they have missed."""
+        met = sorted(self._met.intersection(self._noted_channels))
+        for node in met:
+            del self._noted_channels[node]
+        return met

@@ -1,4 +1,4 @@
-"""``Needs``: all that a Bus has ever sent to, taken from or shared. Its entry in the run directory lists them.
+"""``Needs``: all that a Bus has ever sent to or taken from, and its pools. Its entry lists them.
 
     SEND  meets TAKE     a publisher and a subscriber, a caller and a service, an enqueuer and a consumer
     SHARE meets SHARE    the members of a pool
@@ -6,13 +6,15 @@
 A need is a role and a *path*: a *channel*, such as a scope, and the tokens of a topic or pattern in it. Each token is
 hashed, so that the size of an entry has a bound. A collision, or a wildcard in a topic, only adds a connection.
 
-Invariant: needs only widen. Whatever they have met once, they meet for as long as the node runs.
+Invariant: what a node sends and takes only widens. A share ends with the membership, because the nearest members of a
+pool stand in for all others.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from functools import lru_cache
 from zlib import crc32
 
 __all__ = ["ANYTHING", "SEND", "SHARE", "TAKE", "NeedPath", "Needs", "path_of"]
@@ -31,6 +33,7 @@ TOKENS_MAX = 8
 NeedPath = tuple[str, ...]
 
 
+@lru_cache(maxsize=256)
 def path_of(channel: str, pattern: str) -> NeedPath:
     path = [_hashed(channel)]
     for token in pattern.split(".", TOKENS_MAX):
@@ -104,6 +107,14 @@ class Needs:
         if len(paths.all) > PATHS_MAX:
             paths.widen()
         return True
+
+    def set_shares(self, paths: Iterable[NeedPath]) -> bool:
+        """Return whether the needs have changed."""
+        before = self.paths[SHARE].all
+        self.paths[SHARE] = Paths()
+        for path in paths:
+            self.add(SHARE, path)
+        return self.paths[SHARE].all != before
 
     def add_everybody(self) -> bool:
         """Return whether the needs have widened."""

@@ -1,0 +1,61 @@
+"""Real programs that connect on need, for what the simulator lacks: signals, and the commands."""
+
+import json
+import signal
+import time
+
+import pytest
+
+from tests.support.bus.scripts import output
+
+pytestmark = pytest.mark.cluster
+
+ON_A_LARGE_HOST = """
+    from zmqcluster.network.discovery.protocol import dial_plan
+    dial_plan.SMALL_HOST_MAX = 0
+"""
+
+
+def test_program_that_has_long_been_suspended_delays_no_script(start):
+    suspended = start("""
+    with zc.Bus("f") as bus:
+        bus.publish("state", 1)
+        bus.on("event", print)
+        time.sleep(1.5)  # its lock then has the time of a turn of its loop
+        print("ready")
+        time.sleep(30)
+    """)
+    suspended.send_signal(signal.SIGSTOP)
+    time.sleep(0.2)
+    script = start("""
+    from zmqcluster.network.discovery import node_entries
+    from zmqcluster.network.discovery.protocol import dial_plan
+    node_entries.SUSPENDED_MS = 200
+    dial_plan.PATIENCE_MS = 60_000
+    with zc.Bus("f") as bus, bus.subscribe(["state", "event"]) as messages:
+        bus.publish("event", 2)
+        print(messages.get().value)
+        os._exit(0)
+    """)
+    assert output(script) == "2"
+
+
+def test_ls_counts_the_peers_to_which_a_program_would_connect(start):
+    for scope in "abc":
+        start(f"""{ON_A_LARGE_HOST}
+    with zc.Bus("{scope}", name="{scope}"):
+        print("ready")
+        time.sleep(30)
+    """)
+
+    def ls(*arguments):
+        command = start(f"""
+    import runpy
+    sys.argv[1:] = {["ls", "--json", *arguments]}
+    runpy.run_module("zmqcluster", run_name="__main__")
+    """)
+        return json.loads(output(command))
+
+    rows = ls()
+    assert [each["peers"] for each in rows] == [2, 2, 2]
+    assert [each["peers"] for each in ls(rows[0]["node"])] == [2, 2, 2]
