@@ -16,6 +16,7 @@ from zmqcluster.network.discovery import loss_notes
 from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.discovery.protocol import dial_plan
 from zmqcluster.network.discovery.protocol.needs import PATHS_MAX
+from zmqcluster.runtime.connections.peer_connections import PeerConnections
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -70,6 +71,16 @@ def test_programs_of_a_small_host_all_connect_after_a_second(host, small_max, ex
         assert partners(world) == ["", "", ""]
         world.meet(1)
         assert partners(world) == expected
+
+
+def test_overloaded_host_is_surveyed_only_afterwards(host, monkeypatch):
+    overload = [True]
+    monkeypatch.setattr(PeerConnections, "is_host_overloaded", lambda _: bool(overload))
+    with host(age_s=5, small_max=3) as world:
+        assert partners(world) == ["", "", ""]
+        overload.clear()
+        world.meet(1.5)
+        assert partners(world) == ["bc", "ac", "ab"]
 
 
 def test_listening_bus_does_not_introduce_its_clients_to_each_other(host):

@@ -211,7 +211,9 @@ class Meetings:
         return self._dialled
 
     def _survey(self) -> None:
-        if not self._entries.is_closing and self.plan.on_survey(self._entries.running_programs()):
+        if self._scheduler.owner.links.is_host_overloaded():  # a crowd may be starting, and have no entries yet
+            self._survey_timer = self._scheduler.loop.call_later(SURVEY_S, self._survey)
+        elif not self._entries.is_closing and self.plan.on_survey(self._entries.running_programs()):
             self._dial()
 
     @property
