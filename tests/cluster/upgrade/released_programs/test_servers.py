@@ -172,6 +172,12 @@ def test_served_method_keeps_its_name_for_its_observers(hosts):
     assert seen == ["take"]
 
 
+def test_method_that_another_node_serves_sees_its_name(hosts):
+    start(hosts, lambda: Clerk.start_link(name="clerk"))
+    hosts.run_on("user", lambda: bus.serve("t", Clerk.at(("clerk", hosts.full_name("a"))).take))
+    assert send(hosts, "serve", "name") == "take"
+
+
 def test_cast_with_an_unknown_option_raises_type_error():
     with pytest.raises(TypeError):
         zc.cast(raises=KeyError)
@@ -381,3 +387,48 @@ def test_close_waits_for_a_servers_request_that_is_answered_soon(hosts, timeout_
     start(hosts, main)
     hosts.run_ms(15_000)
     assert events == ["answer"]
+
+
+# --- workers
+
+
+class Account(zc.GenServer, durable="accounts"):
+    total: int = 0
+
+    async def init(self):
+        events.append("started")
+        await bus.on("t", self.pay)
+
+    @zc.call
+    def pay(self, message):
+        self.total += 1
+        return zc.Stop() if message.value == "close" else None
+
+    @zc.call(read_only=True)
+    def balance(self, _):
+        return self.total, zc.caller().method
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+def test_worker_that_has_stopped_itself_stays_stopped(hosts, shards):
+    accounts = zc.Workers(Account, shards=shards)
+
+    async def main():
+        await zc.Supervisor.start_link([bus, accounts])
+        await accounts["amy"].balance(0)
+
+    start(hosts, main)
+    send(hosts, "on", "close", wait_s=60)
+    assert events == ["started"]
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+def test_served_method_of_a_worker_sees_its_name(hosts, shards):
+    accounts = zc.Workers(Account, shards=shards)
+
+    async def main():
+        await zc.Supervisor.start_link([bus, accounts])
+        await bus.serve("t", accounts["amy"].balance)
+
+    start(hosts, main)
+    assert list(send(hosts, "serve", 0)) == [0, "balance"]
