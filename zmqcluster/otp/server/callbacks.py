@@ -18,7 +18,6 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import (
-    DIRECT_PREFIX,
     HANDLER_PREFIX,
     Behaviour,
     Call,
@@ -53,7 +52,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     """The table of handlers of a server class."""
     calls, casts = _typed_methods(cls)
     read_only = [name for name in calls if getattr(cls, name).read_only]
-    read_only += [prefix + name for name in read_only for prefix in (HANDLER_PREFIX, DIRECT_PREFIX)]
+    read_only += [HANDLER_PREFIX + name for name in read_only]
     handlers = DurableHandlers(calls | hidden_calls(calls, casts), cls.handle_call, cls.handle_info)
     declared = list(calls.values())  # the calls that run code of the program
     durable: Durability | None = cls._durable

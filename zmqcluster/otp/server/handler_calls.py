@@ -4,6 +4,7 @@ The Bus sends *hidden calls*, whose names begin with ``HANDLER_PREFIX``. By that
 hidden call fails with NoProcessError if the server exits before the method has started. There are two kinds:
 
 - The *direct* call of a ``@call`` is the method itself. It takes a request, or a ``Message`` from the same node.
+  On its arrival, the core replaces the prefix by the flag ``_was_direct``, so the server sees an ordinary call.
 - The other call exists for every ``@call`` and ``@cast``. It also takes a ``Message`` or a ``Lagged`` as a tuple of its
   attributes, because neither can be encoded. It replies None, so that the Bus knows when to send the next message.
 """
@@ -17,7 +18,6 @@ from typing import Any, NamedTuple
 
 from zmqcluster.bus.message import Message
 from zmqcluster.core import (
-    DIRECT_PREFIX,
     HANDLER_PREFIX,
     BoundCall,
     Call,
@@ -148,25 +148,20 @@ def handled_message(call: Call) -> HandledMessage | None:
     """Return None unless ``on``, ``serve`` or ``consume`` has sent ``call``. Gaps and programs are no messages."""
     name, arguments = call.method or "", call.request
     if call._was_direct:
-        name = DIRECT_PREFIX + name
+        is_message = bool(arguments) and isinstance(arguments[0], Message)
+        return HandledMessage(name, arguments[0].topic if is_message else None)
     if name == "@once":
         name, arguments = arguments[0], arguments[2:]
-    if not name.startswith(HANDLER_PREFIX):
-        return None
-    is_direct = name.startswith(DIRECT_PREFIX)
-    method = name.removeprefix(DIRECT_PREFIX if is_direct else HANDLER_PREFIX)
-    match arguments:
-        case (Message(topic), *_):
-            return HandledMessage(method, topic)
-        case (("message", str() as topic, *_), *_) if not is_direct:
-            return HandledMessage(method, topic)
-    return HandledMessage(method, None) if is_direct else None
+    if name.startswith(HANDLER_PREFIX):
+        match arguments:
+            case (Message(topic) | ("message", str() as topic, *_), *_):
+                return HandledMessage(name.removeprefix(HANDLER_PREFIX), topic)
+    return None
 
 
 def hidden_calls(calls: Functions, casts: Functions) -> dict[str, Callable[..., Any]]:
     """Return the hidden calls for the methods of a server class."""
-    direct = {DIRECT_PREFIX + name: function for name, function in calls.items() if not name.startswith("@")}
-    return direct | {
+    return {
         HANDLER_PREFIX + name: _hidden_call(function, is_cast=name in casts)
         for name, function in {**calls, **casts}.items()
         if not name.startswith("@")
