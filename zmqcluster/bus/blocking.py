@@ -403,7 +403,7 @@ class Bus(GuardedBlock):
             delay_s: Time before a consumer may get the message, in seconds, by the database's clock. Defaults to 0.
                 The call still returns at the commit, and subscribers get their copy then. A delayed message does not
                 block an ordered queue while it waits. For a consumer, ``message.time_s`` is the time when it was due.
-                A negative delay means no delay. A number within five years of the current Unix time is refused.
+                A negative delay means no delay. A number that looks like the current Unix time is refused.
             keep_s: Minimum time to retain the message, in seconds, counted from when it is due. Defaults to one day,
                 and is never less than ``timeout_s``. A message is not deleted until every matching queue has
                 acknowledged it.
