@@ -59,6 +59,7 @@ HISTORIES_BYTES = (HISTORY_BYTES, HISTORY_BYTES, HISTORY_BYTES, 2_000)
 VISITORS = ("script", "job", "interrupted", "pool")
 WORKERS_COUNT = 3
 LATE_CONFIRMATION = "stops; its calls may fail"  # on a busy machine, of a service that stops just as a rest begins
+FULL_LINK = "no longer slows down publishers"  # likewise, of a link that the load before the rest has filled
 NOT_REACHED = "may not have reached "  # in the warning of a close, before the names
 CALM_S = 1.0
 STALL_S = 0.5  # a program that runs writes to its journal more often
@@ -235,7 +236,7 @@ class Campaign:
         time.sleep(self.rest_s)
         for member, program in self.running.items():
             troubles = [each for each in program.journal.troubles(since_s) if not is_planned(each[2])]
-            troubles = [each for each in troubles if LATE_CONFIRMATION not in each[2]]
+            troubles = [each for each in troubles if LATE_CONFIRMATION not in each[2] and FULL_LINK not in each[2]]
             assert troubles == [], f"trouble of {member} in a rest"
 
     def settle(self) -> None:

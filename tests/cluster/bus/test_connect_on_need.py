@@ -7,6 +7,7 @@ import time
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.node_process import free_port
 
 pytestmark = pytest.mark.cluster
 
@@ -38,6 +39,36 @@ def test_program_that_has_long_been_suspended_delays_no_script(start):
         os._exit(0)
     """)
     assert output(script) == "2"
+
+
+def test_script_without_topologies_is_a_gap_for_the_subscribers_of_other_hosts(start):
+    hub = f"hub@127.0.0.1:{free_port()}"
+    subscriber = start(
+        f"""
+    def on_lagged(gap):
+        print(gap.cause)
+        os._exit(0)
+
+    with zc.Bus("f", name="{hub}") as bus:
+        bus.on("t", print, on_lagged=on_lagged)
+        print("ready")
+        time.sleep(30)
+    """,
+        host="other",
+    )
+    start(f"""{ON_A_LARGE_HOST}
+    with zc.Bus("f", topologies=[zc.Static(["{hub}"])]) as bus:
+        bus.subscribers("t", min_count=1, timeout_s=30)
+        print("ready")
+        time.sleep(30)
+    """)
+    script = start(f"""{ON_A_LARGE_HOST}
+    with zc.Bus("f") as bus:
+        bus.subscribers("t")  # waits for the first connections
+        bus.publish("t", 1)
+    """)
+    assert output(script) == ""
+    assert output(subscriber) == "unreachable"
 
 
 def test_ls_counts_the_peers_to_which_a_program_would_connect(start):

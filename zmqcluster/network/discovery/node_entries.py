@@ -141,7 +141,7 @@ class NodeEntries:
         return self._written is not None
 
     def read_needs(self) -> dict[str, Needs | None]:
-        """Return the needs of the other sought nodes, also of killed ones. A node with another cookie lists none."""
+        """Return the needs of the other sought nodes, also of killed ones. None means that they do not count."""
         self.strangers = {}
         self.is_incomplete = False
         directories = entry_directories(self._run_dirs)
@@ -149,7 +149,7 @@ class NodeEntries:
         others = self._cache.read_all(directories).items()
         self.is_incomplete = is_incomplete
         return {
-            name: each.needs if self._shares_cookie(each.entry) else None
+            name: each.needs if self._is_like_own(each.entry) else None
             for name, each in others
             if name != self._name and self._is_sought(each.entry)
         }
@@ -207,7 +207,11 @@ class NodeEntries:
         return cached is not None and self._connects_on_need(cached.entry) and self.is_running(node)
 
     def _connects_on_need(self, entry: NodeEntry) -> bool:
-        return entry.needs is not None and self._is_sought(entry) and self._shares_cookie(entry)
+        return entry.needs is not None and self._is_sought(entry) and self._is_like_own(entry)
+
+    def _is_like_own(self, entry: NodeEntry) -> bool:
+        """A Bus without topologies cannot reach other hosts. Only a Bus that does can report its end there as a gap."""
+        return self._shares_cookie(entry) and entry.joins == self._joins
 
     def address_of(self, node: str) -> Address | None:
         entry = live_entry(self._directories, node)
