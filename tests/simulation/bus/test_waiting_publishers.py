@@ -468,6 +468,36 @@ def test_the_tools_show_a_long_wait_while_it_lasts(trio):
     assert shown() == []
 
 
+def findings_of(world, kind):  # noqa: F811
+    for name in "abc":
+        world.run(name, inspector.serve)
+    summary = world.cluster.run_on("c", lambda: measure([world.name_of("c")]))
+    return [each for each in findings(summary) if each.kind == kind]
+
+
+@pytest.mark.parametrize("queue", [None, "workers"])
+@pytest.mark.parametrize("plain_count", [0, 50])
+def test_a_backlog_is_a_problem_for_the_tools_only_if_it_may_drop(trio, queue, plain_count):
+    handle(trio, "b", [], work_s=0.2, queue=queue, backlog_max=100)
+    Producer(trio, range(1_000)).count_after()
+    trio.publish(*range(plain_count))
+    [finding] = findings_of(trio, "slow_subscriber")
+    assert finding.is_problem == ("too slowly" in finding.text) == (plain_count > 0)
+
+
+def test_the_tools_say_that_a_hanging_handler_may_be_waiting_to_publish(trio):
+    async def forward(message):
+        if message.value == "forward":
+            await trio.buses["b"].publish("results", 1, wait=True)
+
+    trio.run("b", trio.buses["b"].on, "t", forward)
+    trio.publish("ignore", "forward", "ignore")
+    trio.cluster.run_ms(15_000)
+    [finding] = findings_of(trio, "hung_handler")
+    assert finding.text.endswith("Its program is waiting to publish 'results', which may be the cause")
+    trio.subscribe("results")
+
+
 def test_a_node_stops_while_one_of_its_processes_waits(trio):
     async def wait():
         await trio.buses["a"].publish("t", 1, wait=True)

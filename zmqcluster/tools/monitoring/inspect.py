@@ -538,6 +538,7 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         fields = await answer(request)
     if request == ("store",):
         from zmqcluster.tools.monitoring import queue_readings  # slow to import
+        from zmqcluster.tools.monitoring.traffic.node_details import droppable_backlogs
 
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
         fields["counts_delayed"] = True
@@ -547,6 +548,7 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         fields.update(fault_fields(current_scheduler()))
         stalls = current_scheduler().node_local.get(STALLS, list)()
         fields["stalls"] = [tuple(each) for each in stalls[:REPORTED_MAX]]
+        fields["droppable"] = droppable_backlogs(own_node())
     reply(caller, fields)
 
 

@@ -257,3 +257,13 @@ def test_a_delayed_message_is_a_backlog_only_from_its_due_time() -> None:
         assert "no_member" not in problems(cluster)
         cluster.run_ms(60_000)
         assert "It has 1 message, and the oldest has waited for 0m 3" in problems(cluster)["no_member"]
+
+
+def test_a_program_that_ends_while_it_counts_is_no_problem(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def end_instead(*_: object) -> None:
+        await zc.stop(inspect.NAME, zc.Shutdown("node stopped"))
+
+    monkeypatch.setattr(inspect, "_reply_about_queues", end_instead)
+    assert "uncounted_queues" not in problems(cluster)

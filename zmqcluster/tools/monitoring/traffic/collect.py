@@ -6,7 +6,15 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any
 
-from zmqcluster.errors import CallTimeout, ClusterError, ConnectionFailed, NoConnectionError, NoProcessError
+from zmqcluster.errors import (
+    CallTimeout,
+    ClusterError,
+    ConnectionFailed,
+    NoConnectionError,
+    NoProcessError,
+    ServerExited,
+)
+from zmqcluster.exits import is_expected
 from zmqcluster.ids import other_spelling
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.otp.gen_server import call
@@ -52,10 +60,12 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
         request = ("stored queues and delays" if counts_delayed else "stored queues", timeout_s / 2)
         try:
             answer = await call((inspect.NAME, name), request, timeout_s=timeout_s)
-        except NoConnectionError:
+        except (NoConnectionError, NoProcessError):
             pass  # it has just ended, and its members with it
         except ClusterError as error:
-            snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
+            is_ending = isinstance(error, ServerExited) and is_expected(error.reason)
+            if not is_ending:
+                snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
         else:
             snapshot.queues[name], snapshot.delayed[name] = answer if counts_delayed else (answer, [])
 
@@ -74,6 +84,8 @@ def add_server_faults(snapshot: Snapshot, stores: dict[str, dict[str, Any]]) -> 
             snapshot.crashes[name] = [ServerCrashes(*each) for each in store.get("crashes", ())]
             snapshot.down_children[name] = [DownChild(*each) for each in store.get("down", ())]
             snapshot.stalls[name] = [Stall(*each) for each in store.get("stalls", ())]
+            if "droppable" in store:
+                snapshot.droppable[name] = set(store["droppable"])
 
 
 async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapshot:

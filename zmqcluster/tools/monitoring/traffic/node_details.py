@@ -46,7 +46,7 @@ from zmqcluster.tools.monitoring.traffic.hangs import (
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, ScopeCounts, brief, node_traffic, scopes_of
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
 
-__all__ = ["DetailCounts", "detailed_traffic"]
+__all__ = ["DetailCounts", "detailed_traffic", "droppable_backlogs"]
 
 HANGS_MAX = 20  # of a scope; each costs a look at a stack
 LINE_LENGTH_MAX = 256
@@ -94,6 +94,16 @@ class HungCall(NamedTuple):
 def detailed_traffic(node: Node) -> tuple[NodeTraffic, tuple[ScopeDetails, ...]]:
     """Return the report of a node and its details, on its loop."""
     return node_traffic(node), tuple(DetailCounts(each).report() for each in scopes_of(node, ROWS_MAX))
+
+
+def droppable_backlogs(node: Node) -> list[tuple[str, int]]:
+    """Return the scope and the number of each subscription that holds a message which was sent without ``wait``."""
+    return [
+        (counts.name, number)
+        for counts in scopes_of(node, ROWS_MAX)
+        for number, backlog, _ in counts.backlogs()
+        if backlog.bytes_without(0)
+    ]
 
 
 class DetailCounts:

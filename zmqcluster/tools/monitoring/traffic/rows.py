@@ -99,6 +99,7 @@ class SubscriptionRow:
     """A subscription, as it is ``now`` and as it was ``before``. ``topics`` are the known ones that it matches.
 
     ``gaps``, ``unread_s`` and ``failed`` are those of its SubscriptionDetails; ``newly_failed`` is of the interval.
+    ``may_drop`` is False if its backlog has only messages whose publishers wait for room.
     """
 
     scope: str
@@ -112,6 +113,7 @@ class SubscriptionRow:
     unread_s: float | None = None
     failed: int | None = None
     newly_failed: int = 0
+    may_drop: bool = True
 
     def by_filter(self) -> list[SubscriptionRow]:
         """Return a copy for each filter, as if it had only that one. For comparing names: the counts are repeated."""

@@ -27,4 +27,5 @@ class Snapshot:
     enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known
     crashes: dict[str, list[ServerCrashes]] = field(default_factory=dict)
     stalls: dict[str, list[Stall]] = field(default_factory=dict)
+    droppable: dict[str, set[tuple[str, int]]] = field(default_factory=dict)  # see ``droppable_backlogs``
     down_children: dict[str, list[DownChild]] = field(default_factory=dict)

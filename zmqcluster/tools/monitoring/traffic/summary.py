@@ -193,6 +193,8 @@ class Rows:
             row = SubscriptionRow(interval.now.scope, interval.node, each, old, per_s, filters)
             if each.received is not None and each.number in details:
                 _add_details(row, details[each.number], failed_before.get(each.number))
+                if interval.node in self._snapshot.droppable:
+                    row.may_drop = (row.scope, each.number) in self._snapshot.droppable[interval.node]
             self._subscriptions.append(row)
 
     def _add_services(self, interval: Interval) -> None:

@@ -81,6 +81,8 @@ def hung_functions(summary: Summary) -> Iterator[Finding]:
         text += f". {_evidence(hang)}"
         if hang.waiting:
             text += f". {'Requests' if is_service else 'Messages'} that wait behind it: {hang.waiting:,}"
+        if stalls := summary.stalls.get(row.node):  # still a problem, because such waits may form a cycle
+            text += f". Its program is waiting to publish {stalls[0].topic!r}, which may be the cause"
         kind: Kind = "hung_service" if is_service else "hung_handler"
         if not is_certain:
             kind = "long_call"

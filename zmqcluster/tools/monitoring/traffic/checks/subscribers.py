@@ -62,15 +62,21 @@ def late_subscribers(summary: Summary) -> Iterator[Finding]:
 
 
 def slow_subscribers(summary: Summary) -> Iterator[Finding]:
+    """A subscription that only makes its publishers wait is working as intended, so that is a note."""
     for each in filter(_is_slow, _without_hangs(summary)):
-        if not _is_unread(each):
-            text = (
-                f"{summary.programs[each.node]} reads {topics_of([each])} in {each.scope!r} too slowly: "
-                f"{each.now.backlog:,} messages ({size(each.now.backlog_bytes)}) wait, "
-                f"and {each.now.dropped:,} were dropped"
-            )
-            nodes = (each.node,)
-            yield Finding("slow_subscriber", text, is_problem=True, scope=each.scope, name=each.now.topic, nodes=nodes)
+        if _is_unread(each):
+            continue
+        now = each.now
+        is_problem = each.may_drop or (each.before is not None and now.dropped > each.before.dropped)
+        program = summary.programs[each.node]
+        subject = f"{topics_of([each])} in {each.scope!r}"
+        backlog = f"{now.backlog:,} messages ({size(now.backlog_bytes)}) wait"
+        if is_problem:
+            text = f"{program} reads {subject} too slowly: {backlog}, and {now.dropped:,} were dropped"
+        else:
+            text = f"{program} is behind in {subject}: {backlog}. They were sent with wait=True, so none is dropped"
+        nodes = (each.node,)
+        yield Finding("slow_subscriber", text, is_problem=is_problem, scope=each.scope, name=now.topic, nodes=nodes)
 
 
 def unread_subscriptions(summary: Summary) -> Iterator[Finding]:
