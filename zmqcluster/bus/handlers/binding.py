@@ -23,7 +23,9 @@ from zmqcluster.bus.handlers.ownership import (
     end_with_server,
     restart_identity,
     start_worker_again,
+    warn_at_move,
     warn_once,
+    watch_registration_of_task,
 )
 from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailure
 from zmqcluster.bus.handlers.server_method import CALL_ERRORS, ServerMethod, is_server_state, server_method_of
@@ -34,6 +36,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, ServerExited, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import TimedCall
+from zmqcluster.otp.server.init_origin import current_origin
 from zmqcluster.otp.server.message_crashes import is_crash_in
 from zmqcluster.support.node_log import RateLimit
 
@@ -99,8 +102,10 @@ class HandlerBinding:
         # The process of the server whose ``init`` is the caller.
         self._starting = asyncio.current_task() if self._pid is not None and is_in_init() else None
         self._of_init = None
-        if self._pid is not None and self._starting is not None and (self.method is None or self.method.owner is None):
+        outlasts_server = self.method is None or self.method.owner is None
+        if self._pid is not None and self._starting is not None and outlasts_server:
             self._of_init = InitRegistration(self._pid, self._starting, self._name, bound_to)
+        self._origin = current_origin() if outlasts_server and self._of_init is None else None
 
     @property
     def is_of_server(self) -> bool:
@@ -178,6 +183,14 @@ class HandlerBinding:
             warn_once(UNDECORATED, self._name)
         if self._of_init is not None:
             self._of_init.on_started(registration, attachment.portal, (attachment.scope, self._verb))
+        if self._origin is not None:
+            subject = (attachment.scope, self._verb)
+            watch_registration_of_task(self._origin, self._name, registration, attachment.portal, subject)
+
+    def warn_at_move(self, topic: str) -> None:
+        """For a subscription that has started, and that would miss publications while its server moves."""
+        if self._starting is not None and self._server == self._pid:
+            warn_at_move(self._starting, self._name, topic)
 
     # --- the function that stands for the handler
 

@@ -65,6 +65,8 @@ def prepare_handler(
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
         handler = MessageHandler(attachment, plan, function, loop, binding)
         await handlers.start(handler, origin)
+        if plan.queue is None and not options.get("past_s"):
+            binding.warn_at_move(plan.topic)
         return handler
 
     return binding.starting(start)
@@ -105,6 +107,7 @@ class MessageHandler(BackgroundCalls):
         self._is_cut_off = False
         self._unread_count: int | None = None  # when it has stopped calling
         self._skipped = bad_messages().skipped_by(binding.identity)
+        self._pause_s = bad_messages().pause_s(binding.identity)
         self._unreported = self._skipped.copy()
         if bad_messages().has_repeated_crashes(binding.identity):
             self._function = partial(self._call_unless_skipped, function)
@@ -211,6 +214,9 @@ class MessageHandler(BackgroundCalls):
 
     async def _read_until_changed(self, reader: TaskReader) -> bool:
         """Return whether further messages may follow."""
+        if self._pause_s:
+            await asyncio.sleep(self._pause_s)
+            self._pause_s = 0.0
         if self._is_async:
             return await self._callback.await_for_each(reader, self._function, self._call_traced, self._send)
         async for message in reader:  # in virtual time, no thread can wait for messages

@@ -3,6 +3,7 @@
 a decorated method of ``self``               ends at every exit, and keeps a durable worker awake
 an undecorated method, registered in init    ends at a move, or when the next instance registers it
 anything else that was registered in init    keeps running, with a warning after a crash or a move
+the same, in a task that init has started    keeps running, with a warning once crashes have multiplied it
 
 A crash alone does not end an undecorated method: released programs may register it only in their first ``init``.
 
@@ -25,7 +26,8 @@ from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.exits import Normal, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
-from zmqcluster.otp.server.message_crashes import LASTING_REGISTRATIONS
+from zmqcluster.otp.server.init_origin import InitOrigin
+from zmqcluster.otp.server.message_crashes import LASTING_REGISTRATIONS, TASK_REGISTRATIONS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
@@ -39,7 +41,9 @@ __all__ = [
     "log_unread",
     "restart_identity",
     "start_worker_again",
+    "warn_at_move",
     "warn_once",
+    "watch_registration_of_task",
 ]
 
 log = logging.getLogger("zmqcluster.bus")
@@ -49,6 +53,8 @@ MOVES = [
     Shutdown(each)
     for each in ("redistributed", "leaving", "duplicate", "replaced", "no quorum", "its shard has stopped")
 ]
+# With these, no other instance is running yet.
+DEPARTURES = [Shutdown(each) for each in ("redistributed", "leaving", "its shard has stopped")]
 LEFT_BEHIND = (
     "%s has crashed or moved, but the handler %s, which its init has registered, keeps running beside that of the next "
     "instance. Register a @zc.call method of self, which ends with its server"
@@ -56,6 +62,14 @@ LEFT_BEHIND = (
 OUTLIVES_CRASH = (
     "%s has crashed, but its handler %s keeps running on the crashed instance, until the next instance on this node "
     "registers that method. Add @zc.call to the method, so that it ends with its server"
+)
+MULTIPLIED = (
+    "A task that the init of %s starts has registered the handler %s again, and that of an earlier instance is still "
+    "running. Register a @zc.call method of self, which ends with its server"
+)
+MISSES_DURING_MOVE = (
+    "%s moves to another node, and misses what is published to %r until its next instance has subscribed. To get those "
+    "messages, pass past_s=, or register the method of a handle with queue="
 )
 UNREAD = "%s has ended with its server, and its unread publications are lost: %d"
 
@@ -76,6 +90,7 @@ Registrations = dict[Registration, Portal]
 
 OWNED: NodeKey[dict[Pid, Registrations]] = NodeKey("bus.owned_registrations")
 OF_STOPPED_SERVERS: NodeKey[dict[Hashable, Registrations]] = NodeKey("bus.registrations_of_stopped_servers")
+LEFT_BY_TASKS: NodeKey[dict[Hashable, Registrations]] = NodeKey("bus.registrations_left_by_tasks")
 WARNED: NodeKey[set[tuple[str, ...]]] = NodeKey("bus.handler_warnings")
 UNREAD_LOG: NodeKey[FailureLimit] = NodeKey("bus.unread_log")
 
@@ -153,6 +168,49 @@ def start_worker_again(pid: Pid, process: asyncio.Task[Any], *, after_crash: boo
     process.add_done_callback(on_exit, context=scheduler.context)
 
 
+def warn_at_move(process: asyncio.Task[Any], handler_name: str, topic: str) -> None:
+    """On the node's loop: report the pause in a server's subscription. The next instance cannot know of it."""
+    scheduler = current_scheduler()
+
+    def on_exit(_: object) -> None:
+        node: Any = scheduler.owner
+        if process.result() in DEPARTURES and node.nodes_without_clients():
+            warn_once(MISSES_DURING_MOVE, handler_name, topic)
+
+    process.add_done_callback(on_exit, context=scheduler.context)
+
+
+def watch_registration_of_task(
+    origin: InitOrigin, handler_name: str, registration: Registration, portal: Portal, subject: Hashable
+) -> None:
+    """On the node's loop: notice if restarts multiply a registration that is made by a task of a server's ``init``."""
+    scheduler = current_scheduler()
+    if origin.pid.node != scheduler.node:
+        return
+    left_behind = scheduler.node_local.setdefault(LEFT_BY_TASKS, {})
+    of_servers = scheduler.node_local.setdefault(TASK_REGISTRATIONS, {})
+    identity = (origin.identity, handler_name, subject, registration.name)
+
+    def is_multiplied() -> bool:
+        return identity in left_behind
+
+    def on_exit(pid: Pid) -> None:
+        _remove(of_servers, pid, registration)
+        if is_multiplied() and not is_stopping():
+            warn_once(MULTIPLIED, origin.server_name, handler_name)
+        left_behind.setdefault(identity, {})[registration] = portal
+
+    def on_stopped(_: object) -> None:
+        at_end(origin.pid, registration, None)
+        _remove(of_servers, origin.pid, registration)
+        _remove(left_behind, identity, registration)
+
+    of_servers.setdefault(origin.pid, {})[registration] = is_multiplied
+    if not at_end(origin.pid, registration, on_exit):
+        on_exit(origin.pid)
+    registration.call_when_stopped(on_stopped)
+
+
 def end_with_server(pid: Pid, registration: Registration, portal: Portal) -> None:
     """On the node's loop: end ``registration`` when the server exits, or now if the server has already exited."""
     owned = current_scheduler().node_local.setdefault(OWNED, {})
@@ -187,7 +245,7 @@ def _end(registration: Registration, portal: Portal) -> None:
         portal.call_soon(abandon)
 
 
-def _remove(table: dict[Any, Registrations], key: Hashable, registration: Registration) -> bool:
+def _remove(table: dict[Any, dict[Any, Any]], key: Hashable, registration: Registration) -> bool:
     """Return whether ``registration`` was the last one under ``key``."""
     if table.get(key, {}).pop(registration, None) is None or table[key]:
         return False

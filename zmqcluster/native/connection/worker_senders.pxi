@@ -63,6 +63,9 @@ cdef inline int exit_worker_context(Scheduler scheduler, WorkerContext worker) e
     return 0
 
 
+cdef str CALL_INIT = "otp.call_init"    # its key in ``node_local``: see otp/server/init_origin.py
+
+
 cpdef object run_init(object server, tuple arguments, dict keywords):
     """Call ``init`` of the running server. If that has a context of its own, ``new_server`` has marked it."""
     cdef Process running = running_process()
@@ -72,6 +75,8 @@ cpdef object run_init(object server, tuple arguments, dict keywords):
     if is_durable(running) and not running.behaviour.isolated:
         entered = enter_worker_context(scheduler)
     try:
+        if CALL_INIT in scheduler.node_local:
+            return scheduler.node_local[CALL_INIT](server, arguments, keywords)
         if keywords is None:
             return server.init(*arguments)
         return server.init(*arguments, **keywords)

@@ -4,12 +4,14 @@ Such a crash is the fault of one message, and any publisher can send any number 
 no limit, and the log of these crashes is bounded.
 
 There is one exception. If the restart runs an ``init`` again whose earlier registration is still running, such as a
-lambda, each bad message would add subscriptions. That crash counts like any other.
+lambda, each bad message would add subscriptions. That crash counts like any other. A task that ``init`` has started may
+stop its handler itself, so such a handler matters only while it runs beside that of an earlier instance.
 """
 
 from __future__ import annotations
 
 import traceback
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -19,16 +21,27 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.restart_policy import BY_MESSAGE
 from zmqcluster.otp.server.handler_calls import handled_message
+from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["LASTING_REGISTRATIONS", "USE_RAISES", "blamed_on_message", "is_crash_in", "may_log_crash"]
+__all__ = [
+    "LASTING_REGISTRATIONS",
+    "TASK_REGISTRATIONS",
+    "USE_RAISES",
+    "blamed_on_message",
+    "is_crash_in",
+    "may_log_crash",
+]
 
 USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
 
 LOG_LIMITS: NodeKey[dict[str, FailureLimit]] = NodeKey("otp.crash_log_limits")  # by the name of the class
 # The running servers whose ``init`` has registered a handler that would outlast their crash.
 LASTING_REGISTRATIONS: NodeKey[set[Pid]] = NodeKey("otp.lasting_registrations")
+# The running servers whose ``init`` has started a task that has registered such handlers. The function of each handler
+# returns whether that of an earlier instance is still running.
+TASK_REGISTRATIONS: NodeKey[dict[Pid, dict[object, Callable[[], bool]]]] = NodeKey("otp.task_registrations")
 
 
 def blamed_on_message(server: Any, message: object, reason: Any) -> Any:
@@ -36,6 +49,7 @@ def blamed_on_message(server: Any, message: object, reason: Any) -> Any:
     handled = handled_message(message) if isinstance(message, Call) else None
     if handled is None or type(reason) is not Crashed or _restart_repeats_registration():
         return reason
+    record_origins()
     return replace(reason, trace=_heading(f"{type(server).__qualname__}.{handled.method}") + reason.trace)
 
 
@@ -63,7 +77,9 @@ def _heading(method: str) -> str:
 def _restart_repeats_registration() -> bool:
     """Check the processes that are restarted because the running server crashes, and their descendants."""
     scheduler = current_scheduler()
-    registrants = scheduler.node_local.get(LASTING_REGISTRATIONS)
+    lasting = scheduler.node_local.get(LASTING_REGISTRATIONS, ())
+    of_tasks = scheduler.node_local.get(TASK_REGISTRATIONS) or {}
+    registrants = [*lasting, *(pid for pid, checks in of_tasks.items() if any(check() for check in checks.values()))]
     if not registrants:
         return False
     restarted = _restarted_with(core.self())

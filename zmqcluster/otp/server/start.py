@@ -55,6 +55,7 @@ from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability
+from zmqcluster.otp.server.init_origin import end_origin
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.forked_child import end_child_of_loop
@@ -182,6 +183,7 @@ class ServerStart:
             result = await maybe_await(result)
         except BaseException as raised:
             self._end_with_error(raised)
+        end_origin()
         match result:
             case None:
                 self._has_started()

@@ -166,6 +166,89 @@ def test_crash_counts_if_a_linked_parent_has_a_lasting_registration(world):
     assert not is_running(world, program)
 
 
+class StartsTask(Till):
+    """Its plain ``init`` starts a task that registers a function."""
+
+    def init(self):
+        self.life = len(self.world.servers)
+        self.world.servers.append(zc.self())
+        self.task = asyncio.create_task(self.register(self.world.buses["b"]))
+
+    async def register(self, bus):
+        await bus.on("t", self.note)
+        await bus.on("other", lambda message: self.world.messages.append("other"))
+
+
+class AwaitsTask(StartsTask):
+    async def init(self):
+        await asyncio.sleep(0)
+        super().init()
+        await self.task
+
+
+@pytest.mark.parametrize("server", [StartsTask, AwaitsTask])
+def test_crash_counts_once_it_has_multiplied_the_registration_of_a_task(world, caplog, server):
+    program = world.supervise("b", server)
+    crash_by_messages(world, 20)
+    assert not is_running(world, program)
+    assert len(world.servers) == 6
+    assert caplog.text.count(f"A task that the init of {server.__name__} starts has registered") == 1
+
+
+def test_task_that_stops_its_own_handler_lets_no_crash_count(world, caplog):
+    class Tidy(StartsTask):
+        async def register(self, bus):
+            await bus.on("t", self.note)
+            handler = await bus.on("other", lambda message: None)
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0.01)  # so the next instance registers first
+                await handler.stop()
+
+        def terminate(self, reason):
+            self.task.cancel()
+
+    program = world.supervise("b", Tidy)
+    crash_by_messages(world, 20)
+    assert is_running(world, program)
+    assert "has registered" not in caplog.text
+
+
+def test_registration_for_a_message_lets_no_crash_count(world):
+    class Subscriber(Till):
+        @zc.cast
+        async def note(self, message):
+            await self.world.buses["b"].on("other", lambda message: None)
+            await self.work(message.value)
+
+    world.in_init = listening
+    program = world.supervise("b", Subscriber)
+    crash_by_messages(world, 20)
+    assert is_running(world, program)
+
+
+def test_server_that_causes_its_own_bad_message_restarts_at_a_slow_pace(world):
+    is_broken = True
+
+    async def register(till, bus):
+        await bus.on("t", till.note)
+        await bus.publish("t", "crash" if is_broken and till.life < 500 else "repaired")
+
+    world.in_init = register
+    program = world.supervise("b", TILL)
+    lives_count = len(world.servers)
+    world.pass_s(3)
+    assert 25 <= len(world.servers) - lives_count <= 31
+    is_broken = False
+    world.pass_s(1)
+    assert world.values()[-1] == "repaired"
+    assert is_running(world, program)
+    world.publish("crash")
+    world.pass_s(0.05)
+    assert world.values()[-2:] == ["crash", "repaired"], "the streak has ended, so there is no pause"
+
+
 def test_message_that_crashes_a_sibling_becomes_a_dead_letter(world):
     class Clerk(zc.GenServer):
         async def init(self):
@@ -356,3 +439,22 @@ def test_workers_in_shards_follow_a_node_that_joins(world, method):
     world.publish("x", every_ms=100)
     assert len(world.servers) > 8
     assert world.values() == ["x"] * 8
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+@pytest.mark.parametrize("options", [{}, {"past_s": 5}, {"queue": "q"}], ids=["plain", "past", "queue"])
+def test_move_reports_the_pause_in_a_subscription(world, caplog, shards, options):
+    workers = zc.Workers(DurableTill, shards=shards)
+    world.in_init = lambda till, bus: bus.on("t", till.note, **options)
+    program = world.supervise("b", workers)
+    world.run("b", workers.start_many, "klmnopqr")
+    world.cluster.run_on("b", lambda: workers["k"].crash_after(0))
+    world.pass_s(2)
+    assert "moves to another node" not in caplog.text
+    world.supervise("c", workers)
+    world.cluster.run_on("b", lambda: zc.exit(program, zc.Shutdown()))
+    world.pass_s(30)
+    assert world.servers[-1].node == world.name_of("c")
+    assert caplog.text.count("DurableTill.note moves to another node, and misses what is published to 't'") == (
+        0 if options else 1
+    )
