@@ -90,3 +90,23 @@ def test_ls_counts_the_peers_to_which_a_program_would_connect(start):
     rows = ls()
     assert [each["peers"] for each in rows] == [2, 2, 2]
     assert [each["peers"] for each in ls(rows[0]["node"])] == [2, 2, 2]
+
+
+def test_waiting_publisher_goes_on_once_an_unconnected_subscriber_counts_as_down(start):
+    subscriber = start("""
+    with zc.Bus("f") as bus:
+        bus.on("t", print)
+        time.sleep(1.5)  # its lock then has the time of a turn of its loop
+        print("ready")
+        time.sleep(30)
+    """)
+    subscriber.send_signal(signal.SIGSTOP)
+    publisher = start("""
+    from zmqcluster.network.discovery import node_entries
+    node_entries.SUSPENDED_MS = 5_000  # later than the start of a node is awaited
+    with zc.Bus("f") as bus, bus.subscribe("t") as messages:
+        bus.publish("t", 1, wait=True, timeout_s=30)
+        print(messages.get().value)
+        os._exit(0)
+    """)
+    assert output(publisher) == "1"
