@@ -542,6 +542,7 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
 
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
         fields["counts_delayed"] = True
+        fields["store_use"] = queue_readings.store_use(own_node())
         fields["enqueued"] = queue_readings.enqueued_topics(own_node())
         fields["consumers"] = queue_readings.consumer_reports(own_node())
         fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())

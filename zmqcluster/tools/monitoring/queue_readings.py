@@ -12,7 +12,7 @@ from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from zmqcluster.core import STATE_WRITER
+from zmqcluster.core import STATE_WRITER, hash64
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
@@ -31,6 +31,7 @@ __all__ = [
     "may_have_queues",
     "members_of",
     "queue_readings",
+    "store_use",
     "surveys_any_kind",
 ]
 
@@ -47,6 +48,11 @@ def may_have_queues(node: Node) -> bool:
     node_local = node.scheduler.node_local
     has_bus = ADDRESSING in node_local and bool(node_local[ADDRESSING].addressees)
     return NODE_QUEUES in node_local or (has_bus and hasattr(node.store, "queue_database"))
+
+
+def store_use(node: Node) -> tuple[int, bool]:
+    """Return a hash of the address of its store, and whether it has used stored queues. It opens no connection."""
+    return hash64(repr(node.store)), NODE_QUEUES in node.scheduler.node_local
 
 
 def surveys_any_kind(node: Node) -> bool:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -20,6 +21,7 @@ from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands.topics import Tables
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring import queue_readings as readings
 from zmqcluster.tools.monitoring.prometheus import exposition
 from zmqcluster.tools.monitoring.queue_readings import may_have_queues, queue_readings
 from zmqcluster.tools.monitoring.traffic.collect import add_queues, collect, measure, store_at
@@ -267,3 +269,43 @@ def test_a_program_that_ends_while_it_counts_is_no_problem(
 
     monkeypatch.setattr(inspect, "_reply_about_queues", end_instead)
     assert "uncounted_queues" not in problems(cluster)
+
+
+def test_a_consumer_that_is_slow_to_count_is_not_missing(cluster: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
+    reply = inspect._reply_about_queues
+
+    async def reply_except_on_a(*arguments: Any) -> None:
+        if zc.node().name != cluster.full_name("a"):
+            await reply(*arguments)
+
+    monkeypatch.setattr(inspect, "_reply_about_queues", reply_except_on_a)
+    assert set(problems(cluster)) == {"failed_messages", "unmatched_messages", "uncounted_queues"}
+
+
+def test_programs_that_use_no_queue_count_only_if_nobody_else_does(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def idle() -> None:
+        await inspect.serve()
+        async with zc.AsyncBus("docs"):
+            await zc.forever()
+
+    def counting() -> set[str]:
+        names.clear()
+        simulation.run_ms(20_000)
+        measured(simulation)
+        return set(names)
+
+    async def count(store: Any, **options: Any) -> Any:
+        names.append(zc.node().name.partition("@")[0])
+        return await real_count(store, **options)
+
+    names: list[str] = []
+    real_count = readings._count
+    monkeypatch.setattr(readings, "_count", count)
+    monkeypatch.setattr(readings, "may_have_queues", lambda node: True)  # as with a SQL store
+    hosts = [["a", "b", "c"], ["d", "e"]]
+    with Simulation(seed=1, nodes=list("abcde"), hosts=hosts, store=MemoryStore()) as simulation:
+        for name in "abcde":
+            simulation.start(name, work if name == "c" else idle)
+        assert counting() == {"c", "d"}
+        simulation.crash("c")
+        assert counting() == {"a", "d"}

@@ -15,7 +15,7 @@ from zmqcluster.errors import (
     ServerExited,
 )
 from zmqcluster.exits import is_expected
-from zmqcluster.ids import other_spelling
+from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.broadcasts.addressing import Stall
@@ -74,7 +74,29 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
         topics = store.get("enqueued")
         if topics is not None:
             snapshot.enqueued[name] = set(topics)
-    await asyncio.gather(*(ask(name) for name, store in stores.items() if store.get("counts_queues")))
+    await asyncio.gather(*map(ask, _counting_nodes(stores)))
+
+
+def _counting_nodes(stores: dict[str, dict[str, Any]]) -> list[str]:
+    """Return the nodes that use stored queues, and one node for each store that nobody on its host is using.
+
+    Any other node would open a connection only to repeat a count, and a hundred of those exhaust a database's limit.
+    A node of release 0.8 does not say whether it uses its store.
+    """
+    asked: list[str] = []
+    used: set[tuple[str, int]] = set()
+    unused: dict[tuple[str, int], str] = {}
+    for name, store in sorted(stores.items()):
+        if not store.get("counts_queues"):
+            continue
+        address, is_used = store.get("store_use", (0, True))
+        place = (NodeName.parse(name).host, address)  # on another host, the same address may be another store
+        if is_used:
+            asked.append(name)
+            used.add(place)
+        else:
+            unused.setdefault(place, name)
+    return asked + [name for place, name in unused.items() if place not in used]
 
 
 def add_server_faults(snapshot: Snapshot, stores: dict[str, dict[str, Any]]) -> None:

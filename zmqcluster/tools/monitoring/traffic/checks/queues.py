@@ -47,10 +47,13 @@ def failing_consumers(summary: Summary) -> Iterator[Finding]:
 
 
 def backlogs_without_members(summary: Summary) -> Iterator[Finding]:
-    for row in summary.stored_queues.rows:
+    """A node that has not answered with its count is missing from ``members``, but has named its consumers."""
+    overview = summary.stored_queues
+    consumed = {(each.scope, each.queue) for node in overview.uncounted for each in overview.consumers.get(node, ())}
+    for row in overview.rows:
         queue = row.queue
         backlog = queue.waiting + queue.running  # a member that was killed leaves its messages running
-        if backlog and not row.members:
+        if backlog and not row.members and (queue.scope, queue.name) not in consumed:
             text = (
                 f"no program consumes the stored queue {queue.name!r} in {queue.scope!r}{caveat(summary, queue.scope)}"
                 f". It has {_messages(backlog)}, and the oldest has waited for {duration(queue.oldest_s)}"
