@@ -7,6 +7,7 @@ build. They use only public names, and import nothing from ``tests``, so that a 
 import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -24,5 +25,7 @@ def test_programs_pass_on_the_last_release(tmp_path, programs):
     variables = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "ZMQCLUSTER_"))}
     variables |= {"HOME": str(tmp_path), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [OLD, "-m", "pytest", "-q", "-p", "zmqcluster.testing.plugin", "-p", "no:cacheprovider", programs.name]
-    ran = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
+    with tempfile.TemporaryDirectory(dir="/tmp") as short_path:  # pytest's own paths can be too long for a socket
+        command.append(f"--basetemp={short_path}")
+        ran = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout + ran.stderr
