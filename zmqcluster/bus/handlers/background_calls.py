@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Self
 from zmqcluster.bus.handlers.callbacks import BusCallback, Running
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
+from zmqcluster.ids import Pid
 from zmqcluster.runtime.thread_stack import user_line
 
 __all__ = ["BackgroundCalls", "WaitingWork"]
@@ -33,7 +34,7 @@ class BackgroundCalls(ABC):
         name: for the log, as in "the handler of 'orders'".
         loop: where an async function runs; by default the node's.
         stop_s: the time that it gets at ``stop``.
-        is_of_server: whether a server has registered its own method. A shutdown then drains it at that server's turn.
+        server: the server that has registered its own method, if any. A shutdown drains such a handler later.
     """
 
     MAY_OUTLAST = False  # whether it may keep taking work while a Background stops its workers
@@ -46,10 +47,11 @@ class BackgroundCalls(ABC):
         loop: asyncio.AbstractEventLoop | None,
         stop_s: float,
         *,
-        is_of_server: bool,
+        server: Pid | None,
     ) -> None:
         self.name = name
-        self.is_of_server = is_of_server
+        self.server = server
+        self.is_of_server = server is not None
         self._scheduler = current_scheduler()
         self._callback = BusCallback(f"Bus({scope!r}): {name}", portal, loop)
         self._stop_s = stop_s

@@ -1,7 +1,7 @@
 """``BadMessages``: the publications that have crashed servers which subscribe in ``init``.
 
 The restarted server subscribes again, and gets a retained or past message again. It would crash for ever, so a message
-that has crashed three instances is skipped. One crash is not enough, because its cause may be transient, and
+that has crashed four instances is skipped. One crash is not enough, because its cause may be transient, and
 the server may need that retained value as its settings. A success after two crashes clears the count.
 
 A server may also cause a new bad message at each start, because its ``init`` publishes or asks for one. That looks the
@@ -22,7 +22,7 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["CRASHES_MAX", "BadMessages", "MessageKey", "bad_messages", "key_of"]
 
-CRASHES_MAX = 3
+CRASHES_MAX = 4  # as many instances as the default restart limit allows, on which programs of 0.8 rely
 MESSAGES_MAX = 10_000  # for each node. A message that was forgotten gets its three crashes again
 STREAK_MAX = 20  # crashes, before the pauses begin
 STREAK_GAP_S = 0.025  # between two crashes of a streak, without the pause

@@ -108,9 +108,9 @@ class HandlerBinding:
         self._origin = current_origin() if outlasts_server and self._of_init is None else None
 
     @property
-    def is_of_server(self) -> bool:
-        """From the start on: whether a server registers its own method."""
-        return self._server is not None
+    def server(self) -> Pid | None:
+        """From the start on: the server that registers its own method, if any."""
+        return self._server
 
     def _add_method(self, use: str, function: Callable[..., Any]) -> ServerMethod | None:
         inner = _without_partials(function)
@@ -164,7 +164,7 @@ class HandlerBinding:
 
     def _check_not_stopping(self, attachment: BusAttachment) -> None:
         """A server may be started or restarted during a shutdown, and its ``init`` must not fail for that reason."""
-        is_allowed = self._verb == "serve" or self._starting is not None or self.is_of_server
+        is_allowed = self._verb == "serve" or self._starting is not None or self._server is not None
         if attachment.endpoint.is_node_draining and not is_allowed:
             raise UsageError(STOPPING.format(attachment.scope))
 

@@ -4,11 +4,12 @@ A handler may publish to another one. So at the end of their Bus, they first tak
 and stop when none of them has anything left to do.
 
 At the shutdown of a node, the handlers that servers have registered for themselves keep working while the functions
-finish. Those that share their work then stop with the functions, because their results may need those functions, later
-servers, or the resources of ``main``. Any other would miss messages, so it only catches up, and continues until the
-turn of its server: see runtime/lifecycle/server_drains.py. Such a handler may pass its results to a function with
-``wait=True``, so the functions keep taking those messages of their own node. They take no others, because programs
-of 0.8 rely on it that no function runs during the cleanup of ``main``.
+finish. They then stop with the functions, because they may need those functions, later servers, or the resources of
+``main``. The exception is a server that moves to another node and shares its work with nobody, because its next
+instance would have missed messages. Its handler only catches up, and continues until the turn of its server: see
+runtime/lifecycle/server_drains.py. Such a handler may pass its results on with ``wait=True``, so the other handlers
+keep taking those messages of their own node. They take no others, because programs of 0.8 rely on it that no handler
+runs during the cleanup of ``main``.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.core import Tallies, current_scheduler
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
+from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.runtime.workers_node import CALL_WATCHERS
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
@@ -53,7 +55,7 @@ class Handlers:
         self._scope = scope
         self._flush_outbox = flush_outbox
         self._published = published
-        self._refuses_shared_work = False
+        self._has_drained = False
         self._running: dict[BackgroundCalls, None] = {}
         self._using_workers: WeakSet[BackgroundCalls] = WeakSet()
         current_scheduler().node_local.setdefault(CALL_WATCHERS, WeakSet()).add(self)
@@ -67,7 +69,7 @@ class Handlers:
         calls.call_when_stopped(self._running.pop)
         try:
             await calls.begin()
-            if self._refuses_shared_work and calls.shares_work():  # its server has restarted late in a shutdown
+            if self._has_drained and not _lasts_until_its_turn(calls):  # its server has restarted late in a shutdown
                 calls.abandon()
             if origin is not None and calls in self._running:
                 await replace_earlier(calls, origin)
@@ -102,7 +104,7 @@ class Handlers:
         hearing = {each for each in self._running if keeps_own and each.MAY_OUTLAST and each not in self._using_workers}
 
         def is_spared(each: BackgroundCalls) -> bool:
-            return spares_servers and each.is_of_server and not each.shares_work()
+            return spares_servers and _lasts_until_its_turn(each)
 
         async def refuse_work(handlers: list[BackgroundCalls]) -> None:
             for each in handlers:
@@ -118,7 +120,7 @@ class Handlers:
             await wait_until(partial(_all_hold, checks), until_s - SERVERS_SHARE * limit_s - loop.time())
             await refuse_work([each for each in self._running if each.is_of_server and not is_spared(each)])
         arrived = await self._finish_chains(until_s, is_spared)
-        self._refuses_shared_work = spares_servers
+        self._has_drained = spares_servers
         ending = [each for each in self._running if not is_spared(each)]
         if endless := [each.name for each in ending if each in arrived and each not in hearing]:
             log.warning(ENDLESS, self._scope, ", ".join(endless))
@@ -164,6 +166,10 @@ class Handlers:
     def cut_off(self) -> None:
         for each in list(self._running):
             each.cut_off()
+
+
+def _lasts_until_its_turn(calls: BackgroundCalls) -> bool:
+    return calls.server is not None and server_drains().may_move(calls.server) and not calls.shares_work()
 
 
 def _all_hold(checks: list[Callable[[], bool]]) -> bool:

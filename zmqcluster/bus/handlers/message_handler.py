@@ -90,7 +90,7 @@ class MessageHandler(BackgroundCalls):
     ) -> None:
         name = f"the handler of {plan.topic!r}"
         stop_s = attachment.endpoint.stop_s
-        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, is_of_server=binding.is_of_server)
+        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, server=binding.server)
         method = binding.method
         self._attachment = attachment
         self._subscriptions = attachment.endpoint.subscriptions

@@ -19,6 +19,7 @@ from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWor
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
+from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.meetings import meet, need_everybody
 from zmqcluster.runtime.broadcasts.attendance import Question
 
@@ -41,7 +42,7 @@ def prepare_watch(
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
         handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        watch = ProgramWatch(attachment, function, loop, binding.is_of_server)
+        watch = ProgramWatch(attachment, function, loop, binding.server)
         await handlers.start(watch, origin)
         return watch
 
@@ -85,11 +86,11 @@ class ProgramWatch(BackgroundCalls):
         attachment: BusAttachment,
         function: Callable[[str, bool], object],
         loop: asyncio.AbstractEventLoop | None,
-        is_of_server: bool,
+        server: Pid | None,
     ) -> None:
         name = "the function of watch_programs"
         stop_s = attachment.endpoint.stop_s
-        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, is_of_server=is_of_server)
+        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, server=server)
         self._function = function
         self._inquiries = attachment.endpoint.topics.addressing.start_inquiries()
         self._question = Question(attachment.endpoint.topics.scope, None)

@@ -104,7 +104,7 @@ class StoredQueueConsumer(BackgroundCalls):
         self.definition = definition = options.definition
         name = f"the member of the queue {definition.name!r}"
         stop_s = attachment.endpoint.stop_s
-        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, is_of_server=binding.is_of_server)
+        super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, server=binding.server)
         method = binding.method
         self._attachment = attachment
         self._portal = attachment.portal

@@ -1,7 +1,7 @@
 """Drains that wait for the turn of their server in a graceful shutdown.
 
-A server's own subscriptions keep working after step 1 of phase.py, because their publications would be lost. They are
-drained just before their server gets its exit signal:
+Some subscriptions of servers keep working after step 1 of phase.py, because their publications would be lost: see
+bus/handlers/handler.py. They are drained just before their server gets its exit signal:
 
     a child of a supervisor, or a server that such a child has started    when that supervisor stops the child
     any other server                                                      at the end of step 1
@@ -9,7 +9,7 @@ drained just before their server gets its exit signal:
 
 All of these drains share the deadline of step 1, so the processes keep their share of the time for the shutdown. A
 supervisor stops one child at a time, so the drains of many busy children would add up. After ``IN_TURN_S_MAX``, the
-remaining ones therefore run together, except for those of servers that move to another node.
+remaining ones therefore run together, except for those of a cluster supervisor's own children.
 """
 
 from __future__ import annotations
@@ -57,6 +57,14 @@ class ServerDrains:
 
         return remove
 
+    def may_move(self, pid: Pid) -> bool:
+        """Return whether a process is a child of a cluster supervisor, or runs below such a child."""
+        while (parent := (self._scheduler.describe(pid) or {}).get("parent")) is not None:
+            if _is_cluster_supervisor(self._scheduler.server_of(parent)):
+                return True
+            pid = parent
+        return False
+
     def _supervised_ancestor(self, pid: Pid) -> Pid | None:
         while (parent := (self._scheduler.describe(pid) or {}).get("parent")) is not None:
             server = self._scheduler.server_of(parent)
@@ -84,7 +92,7 @@ class ServerDrains:
         if not due:
             return None
         if self._waited_s > IN_TURN_S_MAX:
-            self._start([child for child in self._by_child if not self._may_move(child)])
+            self._start([child for child in self._by_child if not self._is_cluster_child(child)])
         return self._scheduler.loop.create_task(self._wait(self._start(due)), context=self._scheduler.context.copy())
 
     def _start(self, children: list[Pid | None]) -> list[asyncio.Future[None]]:
@@ -98,7 +106,7 @@ class ServerDrains:
         await asyncio.wait(ends)
         self._waited_s += self._scheduler.loop.time() - began_s
 
-    def _may_move(self, child: Pid | None) -> bool:
+    def _is_cluster_child(self, child: Pid | None) -> bool:
         parent = None if child is None else (self._scheduler.describe(child) or {}).get("parent")
         return parent is not None and _is_cluster_supervisor(self._scheduler.server_of(parent))
 

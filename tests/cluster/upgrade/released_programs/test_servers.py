@@ -1,6 +1,7 @@
 """Programs of 0.8 whose servers are handlers of a Bus: their crashes, timeouts, retries and shutdown."""
 
 import asyncio
+import io
 
 import pytest
 
@@ -432,3 +433,67 @@ def test_served_method_of_a_worker_sees_its_name(hosts, shards):
 
     start(hosts, main)
     assert list(send(hosts, "serve", 0)) == [0, "balance"]
+
+
+@pytest.mark.parametrize("needs", ["a file of main", "a later sibling"])
+def test_server_under_steady_input_stops_before_what_it_needs(hosts, needs, caplog):
+    class Sink(zc.GenServer):
+        def init(self):
+            zc.trap_exits()
+
+        @zc.call
+        def put(self):
+            pass
+
+        async def terminate(self, reason):
+            await asyncio.sleep(0.05)
+
+    class Writer(zc.GenServer):
+        async def init(self, file):
+            zc.trap_exits()
+            self.file = file
+            await bus.on("t", self.write)
+
+        @zc.call
+        async def write(self, message):
+            if needs == "a file of main":
+                self.file.write("x")
+            else:
+                await Sink.at("sink").put()
+
+        def terminate(self, reason):
+            events.append(type(reason).__name__)
+
+    async def main():
+        with io.StringIO() as file:
+            await zc.Supervisor.start_link([bus, (Writer, file), zc.ChildSpec("sink", Sink, name="sink")])
+            await zc.forever()
+
+    async def feed():
+        while True:
+            await bus.publish("t", 1)
+            await asyncio.sleep(0.01)
+
+    start(hosts, main)
+    hosts.spawn("user", feed)
+    hosts.run_ms(1_000)
+    hosts.stop("a")
+    assert events == ["Shutdown"]
+    assert "ERROR" not in caplog.text
+
+
+def test_retained_value_reaches_the_last_instance_that_the_default_restart_limit_allows(hosts):
+    class Device(zc.GenServer):
+        async def init(self):
+            await bus.on("t", self.configure)
+
+        @zc.call
+        def configure(self, message):
+            events.append("try")
+            if len(events) < 4:
+                raise OSError("not ready")
+            events.append("configured")
+
+    hosts.run_on("user", lambda: bus.publish("t", 1, retain=True))
+    start(hosts, lambda: zc.Supervisor.start_link([Device]))
+    assert events == [*4 * ["try"], "configured"]

@@ -381,12 +381,12 @@ def test_only_the_bad_value_is_skipped_and_only_for_its_server(world, caplog):
     world.publish("crash", topic="t.bad", retain=True)
     world.publish("good", topic="t.good", retain=True)
     world.supervise("b", TILL)
-    assert [value for life, value in world.seen if life == 3] == ["invalid", "good"]
+    assert [value for life, value in world.seen if life == 4] == ["invalid", "good"]
     assert caplog.text.count("skips a message to 't.bad'") == 1
     world.seen.clear()
     world.supervise("b", Flaky)
     world.publish("repaired", topic="t.bad", retain=True, every_ms=100)
-    assert sorted(world.seen) == [(3, "repaired"), (4, "crash"), (4, "good"), (4, "repaired")]
+    assert sorted(world.seen) == [(4, "repaired"), (5, "crash"), (5, "good"), (5, "repaired")]
 
 
 def test_memory_of_bad_messages_is_bounded(world, monkeypatch):

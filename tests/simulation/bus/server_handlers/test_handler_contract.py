@@ -198,7 +198,7 @@ def test_bad_retained_value_is_passed_over(start, kind, options):
     table.send("good")
     assert table.cluster.has_program("a")
     assert table.done == ["good"]
-    assert table.begun["bad"] == (3 if kind in OWNED else 1)
+    assert table.begun["bad"] == (4 if kind in OWNED else 1)
     assert [gap.cause for gap in table.gaps] == (["invalid"] if kind in OWNED else [])
 
 

@@ -1,4 +1,4 @@
-"""In a graceful shutdown, a server's own registrations last until it is that server's turn to stop."""
+"""In a graceful shutdown, a server's own registrations outlast the functions; those of a Singleton until its turn."""
 
 import asyncio
 
@@ -59,6 +59,36 @@ def lingering(seconds):
     return zc.ChildSpec("lingering", Lingering, (seconds,), name="lingering", shutdown_s=20)
 
 
+class Parent(zc.GenServer):
+    async def init(self, verb, count):
+        zc.trap_exits()
+        children = [zc.ChildSpec("clerk", Clerk, (verb,), shutdown_s=1)]
+        if count:
+            children = [zc.ChildSpec(str(number), Listener, (number,)) for number in range(count)]
+        self.supervisor = await zc.Supervisor.start_link(children)
+
+    async def terminate(self, reason):
+        await zc.stop(self.supervisor, timeout_s=60)
+
+
+class Listener(Clerk):
+    async def init(self, number):
+        zc.trap_exits()
+        await bus.on(f"t.{number}", self.listen)
+
+    @zc.cast
+    async def listen(self, message):
+        await asyncio.sleep(1)
+
+    def terminate(self, reason):
+        events.append("terminated")
+
+
+def singleton(server, *arguments, shutdown_s=1):
+    servers = zc.ClusterSupervisor("servers")
+    return servers, zc.Singleton(servers, "only", server, *arguments, shutdown_s=shutdown_s)
+
+
 class Shop:
     def __init__(self, cluster):
         self.cluster = cluster
@@ -98,14 +128,9 @@ each_verb = pytest.mark.parametrize("verb", ["on", "consume"])
 
 
 @pytest.mark.parametrize("verb", ["on", "only member"])
-@pytest.mark.parametrize("is_dynamic", [False, True])
-def test_server_drains_at_its_turn_and_then_gets_its_own_time(shop, verb, is_dynamic):
-    clerk = zc.ChildSpec("clerk", Clerk, (verb,), shutdown_s=1)
-    if is_dynamic:
-        pool = zc.ChildSpec("pool", zc.DynamicSupervisor, name="pool")
-        shop.start(pool, lingering(5), also=lambda: zc.DynamicSupervisor.at("pool").start_child(clerk))
-    else:
-        shop.start(clerk, lingering(5))
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_singleton_drains_at_its_turn_and_then_gets_its_own_time(shop, verb, is_nested):
+    shop.start(*(singleton(Parent, verb, 0, shutdown_s=20) if is_nested else singleton(Clerk, verb)), lingering(5))
     shop.cluster.stop("a", wait=False)
     shop.cluster.run_ms(3_000)
     shop.send(verb, "before its turn", 10.0)
@@ -221,13 +246,13 @@ def test_steady_publications_do_not_prolong_the_shutdown(shop, caplog):
 @pytest.mark.parametrize("is_bus_a_child", [True, False])
 @pytest.mark.parametrize("queue", [None, "writers"])
 @pytest.mark.parametrize("name", ["awaited", "plain"])
-def test_function_gets_a_servers_late_result_only_if_that_waits(shop, caplog, is_bus_a_child, queue, name):
+def test_function_gets_a_singletons_late_result_only_if_that_waits(shop, caplog, is_bus_a_child, queue, name):
     async def write(message):
         await asyncio.sleep(1)
         events.append(f"wrote {message.value}")
 
     async def main():
-        await zc.Supervisor.start_link([*[bus] * is_bus_a_child, Clerk, lingering(3)])
+        await zc.Supervisor.start_link([*[bus] * is_bus_a_child, *singleton(Clerk), lingering(3)])
         await bus.on("results", write, queue=queue)
         await zc.forever()
 
@@ -258,26 +283,16 @@ def test_server_that_restarts_after_the_drain_consumes_nothing(shop):
     assert (events, shop.failures()) == (["terminated by Shutdown"], [0])
 
 
-def test_drains_of_many_busy_servers_do_not_add_up(shop):
-    class Listener(Clerk):
-        async def init(self, number):
-            zc.trap_exits()
-            await bus.on(f"t.{number}", self.listen)
-
-        @zc.cast
-        async def listen(self, message):
-            await asyncio.sleep(1)
-
-        def terminate(self, reason):
-            events.append("terminated")
-
+@pytest.mark.parametrize("moves", [False, True])
+def test_drains_of_many_busy_servers_do_not_add_up(shop, moves):
     async def publish():
         while True:
             for number in range(30):
                 await bus.publish(f"t.{number * 7 % 30}", None)
                 await asyncio.sleep(0.04)
 
-    shop.start(*[zc.ChildSpec(str(number), Listener, (number,)) for number in range(30)])
+    parent = zc.ChildSpec("parent", Parent, ("on", 30), shutdown_s=50)
+    shop.start(*(singleton(Parent, "on", 30, shutdown_s=50) if moves else [parent]))
     shop.cluster.spawn("user", publish)
     shop.cluster.run_ms(2_000)
     assert shop.stop_s() < 6
