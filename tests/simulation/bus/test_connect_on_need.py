@@ -402,6 +402,26 @@ def test_requests_and_subscribers_find_programs_that_were_not_connected(host):
         assert [each.value for each in world.run("a", world.buses["a"].request_all, "who")] == ["b", "c"]
 
 
+@pytest.mark.parametrize("is_connected", [False, True])
+@pytest.mark.parametrize(("busy_s", "expected"), [(2.5, "c"), (60, "NoMember")])
+def test_first_survey_does_not_omit_a_busy_instance(host, monkeypatch, is_connected, busy_s, expected):
+    monkeypatch.setattr(NodeEntries, "is_suspended", lambda *_: False)  # its process runs, and has no core
+    with host() as world:
+        for name in "bc":
+            world.run(name, world.buses[name].serve, "who", _answering(name))
+        if is_connected:
+            world.subscribe(name="c")
+            world.publish(1)
+            world.cluster.run_ms(100)
+        world.cluster.block("c")
+        resumption = world.cluster.loop.call_later(busy_s, world.cluster.resume, "c")
+        replies = world.run("a", world.buses["a"].request_all, "who", timeout_s=6)
+        assert [each.value or type(each.error).__name__ for each in replies] == ["b", expected]
+        resumption.cancel()
+        if expected != "c":
+            world.cluster.resume("c")
+
+
 def test_request_waits_for_an_instance_that_starts_later(host):
     with host() as world:
         replies = []

@@ -8,6 +8,7 @@ Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from copy import copy
 from typing import Any
@@ -29,7 +30,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.network.discovery.meetings import need
+from zmqcluster.network.discovery.meetings import MEETINGS, need
 from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.runtime.barrier import CATCH_UPS, Barrier
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
@@ -135,8 +136,11 @@ class ServiceCaller:
         if self._is_closed:
             raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
 
-    async def learn_members(self, limit_s: float) -> None:
-        """Wait until ``all_members`` has those of each connected peer that runs the services of this scope."""
+    async def learn_members(self, limit_s: float) -> set[str]:
+        """Wait until ``all_members`` has those of each connected peer that runs the services of this scope.
+
+        Return the peers that have not answered in time.
+        """
         await start_for_node(self._groups)
         name = f"{GROUPS}:{self._groups.scope}"
         catch_up_with = self._scheduler.node_local[CATCH_UPS][name]
@@ -144,6 +148,18 @@ class ServiceCaller:
         peers = [peer for peer, link in links.items() if link.interest.may_run(name) and not link.is_hidden]
         with Barrier({peer: catch_up_with(peer) for peer in peers}) as barrier:
             await barrier.wait(max(0.0, limit_s))
+        return barrier.missing
+
+    def late_providers(self, name: str, silent: Collection[str]) -> list[str]:
+        """Return the running programs of this host that have served ``name``, but have named no instance yet.
+
+        Args:
+            silent: the result of ``learn_members``.
+        """
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        late = [] if meetings is None else meetings.late_takers(self._groups.scope, name, silent)
+        known = {member.node for member in self.all_members(name)} if late else ()
+        return [each for each in late if each not in known]
 
     def all_members(self, name: str) -> list[Pid]:
         """After ``learn_members``: return all members, also those on a node that is stopping. Raises UsageError."""

@@ -2,7 +2,8 @@
 
     meet the peers ──> learn their instances ──> wait for ``min_count`` ──> a request that is pinned to each one
 
-Invariant: each instance that is known then has one reply, and no request goes to another instance.
+Invariant: each instance that is known then has one reply, and no request goes to another instance. So has each
+program of this host that is *late*: its entry lists the service, and it runs, but it has not named its instances.
 """
 
 from __future__ import annotations
@@ -31,8 +32,10 @@ __all__ = ["ServiceSurvey"]
 
 CATCH_UP_S_MAX = 1.0  # for a peer that is frozen
 PREPARATION_SHARE = 0.25  # of the timeout, for each of the first two steps. The rest is left for the instances
+LATE_POLL_S = 0.05
+TOO_LATE = "{program} has served {name!r}, but is too busy to say whether it still does; the request did not run"
 
-Outcome = tuple[Pid, bytes | Exception]
+Outcome = tuple[str, bytes | Exception]  # with the node of its instance
 
 
 class ServiceSurvey:
@@ -61,21 +64,29 @@ class ServiceSurvey:
         name = self._request.name
         caller = endpoint.start_services().caller
         step_s = PREPARATION_SHARE * self._timeout_s
+        prepared_s = now_s() + 2 * step_s
         caller.seek(name)
         await meet_peers(endpoint.topics, step_s, awaits_dials=self._min_count <= 1)
-        await caller.learn_members(min(step_s, CATCH_UP_S_MAX))
+        silent = await caller.learn_members(min(step_s, CATCH_UP_S_MAX))
+        while caller.late_providers(name, silent) and (left_s := prepared_s - now_s()) > LATE_POLL_S:
+            await asyncio.sleep(LATE_POLL_S)
+            silent = await caller.learn_members(min(left_s, CATCH_UP_S_MAX))
         if len(caller.all_members(name)) < self._min_count:
             await wait_until(lambda: len(caller.all_members(name)) >= self._min_count, until_s - now_s())
-            await caller.learn_members(min(step_s, CATCH_UP_S_MAX, (until_s - now_s()) / 2))
+            silent = await caller.learn_members(min(step_s, CATCH_UP_S_MAX, (until_s - now_s()) / 2))
         members = caller.all_members(name)
         if len(members) < self._min_count:
             raise NoMember(self._too_few(endpoint.scope, members))
-        left_s = None if until_s == inf else max(0.0, until_s - now_s())
-        requests = {member: PendingRequest(name, self._request.arguments, left_s, self.span) for member in members}
+        late: list[Outcome] = [
+            (each, NoMember(TOO_LATE.format(program=program_name(each), name=name)))
+            for each in caller.late_providers(name, silent)
+        ]
+        limit_s = None if until_s == inf else max(0.0, until_s - now_s())
+        requests = {member: PendingRequest(name, self._request.arguments, limit_s, self.span) for member in members}
         try:
             for member, request in requests.items():
                 request.start(Balancer(current_scheduler(), PinnedCaller(caller, member, request), name))
-            return [(member, await self._outcome_of(request)) for member, request in requests.items()]
+            return [(member.node, await self._outcome_of(request)) for member, request in requests.items()] + late
         finally:
             for request in requests.values():
                 request.cancel()
@@ -132,8 +143,8 @@ class PinnedCaller:
         self._request.finish(NoMember(f"{instance} has stopped or is unreachable; the request did not run"))
 
 
-def _reply_of(member: Pid, outcome: bytes | Exception) -> ServiceReply:
-    program = program_name(member.node)
+def _reply_of(node_name: str, outcome: bytes | Exception) -> ServiceReply:
+    program = program_name(node_name)
     if isinstance(outcome, Exception):
         return ServiceReply(program, None, outcome)
     try:

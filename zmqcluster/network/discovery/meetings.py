@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
@@ -291,6 +291,12 @@ class Meetings:
             return node
         overdue = self.plan.overdue_takers(path_of(scope, topic))
         return next((each for each in overdue if not self._entries.is_suspended(each)), None)
+
+    def late_takers(self, channel: str, name: str, silent: Collection[str]) -> list[str]:
+        """Return the programs that take ``name`` and are not suspended, but are unmet or among ``silent``."""
+        takers = self.plan.all_takers(path_of(channel, name))
+        late = [node for node in takers if node in silent or node in self.plan.unmet]
+        return [node for node in late if self._entries.is_running(node) and not self._entries.is_suspended(node)]
 
     def may_hold(self, scope: str, topics: Iterable[str]) -> bool:
         """In any thread: return whether a message to one of these topics may have to wait."""

@@ -186,8 +186,11 @@ class DialPlan:
 
     def on_held(self, channel: str, path: NeedPath) -> list[str]:
         """A message waits. Return the programs that take it, and have no note for its channel yet."""
-        takers = [node for node, needs in self._partners.items() if needs.paths[TAKE].meets_path(path)]
-        return self._add_notes(takers, channel)
+        return self._add_notes(self.all_takers(path), channel)
+
+    def all_takers(self, path: NeedPath) -> list[str]:
+        """Return the partners of the last look that take a message, whether they are met or not."""
+        return [node for node, needs in self._partners.items() if needs.paths[TAKE].meets_path(path)]
 
     def _add_notes(self, nodes: Iterable[str], channel: str) -> list[str]:
         new = [node for node in nodes if channel not in self._noted_channels.get(node, ())]
