@@ -168,7 +168,8 @@ class ServerMethod:
         self.has_wrong_node = _is_of_bus(scheduler) and not isinstance(dest, Pid | tuple)
         is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
         if is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
-            self.send_notice = self._direct_call._send_for_bus
+            is_direct = self._direct_call is not self._plain_call
+            self.send_notice = self._call._send_directly if is_direct else self._plain_call._send_for_bus
         if self.kind == "stream" and self.owner is not None:
             self._bound = self._bound._with_opener(self._call)
         elif self.kind == "stream" and not self._has_own_timeout:  # the stream ends when its reader gives up

@@ -68,6 +68,12 @@ cdef class BoundCall:
         """
         return self.send_for_bus_within(arguments, self.timeout_s)
 
+    def _send_directly(self, tuple arguments not None):
+        """As ``_send_for_bus``, for a direct call to a server of this node. Its name then needs no prefix."""
+        cdef Call call = self.send_for_bus_within(arguments, self.timeout_s)
+        call._was_direct = 1
+        return call
+
     cdef Call send_for_bus_within(self, tuple arguments, object timeout_s):
         cdef Scheduler scheduler = require_scheduler("a call")
         cdef PeerConnection connection
