@@ -24,6 +24,18 @@ SUCCESSOR = """
     bus.enqueue("work", 2, id="second")
     bus.wait()
 """
+# A consumer that dies before another has heard of it is found only by a heartbeat, and these tests have none.
+INFORMED_SUCCESSOR = """
+    from zmqcluster.bus.stored_queues.wakeups import Wakeups
+    knows_holder = threading.Event()
+    on_consumers = Wakeups._on_consumers
+    Wakeups._on_consumers = lambda *arguments: (on_consumers(*arguments), knows_holder.set())
+    bus = zc.Bus("f")
+    bus.consume("work", lambda message: print(message.id, message.tries), queue="q")
+    knows_holder.wait()
+    bus.enqueue("work", 2, id="second")
+    bus.wait()
+"""
 # Each function returns only when the stop of its member has begun.
 FUNCTIONS = """
     from zmqcluster.bus.stored_queues.planner import ExchangePlanner
@@ -83,7 +95,7 @@ ENDS = {
 @pytest.mark.parametrize("database", DATABASES)
 def test_member_of_this_host_takes_over_after_a_kill(queues):
     holder = queues.start(HOLDER)
-    successor = queues.start(SUCCESSOR)
+    successor = queues.start(INFORMED_SUCCESSOR)
     assert next_line(successor) == "second 1"
     holder.kill()
     assert next_line(successor) == "first 2"
