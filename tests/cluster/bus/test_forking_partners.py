@@ -16,6 +16,9 @@ import pytest
 from tests.support.platforms import needs_proc
 
 pytestmark = pytest.mark.cluster
+needs_fork_without_hook = pytest.mark.skipif(
+    sys.version_info >= (3, 13), reason="Python aborts after a fork without PyOS_BeforeFork"
+)
 
 APP = """
 import multiprocessing, os, pathlib, sys, time
@@ -130,7 +133,7 @@ def test_preloaded_worker_of_uwsgi_refuses_each_use(tmp_path, first):
     [
         (PUBLISHES, ["--lazy-apps"]),
         (PUBLISHES, ["--py-call-uwsgi-fork-hooks"]),
-        (PUBLISHES, ["--py-call-osafterfork"]),
+        pytest.param(PUBLISHES, ["--py-call-osafterfork"], marks=needs_fork_without_hook),
         ("", []),
         ("with zc.Bus('f') as other: other.publish('log', 1)", []),
     ],
@@ -162,7 +165,9 @@ def stored_orders(folder):
         return database.execute("SELECT count(*) FROM zmqcluster_messages WHERE topic = 'orders'").fetchone()[0]
 
 
-@pytest.mark.parametrize("option", ["--py-call-osafterfork", "--py-call-uwsgi-fork-hooks"])
+@pytest.mark.parametrize(
+    "option", [pytest.param("--py-call-osafterfork", marks=needs_fork_without_hook), "--py-call-uwsgi-fork-hooks"]
+)
 def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_a_consumer(tmp_path, option):
     """Without that hook, the master warns, and a worker is refused if its fork has met a request to the store."""
     with uwsgi(tmp_path, CONSUMES, option) as get:
@@ -173,6 +178,7 @@ def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_a_consumer(tmp_path
     assert ("use --py-call-uwsgi-fork-hooks" in (tmp_path / "log").read_text()) != has_hook
 
 
+@needs_fork_without_hook
 def test_worker_of_uwsgi_enqueues_beside_the_idle_store_of_its_master(tmp_path):
     with uwsgi(tmp_path, IDLE_STORE, "--py-call-osafterfork") as get:
         assert [get("/enqueue"), get("/child"), get("/enqueue")] == ["done"] * 3
@@ -209,7 +215,7 @@ os._exit(0)
     ("lock", "answers"),
     [("next(iter(forks._stores)).request", [INTERRUPTED, "done"]), ("fork_lock", ["without Python's fork hooks"] * 2)],
 )
-@pytest.mark.skipif(sys.version_info >= (3, 13), reason="Python aborts after a fork without PyOS_BeforeFork")
+@needs_fork_without_hook
 def test_child_is_refused_if_a_fork_without_guards_has_met_a_lock(start, tmp_path, lock, answers):
     printed, logged = start(
         f"os.chdir({str(tmp_path)!r})" + IDLE_STORE + FORK_WITH_LOCK.format(lock=lock)

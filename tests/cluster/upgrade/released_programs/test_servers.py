@@ -393,7 +393,7 @@ def test_close_waits_for_a_servers_request_that_is_answered_soon(hosts, timeout_
 # --- workers
 
 
-class Account(zc.GenServer, durable="accounts"):
+class Account(zc.GenServer, durable="released_programs.accounts"):
     total: int = 0
 
     async def init(self):
