@@ -129,6 +129,7 @@ class Supervisor(SystemServer):
         )
         _check_choices(self._strategy, self._auto_shutdown)
         check_backoff(self._backoff)
+        self._is_stopping_group = False  # for a restart. The Bus reads it, to report what the siblings miss
         self._children = ChildTable()
         for spec in child_specs(self.children if children is None else children):
             self._children.add(self._checked(spec))
@@ -316,7 +317,9 @@ class Supervisor(SystemServer):
             report_error("shutdown", entry, None, "reached_max_restart_intensity")
             await self._stop_children()
             return Stop(GAVE_UP)
+        self._is_stopping_group = True
         await self._stop_group(entry)
+        self._is_stopping_group = False
         if self._backoff is None:
             await self._start_group(entry)
         else:

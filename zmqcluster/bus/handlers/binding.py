@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.handlers.bad_messages import bad_messages
+from zmqcluster.bus.handlers.missed_publications import warn_at_move, warn_at_restart
 from zmqcluster.bus.handlers.ownership import (
     InitRegistration,
     Registration,
@@ -23,7 +24,6 @@ from zmqcluster.bus.handlers.ownership import (
     end_with_server,
     restart_identity,
     start_worker_again,
-    warn_at_move,
     warn_once,
     watch_registration_of_task,
 )
@@ -187,10 +187,13 @@ class HandlerBinding:
             subject = (attachment.scope, self._verb)
             watch_registration_of_task(self._origin, self._name, registration, attachment.portal, subject)
 
-    def warn_at_move(self, topic: str) -> None:
-        """For a subscription that has started, and that would miss publications while its server moves."""
-        if self._starting is not None and self._server == self._pid:
-            warn_at_move(self._starting, self._name, topic)
+    def warn_of_pauses(self, topic: str) -> None:
+        """For a subscription that has started, and that would miss publications while its server moves or restarts."""
+        if self._starting is None or self._server is None or self._server != self._pid:
+            return
+        warn_at_move(self._starting, self._name, topic)
+        if self.method is not None:  # an undecorated method keeps running after a crash
+            warn_at_restart(self._server, self._starting, self._name, topic)
 
     # --- the function that stands for the handler
 

@@ -18,7 +18,8 @@ from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.bad_messages import CRASHES_MAX, bad_messages, key_of
 from zmqcluster.bus.handlers.binding import HandlerBinding
-from zmqcluster.bus.handlers.ownership import log_unread, warn_once
+from zmqcluster.bus.handlers.missed_publications import log_unread
+from zmqcluster.bus.handlers.ownership import warn_once
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
@@ -66,7 +67,7 @@ def prepare_handler(
         handler = MessageHandler(attachment, plan, function, loop, binding)
         await handlers.start(handler, origin)
         if plan.queue is None and not options.get("past_s"):
-            binding.warn_at_move(plan.topic)
+            binding.warn_of_pauses(plan.topic)
         return handler
 
     return binding.starting(start)

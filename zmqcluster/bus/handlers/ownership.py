@@ -30,18 +30,16 @@ from zmqcluster.otp.server.init_origin import InitOrigin
 from zmqcluster.otp.server.message_crashes import LASTING_REGISTRATIONS, TASK_REGISTRATIONS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
-from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
+    "DEPARTURES",
     "InitRegistration",
     "Registration",
     "drain_at_shutdown",
     "end_with_server",
-    "log_unread",
     "restart_identity",
     "start_worker_again",
-    "warn_at_move",
     "warn_once",
     "watch_registration_of_task",
 ]
@@ -67,11 +65,6 @@ MULTIPLIED = (
     "A task that the init of %s starts has registered the handler %s again, and that of an earlier instance is still "
     "running. Register a @zc.call method of self, which ends with its server"
 )
-MISSES_DURING_MOVE = (
-    "%s moves to another node, and misses what is published to %r until its next instance has subscribed. To get those "
-    "messages, pass past_s=, or register the method of a handle with queue="
-)
-UNREAD = "%s has ended with its server, and its unread publications are lost: %d"
 
 
 class Registration(Protocol):
@@ -92,7 +85,6 @@ OWNED: NodeKey[dict[Pid, Registrations]] = NodeKey("bus.owned_registrations")
 OF_STOPPED_SERVERS: NodeKey[dict[Hashable, Registrations]] = NodeKey("bus.registrations_of_stopped_servers")
 LEFT_BY_TASKS: NodeKey[dict[Hashable, Registrations]] = NodeKey("bus.registrations_left_by_tasks")
 WARNED: NodeKey[set[tuple[str, ...]]] = NodeKey("bus.handler_warnings")
-UNREAD_LOG: NodeKey[FailureLimit] = NodeKey("bus.unread_log")
 
 
 def warn_once(text: str, *arguments: str) -> None:
@@ -100,16 +92,6 @@ def warn_once(text: str, *arguments: str) -> None:
     if (text, *arguments) not in warned:
         warned.add((text, *arguments))
         log.warning(text, *arguments)
-
-
-def log_unread(handler_name: str, count: int) -> None:
-    """Log the publications that a server has not read before its exit. Beyond a limit, only their sum is logged."""
-    scheduler = current_scheduler()
-    if UNREAD_LOG not in scheduler.node_local:
-        noun = "unread publications that were lost"
-        scheduler.node_local[UNREAD_LOG] = FailureLimit("exits of servers", REPEATS_MAX, scheduler.loop, noun)
-    if count and scheduler.node_local[UNREAD_LOG].allows(handler_name, count):
-        log.warning(UNREAD, handler_name, count)
 
 
 def restart_identity(pid: Pid) -> Hashable:
@@ -164,18 +146,6 @@ def start_worker_again(pid: Pid, process: asyncio.Task[Any], *, after_crash: boo
             durable.leave_stopped(key)
         elif after_crash:
             durable.start_again(key, has_moved=False)
-
-    process.add_done_callback(on_exit, context=scheduler.context)
-
-
-def warn_at_move(process: asyncio.Task[Any], handler_name: str, topic: str) -> None:
-    """On the node's loop: report the pause in a server's subscription. The next instance cannot know of it."""
-    scheduler = current_scheduler()
-
-    def on_exit(_: object) -> None:
-        node: Any = scheduler.owner
-        if process.result() in DEPARTURES and node.nodes_without_clients():
-            warn_once(MISSES_DURING_MOVE, handler_name, topic)
 
     process.add_done_callback(on_exit, context=scheduler.context)
 

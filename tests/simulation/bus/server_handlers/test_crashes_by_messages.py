@@ -295,9 +295,12 @@ def test_log_is_bounded_and_counts_the_rest(world, caplog):
     world.register("self", listening)
     crash_by_messages(world, 50)
     world.pass_s(60)
-    assert [each.levelname for each in caplog.records] == ["ERROR"] * 5 + ["WARNING"]
+    assert sorted(each.levelname for each in caplog.records) == ["ERROR"] * 5 + ["WARNING"] * 3
     assert "raises=" in caplog.messages[0]
-    assert caplog.messages[-1] == "Till: 45 more crashes by messages were not logged"
+    assert caplog.messages[-2:] == [
+        "exits of servers: 49 more crashes that may have lost publications were not logged",
+        "Till: 45 more crashes by messages were not logged",
+    ]
 
 
 @pytest.mark.parametrize("verb", ["serve", "consume"])
@@ -327,6 +330,54 @@ def test_log_counts_a_publication_in_the_mailbox(world, caplog):
     world.publish("x", "y")
     world.pass_s(2)
     assert "its unread publications are lost: 2" in caplog.text
+
+
+MISSES = "Till.note has ended with its server after a crash, and may miss the publications to 't'"
+
+
+def test_log_reports_publications_that_are_still_on_their_way(world, caplog):
+    till = world.register("self", listening)
+    world.cut()
+    world.publish("x", "y")
+    world.pass_s(3)
+    world.cluster.run_on("b", lambda: till.crash_after(0))
+    world.pass_s(1)
+    world.heal()
+    assert world.values() == []
+    assert "unread publications" not in caplog.text
+    assert caplog.text.count(MISSES) == 1
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_log_reports_the_pause_of_a_sibling(world, caplog, is_nested):
+    class Desk(zc.Supervisor):
+        children = (TILL,)
+
+    class Sibling(zc.GenServer):
+        @zc.cast
+        def crash(self):
+            raise ZeroDivisionError
+
+    world.in_init = listening
+    children = [Desk if is_nested else TILL, zc.ChildSpec("sibling", Sibling, name="sibling")]
+    program = world.supervise("b", *children, strategy="one_for_all")
+    world.cluster.run_on("b", lambda: Sibling.at("sibling").crash())
+    world.pass_s(100)
+    assert len(world.servers) == 2
+    assert caplog.text.count(MISSES) == 1
+
+    world.cluster.run_on("b", lambda: zc.exit(program, zc.Shutdown()))
+    world.pass_s(100)
+    assert caplog.text.count(MISSES) == 1
+
+
+@pytest.mark.parametrize(("form", "options"), [("name", {}), ("self", {"past_s": 5}), ("self", {"queue": "q"})])
+def test_log_reports_no_pause_for_a_subscription_that_has_none(world, caplog, form, options):
+    till = world.register(form, lambda till, bus: bus.on("t", till.note, **options))
+    world.cluster.run_on("b", lambda: till.crash_after(0))
+    world.pass_s(2)
+    assert len(world.servers) == 2
+    assert "miss the publications" not in caplog.text
 
 
 # --- retained values
