@@ -366,3 +366,68 @@ def test_subscription_that_begins_just_before_skipped_broadcasts_gets_their_gap(
     pair.meet(5)
     pair.publish("live")
     assert [each if type(each) is str else each[0] for each in reader.read()][-3:] == [149, "lost", "live"]
+
+
+def skip_behind_slow_link(pair, links):
+    """End a subscription whose messages then wait in the link, and publish after its filter is withdrawn."""
+    earlier = pair.subscribe()
+    links.bytes_per_s["b"] = 2e5
+    pair.publish(*[(number, bytes(100_000)) for number in range(40)])
+    pair.run("b", earlier.subscription.__aexit__, None, None, None)
+    pair.meet(8)
+    pair.publish("skipped")
+
+
+def last_values(reader):
+    return [each if type(each) is str else each[0] for each in reader.read(5)][-3:]
+
+
+@pytest.mark.parametrize("topic", ["t", "*"])
+@pytest.mark.parametrize("begins", ["before the session", "in the session"])
+def test_latest_gets_no_gap_that_is_meant_for_a_new_plain_subscription(world, monkeypatch, topic, begins):
+    links = SlowLinks(monkeypatch)
+    world.start("b")
+    display = world.subscribe(topic, latest=True) if begins == "before the session" else None
+    world.start("a")
+    world.meet()
+    world.publish("first", every_ms=100)
+    display = display or world.subscribe(topic, latest=True)
+    skip_behind_slow_link(world, links)
+    plain = world.subscribe()
+    world.publish("live")
+    del links.bytes_per_s["b"]
+    assert last_values(plain) == [39, "lost", "live"]
+    assert display.read() == ["live"]
+
+
+@pytest.mark.parametrize("has_plain", [False, True])
+def test_latest_gets_a_gap_after_a_stale_value_of_an_earlier_subscription(pair, monkeypatch, has_plain):
+    links = SlowLinks(monkeypatch)
+    skip_behind_slow_link(pair, links)
+    display = pair.subscribe(latest=True)
+    if has_plain:
+        pair.subscribe()
+    del links.bytes_per_s["b"]
+    pair.meet(5)
+    assert set(last_values(display)) == {39, "lost"}
+
+
+@pytest.mark.parametrize("latest", [False, True])
+def test_skipped_broadcasts_are_not_reported_again_for_an_overlapping_filter(pair, monkeypatch, latest):
+    links = SlowLinks(monkeypatch)
+    skip_behind_slow_link(pair, links)
+    plain = pair.subscribe()
+    pair.publish("live")
+    pair.subscribe("*", latest=latest)
+    del links.bytes_per_s["b"]
+    assert last_values(plain) == [39, "lost", "live"]
+
+
+def test_second_latest_gets_no_gap_for_what_the_first_has_wanted(pair, monkeypatch):
+    links = SlowLinks(monkeypatch)
+    first = pair.subscribe(latest=True)
+    skip_behind_slow_link(pair, links)
+    second = pair.subscribe("*", latest=True)
+    del links.bytes_per_s["b"]
+    pair.meet(5)
+    assert first.read() == second.read() == ["skipped"]

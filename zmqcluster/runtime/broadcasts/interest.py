@@ -143,7 +143,8 @@ class InterestDriver:
         self._flush_soon()
 
     def on_confirmed(self, link: Link, confirmed: Confirmed) -> None:
-        missed = self._own.on_confirmed(link.node, confirmed, self._now_s())
+        position = self.recoveries.last_position(link, confirmed.scope)
+        missed = self._own.on_confirmed(link.node, confirmed, self._now_s(), position)
         self._report(link, missed)
         self.recoveries.on_confirmed(link, missed)
         self._flush_soon()
@@ -191,7 +192,7 @@ class InterestDriver:
             widened = (None,) if interest.extent == EVERYTHING else added
         skipped = []
         for wanted in widened:
-            skipped_s = self._skipped_s(link, scope, wanted)
+            skipped_s = self._skipped_s(link, scope, wanted, now_s)
             if skipped_s > -inf:
                 skipped.append((None if wanted is None else wanted.plain, int((now_s - skipped_s) * 1000)))
         if NOTHING in (before, interest.extent):  # its scope starts with our filters, which precede the answer
@@ -209,7 +210,7 @@ class InterestDriver:
             for changed in added + removed:
                 routes.on_peer_filter_changed(changed)
 
-    def _skipped_s(self, link: Link, scope: str, wanted: Filter | None) -> float:
+    def _skipped_s(self, link: Link, scope: str, wanted: Filter | None, now_s: float) -> float:
         """Return when a broadcast that the peer now wants was last not sent to it. The result is never too early."""
         routes = self._scheduler.routes.get(scope)
         if routes is None or wanted is None:
@@ -219,7 +220,7 @@ class InterestDriver:
         latest_s = link.skipped_directly_s.get(scope, -inf)
         for topic, time_s in published_s.items():
             skipped_s = time_s if topic is None else min(time_s, link.interest.wanted_since_s(scope, topic))
-            if topic is not None:
+            if topic is not None and wanted is not None and link.interest.resumed_s(scope, topic, wanted) >= now_s:
                 link.report_behind_unwanted(scope, topic, skipped_s)
             latest_s = max(latest_s, skipped_s)
         return latest_s

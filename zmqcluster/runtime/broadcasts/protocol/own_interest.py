@@ -81,6 +81,7 @@ class ToldInterest:
     confirmed: float  # the last registration that is in effect there; infinite while it sends everything
     changed: dict[Filter, None] = field(default_factory=dict)  # since the last update, if the extent is LISTED
     unconfirmed: deque[Unconfirmed] = field(default_factory=deque)
+    positions: dict[Filter, int] = field(default_factory=dict)  # see ``confirmed_position``
 
 
 @mutable
@@ -257,6 +258,8 @@ class OwnInterest:
         number = inf if extent == EVERYTHING else self._number
         told.extent = extent
         told.changed = {}
+        if extent != LISTED:
+            told.positions = {}
         if extent == before and not changed:
             told.confirmed = number
             return []
@@ -268,14 +271,15 @@ class OwnInterest:
         update = [Unconfirmed(_notice(name, meanwhile, part, filters), narrowed_s, 0) for part in earlier_parts]
         return [*update, Unconfirmed(_notice(name, extent, last_part, filters), narrowed_s, number)]
 
-    def on_confirmed(self, node: str, confirmed: Confirmed, now_s: float) -> list[Missed]:
-        """Handle the answer to the oldest unconfirmed notice of a scope."""
+    def on_confirmed(self, node: str, confirmed: Confirmed, now_s: float, position: int = 0) -> list[Missed]:
+        """Handle the answer to the oldest unconfirmed notice of a scope. ``position`` is the peer's last known one."""
         name = confirmed.scope
         scope = self._scopes.get(name)
         if scope is None or not scope.told[node].unconfirmed:
             return []
         told = scope.told[node]
         sent = told.unconfirmed.popleft()
+        _note_position(told, sent.notice, position)
         missed = []
         later = _later_filters(told) if confirmed.skipped else []
         for plain, ago_ms in confirmed.skipped:
@@ -313,6 +317,12 @@ class OwnInterest:
         told = self._scopes[name].told.get(node) if name in self._scopes else None
         return -inf if told is None else told.confirmed
 
+    def confirmed_position(self, node: str, name: str, wanted: Filter) -> int | None:
+        """Return the number of a peer's newest message when it confirmed a filter for the latest, if it has."""
+        if self.confirmed_number(node, name) < self.number_of(name, wanted):
+            return None
+        return self._scopes[name].told[node].positions.get(wanted)
+
     def give_up(self, name: str, number: int) -> None:
         """Stop waiting for the peers that have not confirmed a registration."""
         for peer, told in self._awaited(name):
@@ -335,6 +345,12 @@ def _may_update(told: ToldInterest, extent: str) -> bool:
     if not told.unconfirmed:
         return True
     return extent == told.extent and bool(told.changed) and len(told.unconfirmed) < UNCONFIRMED_MAX
+
+
+def _note_position(told: ToldInterest, notice: Interest, position: int) -> None:
+    for each in map(Filter._make, notice.removed):
+        told.positions.pop(each, None)
+    told.positions.update((each, position) for each in map(Filter._make, notice.added) if each.is_latest)
 
 
 def _later_filters(told: ToldInterest) -> list[Filter]:

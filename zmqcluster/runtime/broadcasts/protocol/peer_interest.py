@@ -123,6 +123,11 @@ class PeerInterest:
             return wanted.everything_since_s
         return wanted.complete.since_s(topic)
 
+    def resumed_s(self, scope: str, topic: str, wanted: Filter) -> float:
+        """Return since when the peer gets what a listed filter needs of ``topic``, through any of its filters."""
+        since_s = self.wanted_since_s(scope, topic)
+        return min(since_s, self._scopes[scope].latest.since_s(topic)) if wanted.is_latest else since_s
+
     def wants_latest(self, scope: str, topic: str) -> bool:
         return scope in self._scopes and self._scopes[scope].latest.since_s(topic) < inf
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import chain, count
 from math import inf
 from typing import Any
@@ -46,6 +46,7 @@ __all__ = ["Recoveries", "replay_own_past"]
 
 OWN_STEP_COUNT = 1_000  # entries of a node's own history, between which its loop runs
 OWN_PASSES_MAX = 8
+LAST_TIME_NS = 2**63 - 1  # no message of another publisher is newer
 
 
 class Recoveries:
@@ -200,6 +201,9 @@ class Recoveries:
             self._forget_deadlines(link.account)
         recovery.on_positions(notice)
 
+    def last_position(self, link: Link, scope: str) -> int:
+        return self._recoveries[link.account].positions.get(scope, 0)
+
     def on_confirmed(self, link: Link, missed: Iterable[Missed]) -> None:
         """Ask at once, because a publisher that stops waits only for the answer to its next mark."""
         self._recoveries[link.account].on_confirmed(missed)
@@ -226,8 +230,25 @@ class Recoveries:
         if report.ends_first_broadcasts:  # one without a hole may have got some of them, from before its block
             return set(recovery.holes)
         if report.key is not None:  # a hole without a position may end without a replay, and release older messages
-            return set(filter(recovery.lacks_messages, recovery.holes))
+            return {*filter(recovery.lacks_messages, recovery.holes), *self._past_skipped(report, str(report.key))}
         return self.subscribers
+
+    def _past_skipped(self, report: ReportGap, topic: str) -> Iterator[ReplayTarget]:
+        """Yield the subscriptions for the latest that a report of skipped broadcasts cannot concern.
+
+        A publisher reports those when it confirms a filter, before any later message. So a subscription that has had a
+        message from after the confirmations of its own filters is up to date, and the report is for another filter.
+        """
+        node = report.publisher
+        for subscriber in self.sinks_of(report.scope, topic):
+            if subscriber not in self.subscribers:
+                continue
+            positions = [self._interest.confirmed_position(node, report.scope, each) for each in subscriber.filters]
+            known = [each for each in positions if each is not None]
+            if len(known) < len(positions):
+                continue
+            if subscriber.has_newer(Delivery(topic, b"", node, number=max(known) + 1, time_ns=LAST_TIME_NS)):
+                yield subscriber
 
     def _on_absent(self, account: PeerAccount, subscriber: ReplayTarget, *, may_return: bool) -> None:
         wait_s = subscriber.replay_s - RETURN_S

@@ -114,6 +114,7 @@ class Recovery:
         link: None between two sessions.
         is_open: the present session has brought its first positions.
         replayable_scopes: in which a replay accounts for all that this node has missed.
+        positions: the last known one of each scope.
         heard_by: the subscriptions that have had a message in an earlier session.
         offset_s: how far the publisher's clock is ahead of this node's, at least.
     """
@@ -122,6 +123,7 @@ class Recovery:
         self.link: Link | None = None
         self.is_open = False
         self.replayable_scopes: set[str] = set()
+        self.positions: dict[str, int] = {}
         self.heard_by: set[ReplayTarget] = set()
         self.holes: dict[ReplayTarget, Hole] = {}
         self.offset_s = -inf
@@ -209,7 +211,9 @@ class Recovery:
         self._number = max(self._number, notice.sent_number)
         if notice.occasion == OPENING:
             self.replayable_scopes.clear()
+            self.positions.clear()
         for position in notice.positions:
+            self.positions[position.scope] = position.number
             if position.is_replayable:
                 self.replayable_scopes.add(position.scope)
             else:
