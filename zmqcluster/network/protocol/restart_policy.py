@@ -28,6 +28,7 @@ __all__ = [
     "TEMPORARY",
     "TRANSIENT",
     "counts_towards_limit",
+    "has_mark",
     "is_crash_by_message",
     "pause_ms",
     "restarts",
@@ -36,9 +37,10 @@ __all__ = [
 
 GAVE_UP = Shutdown("reached_max_restart_intensity")  # the exit reason of a supervisor after too many restarts
 
-# Begins the trace of a crash that is the fault of one message: see otp/server/message_crashes.py. The trace has this
+# Marks the trace of a crash that is the fault of one message: see otp/server/message_crashes.py. The trace has this
 # mark because it reaches other nodes, and because the exit reason remains an ordinary ``Crashed`` for every release.
-BY_MESSAGE = "A message of a Bus has crashed "
+# It begins the second line, because programs rely on the first and the last line of a traceback.
+BY_MESSAGE = "  A message of a Bus has crashed "
 
 PERMANENT = "permanent"
 TRANSIENT = "transient"
@@ -66,7 +68,14 @@ def restarts(restart: str, reason: object) -> bool:
 
 def is_crash_by_message(reason: object) -> bool:
     """Whether a message of a Bus has crashed a server, and any number of restarts after such crashes is harmless."""
-    return isinstance(reason, Crashed) and isinstance(reason.trace, str) and reason.trace.startswith(BY_MESSAGE)
+    return has_mark(reason, BY_MESSAGE)
+
+
+def has_mark(reason: object, mark: str) -> bool:
+    """Whether ``reason`` is a crash, and the second line of its trace begins with ``mark``."""
+    if not isinstance(reason, Crashed) or not isinstance(reason.trace, str):
+        return False
+    return reason.trace.partition("\n")[2].startswith(mark)
 
 
 def counts_towards_limit(reason: object, max_restarts: int) -> bool:

@@ -19,7 +19,7 @@ from zmqcluster import core
 from zmqcluster.core import Call, current_scheduler
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.network.protocol.restart_policy import BY_MESSAGE
+from zmqcluster.network.protocol.restart_policy import BY_MESSAGE, has_mark
 from zmqcluster.otp.server.handler_calls import handled_message
 from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
@@ -50,12 +50,14 @@ def blamed_on_message(server: Any, message: object, reason: Any) -> Any:
     if handled is None or type(reason) is not Crashed or _restart_repeats_registration():
         return reason
     record_origins()
-    return replace(reason, trace=_heading(f"{type(server).__qualname__}.{handled.method}") + reason.trace)
+    first_line, _, rest = reason.trace.partition("\n")
+    mark = _mark_of(f"{type(server).__qualname__}.{handled.method}")
+    return replace(reason, trace=f"{first_line}\n{mark}{rest}")
 
 
 def is_crash_in(method: str, reason: object) -> bool:
     """Return whether a message has crashed ``method`` itself, and not a process that is linked to its server."""
-    return isinstance(reason, Crashed) and reason.trace.startswith(_heading(method))
+    return has_mark(reason, _mark_of(method))
 
 
 def may_log_crash(server: Any, reason: Crashed) -> bool:
@@ -70,7 +72,7 @@ def may_log_crash(server: Any, reason: Crashed) -> bool:
     return limits[name].allows((reason.kind, *places[-1:]))
 
 
-def _heading(method: str) -> str:
+def _mark_of(method: str) -> str:
     return f"{BY_MESSAGE}{method}:\n"
 
 

@@ -121,6 +121,7 @@ def test_telemetry_reports_each_crash_with_its_reason(hosts, verb):
             zc.telemetry.detach("alerts", name)
     seen = [(type(each), each.kind, each.text, each.trace.splitlines()[-1]) for each in reports]
     assert seen == [(zc.Crashed, "ZeroDivisionError", "a bug", "ZeroDivisionError: a bug")] * 16
+    assert all(each.trace.startswith("Traceback (most recent call last):\n") for each in reports)
 
 
 def test_retained_value_comes_again_after_two_crashes(hosts):
