@@ -30,6 +30,8 @@ RETRIED_S_MAX = 86_400
 YEAR_S = 365.25 * 86_400
 COMMON_YEAR_S = 365 * 86_400
 TIMESTAMP_RANGE_S = 5 * YEAR_S  # a delay that is this close to the current Unix time is refused
+# The Unix time of 2032. A greater whole number is accepted, so that no constant begins to fail as the years pass.
+WHOLE_TIMESTAMP_S_MAX = 1_956_528_000
 
 
 def storable_ms(seconds: float) -> int:
@@ -54,13 +56,17 @@ def _checked_delay_ms(delay_s: object) -> int:
         raise ConfigError(f"delay_s is a number of seconds from now, at most 100 years, not {delay_s!r:.100}")
     # The first condition protects ordinary delays on a host whose clock has started at 1970.
     is_near_now = delay_s > 2 * TIMESTAMP_RANGE_S and abs(delay_s - time.time()) < TIMESTAMP_RANGE_S
-    is_whole_years = delay_s % YEAR_S == 0 or delay_s % COMMON_YEAR_S == 0  # a program's way to say "never"
-    if is_near_now and not is_whole_years:
+    if is_near_now and not _may_mean_never(delay_s):
         raise ConfigError(
             f"delay_s is a number of seconds from now, but {delay_s:.0f} looks like a Unix time, and would delay the "
             f"message by {delay_s / YEAR_S:.0f} years. For a point in time, write delay_s=due_time - time.time()"
         )
     return math.ceil(delay_s * 1000) + 1  # the store's clock is rounded, which must not make a message early
+
+
+def _may_mean_never(delay_s: float) -> bool:
+    is_whole_years = delay_s % YEAR_S == 0 or delay_s % COMMON_YEAR_S == 0
+    return is_whole_years or (delay_s >= WHOLE_TIMESTAMP_S_MAX and round(delay_s, 3) % 1 == 0)
 
 
 class EnqueueOptions(NamedTuple):

@@ -138,6 +138,15 @@ def test_message_can_be_parked_for_any_number_of_years(bus):
     assert bus.stored_queue("q").counts().delayed == 2 * 99
 
 
+@pytest.mark.parametrize("delay_s", [2e9, 1_999_999_999, 2**31 - 1, 25_000 * 86_400, 3e9])
+def test_constant_for_never_is_accepted_when_the_calendar_reaches_it(bus, monkeypatch, delay_s):
+    bus.consume("t", print, queue="q")
+    with monkeypatch.context() as patch:
+        patch.setattr(time, "time", lambda: delay_s - 60.5)
+        bus.enqueue("t", "parked", delay_s=delay_s)
+    assert bus.stored_queue("q").counts().delayed == 1
+
+
 @pytest.mark.parametrize("delay_s", [float("nan"), float("inf"), True, "5", None, timedelta(1), [1], 1e12])
 def test_bad_delay_is_a_config_error(bus, delay_s):
     with pytest.raises(zc.ConfigError, match="delay_s"):

@@ -2,11 +2,13 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 
 import zmqcluster as zc
 from tests.support.bus.queue_world import fails, takes
+from zmqcluster.bus.stored_queues import enqueue
 
 
 def test_message_outlives_its_publisher_before_any_member_runs(world):
@@ -157,10 +159,11 @@ def test_producer_warns_once_of_a_member_with_another_store(world, caplog, monke
     assert sorted(named) == ["a", "b"]
 
 
-def test_unix_time_is_refused_as_a_delay_and_an_overdue_delay_means_now(world):
+def test_unix_time_is_refused_as_a_delay_and_an_overdue_delay_means_now(world, monkeypatch):
     year_s = 365 * 86_400
     world.consume("b", ordered=True)
-    for delay_s in (time.time() + 60, time.time() - 4 * year_s, int(time.time()) + 4 * year_s):
+    for now_s, delay_s in [(1.8e9, 1.8e9 + 60), (1.8e9, 1.7e9), (1.8e9, 1.9e9), (2.5e9, 2.5e9 + 60.25)]:
+        monkeypatch.setattr(enqueue, "time", SimpleNamespace(time=lambda now_s=now_s: now_s, time_ns=time.time_ns))
         with pytest.raises(zc.ConfigError, match="looks like a Unix time"):
             world.enqueue("timestamp", delay_s=delay_s)
     world.enqueue("in thirty years", delay_s=30 * year_s)
