@@ -43,7 +43,8 @@ def nodes(*kinds: NodeKind) -> list[str]:
     Args:
         *kinds: The kinds of nodes to list. ``"visible"``, the default, and ``"hidden"`` nodes are connected, and
             ``"connected"`` means both. ``"this"`` is this node. ``"known"`` is this node, the connected nodes, those
-            that were connected earlier, and those that are being connected.
+            that were connected earlier, and those that are being connected. A client or a command is forgotten a
+            minute after it has ended.
     Raises:
         ConfigError: There is no such kind.
     """

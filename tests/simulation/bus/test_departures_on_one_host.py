@@ -5,6 +5,7 @@ import pytest
 from tests.simulation.bus import test_connect_on_need
 from zmqcluster.network.protocol.failure_detector.quiet_peers import INSPECTION_MS
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Ledger
+from zmqcluster.runtime.connections.peers import ENDED_MS
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -66,3 +67,17 @@ def test_publisher_that_returns_before_its_end_leaves_no_second_gap(host):
         world.cluster.run_ms(GIVEN_UP_MS)
         world.cluster.stop("a")
         assert reader.read(3) == ["unreachable"]
+
+
+@pytest.mark.parametrize(("end", "is_forgotten"), [("stop", True), ("crash", True), ("stall", False)])
+def test_record_of_a_program_is_removed_a_minute_after_its_end(host, end, is_forgotten):
+    with host("ab") as world:
+        reader = world.subscribe()
+        world.publish(1)
+        assert reader.read() == [1]
+        publisher = world.cluster.full_name("a")
+        getattr(world.cluster, end)("a")
+        world.cluster.run_ms(ENDED_MS - 5_000)
+        assert publisher in world.cluster.node("b").nodes("known")
+        world.cluster.run_ms(ENDED_MS)
+        assert (publisher not in world.cluster.node("b").nodes("known")) == is_forgotten

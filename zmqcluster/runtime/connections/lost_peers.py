@@ -102,9 +102,12 @@ class LostPeers:
     def on_down(self, node: str, reason: str) -> None:
         """Call this while the failure detector still has the peer."""
         peer = self._up.pop(node)
-        if reason == nodedown_reasons.LEFT or self._connections.is_leaving:
-            return
         now_ms = self._connections.now_ms()
+        if reason == nodedown_reasons.LEFT:
+            self._connections.peers.on_ended(node, now_ms)
+            return
+        if self._connections.is_leaving:
+            return
         state = self._detector.state(node)
         has_broken = self._connections.peers.get_or_add(node).session.has_broken
         is_sudden = has_broken or reason == nodedown_reasons.INCARNATION
@@ -130,7 +133,9 @@ class LostPeers:
     def _report_death(self, loss: SessionLoss, waited_ms: int = 0) -> None:
         """If the evidence took longer than it had to, the peer may have published after its session."""
         del self._losses[loss.peer.node]
-        is_prompt = self._connections.now_ms() - loss.lost_ms <= waited_ms + self._timing.catch_up_ms
+        now_ms = self._connections.now_ms()
+        self._connections.peers.on_ended(loss.peer.node, now_ms)
+        is_prompt = now_ms - loss.lost_ms <= waited_ms + self._timing.catch_up_ms
         self._broadcasts.on_died(loss.peer.node, was_connected=loss.was_healthy and is_prompt)
 
     def _has_bus(self) -> bool:

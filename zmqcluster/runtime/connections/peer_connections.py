@@ -477,6 +477,7 @@ class PeerConnections:
         gets no answer.
         """
         self.relay.on_tick(now_ms)
+        self.peers.remove_ended(now_ms)
         for peer in self.peers.active_except(self._observer.unwatched()):
             if peer.awaited_ms is not None:
                 self._drop_waiting(peer, now_ms)

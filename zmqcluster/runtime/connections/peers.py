@@ -5,17 +5,20 @@
                                ├──> PeerConnection    the core's side of the session, waiting or up
                                └──> waiters           futures of ``connect``
 
-Invariant: a peer that never made a valid offer leaves no record, so it costs no memory.
+Invariant: a peer that never made a valid offer leaves no record, so it costs no memory. Nor does a client or a command
+that ended more than a minute ago, because its name is never used again.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Container
 from itertools import count
 from operator import attrgetter
 
 from zmqcluster.core import PeerConnection, Scheduler
+from zmqcluster.network.node_identity import is_client_name, is_command_name
 from zmqcluster.network.protocol.session.handshake import RELAYED
 from zmqcluster.network.protocol.session.session import Session, State
 from zmqcluster.network.transport.interface import Dial
@@ -25,6 +28,7 @@ from zmqcluster.support.constants import ACCEPTED
 __all__ = ["PeerRecord", "PeerRecords"]
 
 PEERS_MAX = 10_000  # records; beyond this, the oldest without a session is evicted
+ENDED_MS = 60_000  # other nodes may name a peer as running for a while after its end, and its record contradicts them
 
 
 class PeerRecord:
@@ -144,6 +148,7 @@ class PeerRecords:
         self._by_name: dict[str, PeerRecord] = {}
         self._by_source: dict[bytes, PeerRecord] = {}
         self._active: set[PeerRecord] = set()  # all that are not idle, and some that have just become so
+        self._ended: deque[tuple[int, str]] = deque(maxlen=PEERS_MAX)  # time and name, the earliest first
         self._numbers = count()
 
     def __len__(self) -> int:
@@ -184,6 +189,19 @@ class PeerRecords:
             idle = next((name for name, peer in self._by_name.items() if peer.is_idle), None)
             if idle is not None:
                 del self._by_name[idle]
+
+    def on_ended(self, name: str, now_ms: int) -> None:
+        """A peer has said goodbye, or has died."""
+        if is_client_name(name) or is_command_name(name):
+            self._ended.append((now_ms, name))
+
+    def remove_ended(self, now_ms: int) -> None:
+        """Remove the records of the clients and commands that ended ``ENDED_MS`` ago."""
+        while self._ended and now_ms - self._ended[0][0] >= ENDED_MS:
+            ended_ms, name = self._ended.popleft()
+            peer = self._by_name.get(name)
+            if peer is not None and peer.is_idle and peer.left_ms <= ended_ms:  # otherwise it only seemed to have died
+                del self._by_name[name]
 
     def bind(self, peer: PeerRecord, source: bytes) -> None:
         """From now on the peer's frames come on ``source`` only."""

@@ -69,3 +69,16 @@ def test_too_many_records_then_an_idle_one_is_removed(monkeypatch: pytest.Monkey
     for name in ("busy@h", "idle@h", "new@h"):
         peers.get_or_add(name)
     assert [peer.name for peer in peers.all()] == ["busy@h", "new@h"]
+
+
+def test_ended_peers_then_only_names_that_never_return_are_removed() -> None:
+    peers = PeerRecords(make_session)
+    names = ["b@h", "script-client-1-0000aa@h", "top-1-0000aa@h", "returned-client-1-0000aa@h"]
+    for name in names:
+        peers.get_or_add(name).on_down(5)
+        peers.on_ended(name, 5)
+    peers.get_or_add(names[-1]).on_down(6)
+    peers.remove_ended(4 + module.ENDED_MS)
+    assert len(peers) == len(names)
+    peers.remove_ended(5 + module.ENDED_MS)
+    assert [peer.name for peer in peers.all()] == [names[0], names[-1]]
