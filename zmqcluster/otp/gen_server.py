@@ -30,7 +30,7 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.annotations import local_names
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callback_arguments import Undelivered
-from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, end_with_error
+from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, handle_exception
 from zmqcluster.otp.server.durability import OF_HANDLES, Durability, durability_of
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.near_misses import warn_of_near_misses
@@ -159,7 +159,7 @@ class GenServer(Starter):
     _has_jobs: ClassVar[bool] = False  # set by ``@job``
     _observes_jobs: ClassVar[bool] = False  # see JobObserver
     _on_action = staticmethod(apply_action)  # (server, message, action), after a handler returned one
-    _on_exception = staticmethod(end_with_error)  # (server, message, error), after a handler raised
+    _on_exception = staticmethod(handle_exception)  # (server, message, error), after a handler raised
     _saved: Any  # only in a durable server, where it belongs to ``_durable``
 
     if not TYPE_CHECKING:  # mypy checks the arguments itself

@@ -28,6 +28,8 @@ from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.core import Tallies, current_scheduler
+from zmqcluster.ids import Pid
+from zmqcluster.otp.server.late_failures import LATE_SUBSCRIPTIONS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
@@ -127,6 +129,7 @@ class Handlers:
         if keeps_own and loop.time() < until_s:
             return
         if len(ending) < len(self._running):  # a spared server may still publish to the functions
+            current_scheduler().node_local.setdefault(LATE_SUBSCRIPTIONS, []).append(self._end_subscriptions_of)
             lasting = [each for each in ending if each.MAY_OUTLAST and not each.is_stopping]
             for each in lasting:
                 each.skip_plain_messages()
@@ -135,6 +138,15 @@ class Handlers:
                 ending = [each for each in ending if each not in lasting]
                 shutdown_plan().finish_checks.append(self._has_caught_up)
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in ending])
+
+    def _end_subscriptions_of(self, server: Pid) -> bool:
+        """In a server whose method has failed on a late publication: see otp/server/late_failures.py."""
+        scheduler = current_scheduler()
+        owned = [each for each in self._running if each.server == server]
+        for each in owned:
+            each.stop_calling()
+            scheduler.loop.call_soon(each.abandon, context=scheduler.context.copy())
+        return bool(owned)
 
     async def _finish_chains(
         self, until_s: float, is_spared: Callable[[BackgroundCalls], bool]

@@ -38,12 +38,13 @@ from zmqcluster.native.brief_text import brief_call
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
 from zmqcluster.otp.server.handler_calls import hidden_calls, report_own_exit
+from zmqcluster.otp.server.late_failures import survives_late_failure
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.message_crashes import blamed_on_message
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
-__all__ = ["apply_action", "bad_return", "behaviour_of", "end_with_error"]
+__all__ = ["apply_action", "bad_return", "behaviour_of", "end_with_error", "handle_exception"]
 
 CALLBACKS = ("init", "handle_call", "handle_cast", "handle_info", "handle_continue", "terminate", "code_change")
 
@@ -157,6 +158,12 @@ async def _continue(server: Any, action: Continue) -> Any:
 async def end_with_parent(server: Any, reason: Any) -> None:
     """Stop a server that traps exits, because its parent has exited."""
     await _end(server, None, reason, None)
+
+
+async def handle_exception(server: Any, message: Any, error: BaseException) -> None:
+    """The handler of ``message`` has raised an exception."""
+    if not survives_late_failure(server, message, error):
+        await end_with_error(server, message, error)
 
 
 async def end_with_error(server: Any, message: Any, error: BaseException) -> None:

@@ -483,6 +483,63 @@ def test_server_under_steady_input_stops_before_what_it_needs(hosts, needs, capl
     assert "ERROR" not in caplog.text
 
 
+class Tally(zc.GenServer):
+    file = None
+
+    async def init(self, method, queue):
+        zc.trap_exits()
+        self.count = 0
+        for topic in ("t", "u"):
+            await bus.on(topic, getattr(self, method), queue=queue)
+
+    @zc.call
+    def by_call(self, message):
+        self.file.write("x")
+        self.count += 1
+
+    @zc.cast
+    async def by_cast(self, message):
+        await asyncio.sleep(0.005)
+        self.file.write("x")
+        self.count += 1
+
+    def terminate(self, reason):
+        events.append((type(reason).__name__, self.count))
+
+
+@pytest.mark.parametrize(("method", "queue"), [("by_call", None), ("by_cast", None), ("by_call", "tallies")])
+def test_singleton_under_steady_input_saves_its_state_although_main_has_closed_its_file(
+    hosts, monkeypatch, tmp_path, caplog, method, queue
+):
+    class Slow(zc.GenServer):
+        def init(self):
+            zc.trap_exits()
+
+        async def terminate(self, reason):
+            await asyncio.sleep(1)
+
+    async def main():
+        servers = zc.ClusterSupervisor("servers")
+        with Tally.file:
+            await zc.Supervisor.start_link([bus, servers, zc.Singleton(servers, "tally", Tally, method, queue), Slow])
+            await zc.forever()
+
+    async def feed():
+        while True:
+            await bus.publish("t", 1)
+            await bus.publish("u", 1)
+            await asyncio.sleep(0.02)
+
+    monkeypatch.setattr(Tally, "file", (tmp_path / "log").open("w"))
+    start(hosts, main)
+    hosts.spawn("user", feed)
+    hosts.run_ms(1_000)
+    hosts.stop("a")
+    written = (tmp_path / "log").read_text()
+    assert events == [("Shutdown", len(written))]
+    assert written and "ERROR" not in caplog.text
+
+
 def test_retained_value_reaches_the_last_instance_that_the_default_restart_limit_allows(hosts):
     class Device(zc.GenServer):
         async def init(self):

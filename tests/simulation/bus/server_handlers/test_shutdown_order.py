@@ -140,6 +140,20 @@ def test_singleton_drains_at_its_turn_and_then_gets_its_own_time(shop, verb, is_
     assert events == ["before its turn", "terminated by Shutdown"]
 
 
+@pytest.mark.parametrize("is_late", [False, True])
+def test_late_exception_ends_the_subscriptions_of_a_singleton_instead_of_the_server(shop, caplog, is_late):
+    shop.start(*singleton(Clerk), lingering(5), also=lambda: bus.on("slow", take_time))
+    shop.send("on", "x", 0.0 if is_late else 4.0, topic="slow")
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(2_000)
+    shop.send("on", "crash")
+    shop.cluster.run_ms(1_000)
+    shop.send("on", "later")
+    shop.cluster.run_ms(20_000)
+    assert events == [*([] if is_late else ["terminated by Crashed", "later"]), "terminated by Shutdown"]
+    assert caplog.text.count("misses all further publications") == is_late
+
+
 @each_verb
 def test_work_that_has_arrived_can_still_call_a_later_child(shop, verb):
     """Programs of 0.8 rely on that, because it drained all handlers before it stopped any server."""
