@@ -28,7 +28,7 @@ SUBSCRIBER = """
 """
 
 
-@pytest.mark.parametrize("layout", ["one host", "publisher listens", "subscriber listens", "relay"])
+@pytest.mark.parametrize("layout", ["one host", "publisher listens", "subscriber listens", "relay", "local relay"])
 def test_killed_publisher_is_reported_as_crashed(start, layout):
     address = f"127.0.0.1:{free_port()}"
 
@@ -40,9 +40,11 @@ def test_killed_publisher_is_reported_as_crashed(start, layout):
         "publisher listens": (f"name='pub@{address}'", dialling("sub", "pub")),
         "subscriber listens": (dialling("pub", "sub"), f"name='sub@{address}'"),
         "relay": (dialling("pub", "hub"), dialling("sub", "hub")),
+        "local relay": (dialling("pub", "hub"), dialling("sub", "hub")),  # on the publisher's host
     }[layout]
-    if layout == "relay":
-        start(f"with zc.Bus('lab', name='hub@{address}') as bus: bus.wait()", host="hub")
+    if layout.endswith("relay"):
+        host = "hub" if layout == "relay" else "other"
+        start(f"with zc.Bus('lab', name='hub@{address}') as bus: bus.wait()", host=host)
     publisher = start(PUBLISHER.format(options=publisher_options), host="run" if layout == "one host" else "other")
     subscriber = start(SUBSCRIBER.format(options=subscriber_options))
     publisher.kill()

@@ -4,7 +4,7 @@ The reason of a nodedown does not tell a death from a cut, a pause or a reset co
 
     a peer that listens        its endpoint refuses a probe
     a client that dials us     its connection has closed without notice while it was healthy, and it does not dial again
-    a client behind a relay    the relay has that evidence, and sends DIED
+    a client behind a relay    the relay has either evidence, and sends DIED
     any peer                   its next incarnation begins a session
 
 After a silence over tcp a refusal is no evidence, because a firewall that rejects packets causes both. A proxy that
@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import MESH, RELAYED, NodeDescription
 from zmqcluster.network.protocol.timing import Timing
@@ -176,6 +177,8 @@ class LostPeers:
                 return
             if event is DialEvent.REFUSED and trusts_refusal:
                 self._report_death(loss)
+                if loss.was_healthy and is_client_name(peer.node):  # a client of this host listens on its ipc socket
+                    self._connections.relay.on_died(peer.node, peer.incarnation)
                 return
             if event is DialEvent.CONNECTED:
                 if not reconnects:
