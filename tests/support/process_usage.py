@@ -21,6 +21,11 @@ def memory_bytes(pid: int) -> int:
     return _field(Path(f"/proc/{pid}/smaps_rollup"), "Pss") * 1024
 
 
+def private_bytes(pid: int) -> int:
+    """Return its anonymous resident memory, which does not depend on how many processes share its libraries."""
+    return _field(Path(f"/proc/{pid}/status"), "RssAnon") * 1024
+
+
 def descriptors_count(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/fd"))
 
