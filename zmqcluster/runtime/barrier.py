@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Self
 
 from zmqcluster.core import Scheduler
-from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError
+from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, ServerExited
+from zmqcluster.exits import is_expected
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["CATCH_UPS", "Barrier", "catch_up"]
@@ -50,6 +51,9 @@ class Barrier:
             self.answers[peer] = await request
         except (NoProcessError, NoConnectionError):
             pass
+        except ServerExited as error:
+            if not is_expected(error.reason):
+                return
         except ClusterError:
             return
         self.missing.remove(peer)
