@@ -203,6 +203,22 @@ def test_one_retry_after_ensure_is_enough_if_a_replica_learns_late_that_a_node_s
         assert moved and Counter(retries) == Counter(moved)
 
 
+def test_ensure_returns_a_running_child_if_its_replica_is_too_busy_to_answer() -> None:
+    workers = zc.ClusterSupervisor("workers")
+
+    async def ensure_twice() -> tuple[object, object]:
+        first = await workers.ensure("one", Worker, "one")
+        await zc.sys.suspend(SUPERVISORS.prefix + "workers")
+        zc.send(SUPERVISORS.prefix + "workers", Flush())
+        second = await workers.ensure("one", Worker, "one", timeout_s=0.1)
+        await zc.sys.resume(SUPERVISORS.prefix + "workers")
+        return first, second
+
+    with started(1, 3, workers) as simulation:
+        first, second = simulation.run_on("a", ensure_twice)
+        assert repr(first) == repr(second)
+
+
 def test_all_nodes_but_one_stop_at_once_then_it_runs_all_children() -> None:
     workers = zc.ClusterSupervisor("workers")
     with started(1, 4, workers) as simulation:

@@ -281,7 +281,7 @@ class ClusterSupervisor:
         pid: Any = supervisor.requests.ensured_pid(child_id)
         if pid is not None and _has_unread_messages(supervisor):
             # One of them may say that the child's node is leaving, and the caller may already have seen the child exit.
-            with suppress(*REPLICA_LOST):
+            with suppress(CallTimeout, *REPLICA_LOST):  # a running child is still the best answer
                 await call(self._name, MailboxBarrier(), timeout_s=timeout_s)
             pid = supervisor.requests.ensured_pid(child_id)
         if pid is None or _alive(pid) is None:
