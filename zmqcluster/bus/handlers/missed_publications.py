@@ -12,7 +12,7 @@ from typing import Any
 
 from zmqcluster.bus.handlers.ownership import DEPARTURES, warn_once
 from zmqcluster.core import at_stop, current_scheduler
-from zmqcluster.exits import Normal, Shutdown
+from zmqcluster.exits import Crashed, Normal, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
@@ -67,8 +67,10 @@ def warn_at_restart(pid: Pid, process: asyncio.Task[Any], handler_name: str, top
         is_restarted_with_sibling = _is_ancestor_restarting_group(pid)
 
     def on_exit(_: object) -> None:
-        has_crashed = not isinstance(process.result(), Normal | Shutdown)
-        if is_stopping() or not (has_crashed or is_restarted_with_sibling):
+        reason = process.result()
+        if is_stopping() and not isinstance(reason, Crashed):  # such as a kill at the end of its ``shutdown_s``
+            return
+        if isinstance(reason, Normal | Shutdown) and not is_restarted_with_sibling:
             return
         if _limit_of(RESTART_LOG, 1, "crashes that may have lost publications").allows((handler_name, topic)):
             log.warning(MISSES_DURING_RESTART, handler_name, topic)
