@@ -53,6 +53,22 @@ def test_handshake_with_a_starved_node_continues_until_the_node_counts_as_hung(o
         cluster.eventually(lambda: node.last_problem(cluster.full_name("b")), 5_000)
 
 
+def test_handshake_through_a_relay_continues_while_its_peer_is_starved(overload):
+    with Simulation(1, ["hub"], clients=["x", "y"], timing=TIMING) as cluster:
+        cluster.start("hub")
+        cluster.start("y")
+        cluster.run_ms(1_000)
+        cluster.block("y")
+        node = cluster.start("x")
+        cluster.eventually(lambda: (peer := node.links.peers.get(cluster.full_name("y"))) and peer.is_relayed, 15_000)
+        attempt = cluster.at("x", lambda: node.links.connect(cluster.full_name("y")))
+        cluster.run_ms(3 * TIMING.setup_ms)
+        assert not attempt.done()
+        cluster.resume("y")
+        cluster.run_ms(1_000)
+        assert attempt.result()
+
+
 @pytest.mark.usefixtures("quiet")
 def test_program_that_waits_for_a_partner_does_not_read_all_entries_again_and_again(host, monkeypatch):
     reads = []

@@ -493,11 +493,14 @@ class PeerConnections:
         """Return whether an overdue handshake only waits for its turn on a busy host. A new attempt would add load.
 
         That is so while the host is overloaded, or other handshakes of this node succeed and the peer's loop turns.
+        A peer behind a tunnel is running too, because the tunnel ends when no node has a session with that peer.
         """
         timing = self._timing
-        if peer.name in self.up or peer.dial is None or not self._transport.is_local(peer.dial.endpoint):
+        if peer.name in self.up or peer.dial is None:
             return False
-        lag_ms = self._transport.loop_lag_ms(peer.name)
+        if not peer.is_relayed and not self._transport.is_local(peer.dial.endpoint):
+            return False
+        lag_ms = 0 if peer.is_relayed else self._transport.loop_lag_ms(peer.name)
         if lag_ms is None or max(lag_ms, now_ms - deadline_ms) >= timing.hung_ms:
             return False
         has_progress = now_ms - self._driver.latest_up_ms < timing.setup_ms and lag_ms < timing.setup_ms
