@@ -19,6 +19,7 @@ from types import SimpleNamespace as Event
 
 IN_FLIGHT_S = 3.0  # a message that was published this long before a fault may still be on its way
 RECOVERY_S = 6.0  # after a start or a freeze, a program may be unreachable for this long
+CROWD_S = 25.0  # after all programs have started at once, they may be too busy to connect for this long
 REPLAY_S = 10.0  # the default of ``replay_s``
 REPORT_S = 45.0  # a loss is reported within this time, also if a freeze delays the report
 CRASH_REPORTS = "may miss the publications|crashes that may have lost publications"
@@ -86,6 +87,8 @@ class Accounts:
         self.problems: list[str] = []
         self.curves: list[str] = []
         self._began = min(run.first("start") for run in self.runs)
+        first_runs = [run for run in self.runs if run.id.endswith(".0") and run["ready"]]
+        self._settled_at = max(run.first("ready") for run in first_runs) + CROWD_S
         self._check_runs()
         for subscriber in self._of("display", "server", "sink"):
             self._check_subscriber(subscriber)
@@ -165,6 +168,8 @@ class Accounts:
         is_too_old = self._is_cut(subscriber, publisher, at, at + IN_FLIGHT_S, REPLAY_S - RECOVERY_S)
         if is_too_old and subscriber.has_gap(at, ["lost", "unreachable", "crashed"], publisher):
             return "outage beyond the replay, gap"
+        if at < self._settled_at - REPLAY_S and subscriber.has_gap(at, ["lost"], publisher):
+            return "connected late in the crowd's start, gap"
         restarts = zip(subscriber["crash"], [*subscriber["subscribed"][1:], Event(at=inf)], strict=False)
         for crash, restart in restarts:
             if at < restart.at and crash.at < due and subscriber.has_log(crash.at, CRASH_REPORTS, LOG_LIMIT_S):
@@ -221,6 +226,8 @@ class Accounts:
                     outcome = "bad request, RemoteError"
                 elif each.outcome != "wrong" and has_fault:
                     outcome = "error during a fault"
+                elif each.outcome != "wrong" and each.began < self._settled_at:
+                    outcome = "error in the crowd's start"
                 self._count("requests", outcome, each.began, f"{caller.id} got {each.outcome}")
 
     def _check_surveys(self) -> None:
@@ -237,6 +244,12 @@ class Accounts:
                             outcome = "suspended or unreachable"
                         elif survey.began < run.first("ready") + RECOVERY_S:
                             outcome = "only just started"
+                        elif survey.began < self._settled_at and run.name in survey.errors:
+                            outcome = "listed with an error in the crowd's start"
+                        elif survey.began < self._settled_at and run.host != surveyor.host:
+                            outcome = "other host not connected yet in the crowd's start"
+                        elif survey is surveyor["surveyed"][0] and "too busy" in survey.errors.get(run.name, ""):
+                            outcome = "listed as too busy in a first survey"
                         elif surveyor.ended_at < survey.at:
                             outcome = "surveyor stopping"
                         what = f"{surveyor.id} lacks {run.id}: {survey.errors.get(run.name)}"

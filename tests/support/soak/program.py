@@ -67,7 +67,7 @@ def publish(topic, flaws=(), **options):
 
 
 def tick():
-    publish(f"ticks.{ZONE}", [("invalid", 307), ("poison", 401)])
+    publish(f"ticks.{ZONE}", [("invalid", 149), ("poison", 211)])
 
 
 def task():
@@ -160,7 +160,7 @@ def run_audit():
 
 
 STEPS = {  # with the pause between two of them, in seconds
-    "sensor": (tick, 0.5),
+    "sensor": (tick, 1.0),
     "ventilator": (task, 0.1),
     "caller": (ask, 0.5),
     "producer": (order, 0.5),
