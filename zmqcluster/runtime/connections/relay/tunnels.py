@@ -32,6 +32,8 @@ __all__ = ["NO_ROUTE", "TUNNEL_SOURCE", "Tunnels"]
 TUNNEL_SOURCE = b"\x03" + secrets.token_bytes(16)
 NUMBER, SENDER = slice(len(TUNNEL_SOURCE), len(TUNNEL_SOURCE) + 8), slice(len(TUNNEL_SOURCE) + 8, None)
 DELTA = bytes((Kind.DELTA,))
+# The body of a PROBE before the first ACK, which MISSING repeats. An ACK may overtake that answer through another node.
+EARLY = b"\x01"
 NO_ROUTE = "it accepts no connections, and no node has a session with both"
 
 
@@ -82,8 +84,8 @@ class Tunnel:
             if self._is_blocked and window.has_room:
                 self._is_blocked = False
                 self.report(DialEvent.WRITABLE)
-        elif packet.kind == MISSING and not packet.number and self._probes_count:  # the peer has dropped its end
-            self.report(DialEvent.DISCONNECTED)
+        elif packet.kind == MISSING and not packet.number and self._probes_count and packet.body != EARLY:
+            self.report(DialEvent.DISCONNECTED)  # the peer has dropped its end
 
     def switch_to(self, via: str) -> None:
         self.via = via
@@ -96,7 +98,8 @@ class Tunnel:
         if window.unacked and window.acked_count < self._awaited_count:
             via = routes[(routes.index(self.via) + self._probes_count) % len(routes)]
             self._probes_count += 1
-            self._send(via, Packet(PROBE, self.peer, self.number, window.sent_count))
+            body = b"" if window.acked_count else EARLY
+            self._send(via, Packet(PROBE, self.peer, self.number, window.sent_count, body))
         self._awaited_count = min(window.sent_count, window.acked_count + 1)
 
     def _push(self, frame: bytes) -> bool:
@@ -202,7 +205,7 @@ class Tunnels:
         if packet.tunnel > known.received_tunnel:
             known.received_tunnel, known.received_count = packet.tunnel, 0
         if packet.kind == packets.PROBE and packet.number > known.received_count:
-            self._send(via, Packet(packets.MISSING, packet.peer, packet.tunnel, known.received_count))
+            self._send(via, Packet(packets.MISSING, packet.peer, packet.tunnel, known.received_count, packet.body))
         elif packet.number <= known.received_count:
             if not self._unacked:
                 self._loop.call_soon(self._acknowledge)
