@@ -12,6 +12,7 @@ from tests.support.bus.host_simulation import HostSimulation
 from tests.support.bus.queue_world import ObservedStore, QueueWorld, takes
 from tests.support.bus.quiet_simulation import let_clients_use_ipc
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
+from zmqcluster.cluster.replica import Replica
 from zmqcluster.network.discovery import loss_notes
 from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.discovery.protocol import dial_plan
@@ -420,6 +421,30 @@ def test_first_survey_does_not_omit_a_busy_instance(host, monkeypatch, is_connec
         resumption.cancel()
         if expected != "c":
             world.cluster.resume("c")
+
+
+def test_first_survey_does_not_omit_an_instance_that_connects_at_the_last_moment(host, monkeypatch):
+    """The program c has greeted, but the list of its instances is still on its way."""
+    on_peer_message = Replica._on_peer_message
+
+    def unless_from_c(replica, peer, *rest):
+        if not peer.startswith("c"):
+            on_peer_message(replica, peer, *rest)
+
+    monkeypatch.setattr(Replica, "_on_peer_message", unless_from_c)
+    monkeypatch.setattr(NodeEntries, "is_suspended", lambda *_: False)
+    with host() as world:
+        for name in "bc":
+            world.run(name, world.buses[name].serve, "who", _answering(name))
+        world.subscribe()
+        world.publish(1)
+        world.cluster.run_ms(100)
+        for name in "bc":
+            world.cluster.block(name)
+        world.cluster.loop.call_later(2.8, world.cluster.resume, "c")  # while the survey waits for b for the last time
+        replies = world.run("a", world.buses["a"].request_all, "who", min_count=0, timeout_s=6)
+        world.cluster.resume("b")
+        assert [(each.program, type(each.error)) for each in replies] == [("b", zc.NoMember), ("c", zc.NoMember)]
 
 
 def test_request_waits_for_an_instance_that_starts_later(host):

@@ -139,16 +139,20 @@ class ServiceCaller:
     async def learn_members(self, limit_s: float) -> set[str]:
         """Wait until ``all_members`` has those of each connected peer that runs the services of this scope.
 
-        Return the peers that have not answered in time.
+        Return the peers that have not answered in time, and those that have connected meanwhile.
         """
         await start_for_node(self._groups)
         name = f"{GROUPS}:{self._groups.scope}"
         catch_up_with = self._scheduler.node_local[CATCH_UPS][name]
         links = addressing_of(self._scheduler).links
-        peers = [peer for peer, link in links.items() if link.interest.may_run(name) and not link.is_hidden]
-        with Barrier({peer: catch_up_with(peer) for peer in peers}) as barrier:
+
+        def peers() -> list[str]:
+            return [peer for peer, link in links.items() if link.interest.may_run(name) and not link.is_hidden]
+
+        asked = peers()
+        with Barrier({peer: catch_up_with(peer) for peer in asked}) as barrier:
             await barrier.wait(max(0.0, limit_s))
-        return barrier.missing
+        return barrier.missing | set(peers()).difference(asked)
 
     def late_providers(self, name: str, silent: Collection[str]) -> list[str]:
         """Return the running programs of this host that have served ``name``, but have named no instance yet.
