@@ -24,6 +24,7 @@ REPLAY_S = 10.0  # the default of ``replay_s``
 REPORT_S = 45.0  # a loss is reported within this time, also if a freeze delays the report
 CRASH_REPORTS = "may miss the publications|crashes that may have lost publications"
 LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
+ERRORS_SHARE_MAX = 0.05  # of the replies to surveys. Most errors are in the first surveys of the crowd
 SLOPES_AFTER_S = 1_200.0  # in a shorter run, the histories and caches are still filling
 GROWTH_BYTES_MAX = 2**20  # of one program in the second half of a run
 
@@ -237,23 +238,26 @@ class Accounts:
                 self.figures["surveys"] += 1
                 for run in instances:
                     if run.first("ready") < survey.began and survey.at < run.ended_at:
-                        outcome = None
-                        if run.id in survey.answers:
-                            outcome = "answered"
-                        elif self._is_cut(surveyor, run, survey.began, survey.at):
-                            outcome = "suspended or unreachable"
-                        elif survey.began < run.first("ready") + RECOVERY_S:
-                            outcome = "only just started"
-                        elif survey.began < self._settled_at and run.name in survey.errors:
-                            outcome = "listed with an error in the crowd's start"
-                        elif survey.began < self._settled_at and run.host != surveyor.host:
-                            outcome = "other host not connected yet in the crowd's start"
-                        elif survey is surveyor["surveyed"][0] and "too busy" in survey.errors.get(run.name, ""):
-                            outcome = "listed as too busy in a first survey"
-                        elif surveyor.ended_at < survey.at:
-                            outcome = "surveyor stopping"
-                        what = f"{surveyor.id} lacks {run.id}: {survey.errors.get(run.name)}"
-                        self._count("surveyed instances", outcome, survey.began, what)
+                        outcome = self._outcome_in_survey(surveyor, survey, run)
+                        self._count("surveyed instances", outcome, survey.began, f"{surveyor.id} lacks {run.id}")
+        failed = self.figures["surveyed instances: listed with an error"]
+        if failed > ERRORS_SHARE_MAX * self.figures["surveyed instances: answered"]:
+            self.problems.append(f"{failed} healthy instances have not answered a survey in time")
+
+    def _outcome_in_survey(self, surveyor: Run, survey: Event, run: Run) -> str | None:
+        """See "The instances that request_all asks" in bus-rules.md."""
+        if run.id in survey.answers:
+            return "answered"
+        if self._is_cut(surveyor, run, survey.began, survey.at):
+            return "suspended or unreachable"
+        if survey.began < run.first("ready") + RECOVERY_S:
+            return "only just started"
+        if run.name in survey.errors:
+            return "listed with an error"
+        connects_on_need = run.host == surveyor.host and run.role not in ("hub", "server")
+        if survey.began < self._settled_at and not connects_on_need:
+            return "listener or other host, too busy in the crowd's start"
+        return "surveyor stopping" if surveyor.ended_at < survey.at else None
 
     def _check_orders(self) -> None:
         settled = Counter(each.id for consumer in self._of("consumer") for each in consumer["settled"])
