@@ -24,7 +24,7 @@ REPLAY_S = 10.0  # the default of ``replay_s``
 REPORT_S = 45.0  # a loss is reported within this time, also if a freeze delays the report
 CRASH_REPORTS = "may miss the publications|crashes that may have lost publications"
 LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
-ERRORS_SHARE_MAX = 0.05  # of the replies to surveys. Most errors are in the first surveys of the crowd
+ERRORS_SHARE_MAX = 0.01  # of the replies to surveys, after the start of the crowd
 SLOPES_AFTER_S = 1_200.0  # in a shorter run, the histories and caches are still filling
 GROWTH_BYTES_MAX = 2**20  # of one program in the second half of a run
 
@@ -253,7 +253,7 @@ class Accounts:
         if survey.began < run.first("ready") + RECOVERY_S:
             return "only just started"
         if run.name in survey.errors:
-            return "listed with an error"
+            return "listed with an error" + (" in the crowd's start" if survey.began < self._settled_at else "")
         connects_on_need = run.host == surveyor.host and run.role not in ("hub", "server")
         if survey.began < self._settled_at and not connects_on_need:
             return "listener or other host, too busy in the crowd's start"
