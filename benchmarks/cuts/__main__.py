@@ -14,6 +14,7 @@ import sys
 from contextlib import ExitStack
 from importlib import metadata
 
+import zmqcluster as zc
 from benchmarks.cuts.trial import ROOT, Contender, Trial, TrialFailed
 from benchmarks.figures import Row, cut_table, write_pages
 from tests.support.netlab import missing_requirement
@@ -58,7 +59,7 @@ def parse_options() -> argparse.Namespace:
 def installed_contenders(names: list[str]) -> tuple[list[Contender], dict[str, str]]:
     """Return those of the contenders that can run, and the versions of their packages."""
     contenders = []
-    versions = {"zmqcluster": metadata.version("zmqcluster")}
+    versions = {"zmqcluster": zc.__version__}
     for name in names:
         contender = CONTENDERS[name]
         try:
