@@ -142,6 +142,7 @@ class HandledMessage(NamedTuple):
 
     method: str
     topic: str | None
+    is_stored: bool = False
 
 
 def handled_message(call: Call) -> HandledMessage | None:
@@ -154,6 +155,8 @@ def handled_message(call: Call) -> HandledMessage | None:
         name, arguments = arguments[0], arguments[2:]
     if name.startswith(HANDLER_PREFIX):
         match arguments:
+            case (("message", str() as topic, _, _, _, _, _, _, message_id, *_), *_) if message_id:
+                return HandledMessage(name.removeprefix(HANDLER_PREFIX), topic, is_stored=True)
             case (Message(topic) | ("message", str() as topic, *_), *_):
                 return HandledMessage(name.removeprefix(HANDLER_PREFIX), topic)
     return None

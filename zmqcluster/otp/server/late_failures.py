@@ -4,7 +4,8 @@ A server that moves keeps its subscriptions until its turn: see bus/handlers/han
 because ``main`` has closed a resource. Release 0.8 did not deliver such a message, and its programs rely on it that
 ``terminate`` gets ``Shutdown`` and the server's state. So the subscriptions end, and the server does not crash.
 
-A durable server still crashes, because that undoes the method's change, and its state is in the store.
+A durable server still crashes, because that undoes the method's change, and its state is in the store. Any server
+still crashes on a stored message, because a reply would acknowledge that message.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def survives_late_failure(server: Any, message: object, error: BaseException) ->
     if not of_buses or server._durable is not None or not isinstance(message, Call) or core.is_exiting():
         return False
     handled = handled_message(message)
-    if handled is None or handled.topic is None or type(reason_of(error)) is not Crashed:
+    if handled is None or handled.topic is None or handled.is_stored or type(reason_of(error)) is not Crashed:
         return False
     had_subscriptions = [end_subscriptions(core.self()) for end_subscriptions in of_buses]
     if not any(had_subscriptions):

@@ -154,6 +154,18 @@ def test_late_exception_ends_the_subscriptions_of_a_singleton_instead_of_the_ser
     assert caplog.text.count("misses all further publications") == is_late
 
 
+@pytest.mark.parametrize("timeout_s", [None, 10.0])
+def test_late_exception_does_not_acknowledge_a_stored_message_of_another_node(shop, timeout_s):
+    shop.start(*singleton(Clerk), lingering(5))
+    take = Clerk.at(shop.cluster.pids_by_id(Clerk, lambda _: "only")["only"][0]).take
+    shop.cluster.run_on("user", lambda: bus.consume("jobs", take, queue="q", retries=0, timeout_s=timeout_s))
+    shop.cluster.stop("a", wait=False)
+    shop.cluster.run_ms(1_000)
+    shop.send("consume", "crash", topic="jobs")
+    shop.cluster.run_ms(20_000)
+    assert shop.failures() == [1]
+
+
 @each_verb
 def test_work_that_has_arrived_can_still_call_a_later_child(shop, verb):
     """Programs of 0.8 rely on that, because it drained all handlers before it stopped any server."""
