@@ -6,7 +6,8 @@
                                └──> waiters           futures of ``connect``
 
 Invariant: a peer that never made a valid offer leaves no record, so it costs no memory. Nor does a client or a command
-that ended more than a minute ago, because its name is never used again.
+that ended more than a minute ago, because its name is never used again. If it only dialled, its name is kept, so that a
+message to it still fails at once.
 """
 
 from __future__ import annotations
@@ -149,6 +150,7 @@ class PeerRecords:
         self._by_source: dict[bytes, PeerRecord] = {}
         self._active: set[PeerRecord] = set()  # all that are not idle, and some that have just become so
         self._ended: deque[tuple[int, str]] = deque(maxlen=PEERS_MAX)  # time and name, the earliest first
+        self._only_dialled: dict[str, None] = {}  # the names of removed records with ``only_dials``, the earliest first
         self._numbers = count()
 
     def __len__(self) -> int:
@@ -182,6 +184,7 @@ class PeerRecords:
         if peer is None:
             self._make_room()
             peer = self._by_name[name] = PeerRecord(name, self._make_session(name), next(self._numbers))
+            peer.only_dials = name in self._only_dialled
         return peer
 
     def _make_room(self) -> None:
@@ -200,8 +203,17 @@ class PeerRecords:
         while self._ended and now_ms - self._ended[0][0] >= ENDED_MS:
             ended_ms, name = self._ended.popleft()
             peer = self._by_name.get(name)
-            if peer is not None and peer.is_idle and peer.left_ms <= ended_ms:  # otherwise it only seemed to have died
+            if peer is None or not peer.is_transient:  # an ordinary node may have a similar name
+                continue
+            if peer.is_idle and peer.left_ms <= ended_ms:  # otherwise it only seemed to have died
                 del self._by_name[name]
+                if peer.only_dials:
+                    self._note_only_dialled(name)
+
+    def _note_only_dialled(self, name: str) -> None:
+        self._only_dialled[name] = None
+        if len(self._only_dialled) > PEERS_MAX:
+            del self._only_dialled[next(iter(self._only_dialled))]
 
     def bind(self, peer: PeerRecord, source: bytes) -> None:
         """From now on the peer's frames come on ``source`` only."""

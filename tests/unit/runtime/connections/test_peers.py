@@ -75,6 +75,7 @@ def test_ended_peers_then_only_names_that_never_return_are_removed() -> None:
     peers = PeerRecords(make_session)
     names = ["b@h", "script-client-1-0000aa@h", "top-1-0000aa@h", "returned-client-1-0000aa@h"]
     for name in names:
+        peers.get_or_add(name).on_up(is_transient=True)
         peers.get_or_add(name).on_down(5)
         peers.on_ended(name, 5)
     peers.get_or_add(names[-1]).on_down(6)
@@ -82,3 +83,27 @@ def test_ended_peers_then_only_names_that_never_return_are_removed() -> None:
     assert len(peers) == len(names)
     peers.remove_ended(5 + module.ENDED_MS)
     assert [peer.name for peer in peers.all()] == [names[0], names[-1]]
+
+
+def test_ended_node_with_a_name_like_that_of_a_command_then_it_is_kept() -> None:
+    peers = PeerRecords(make_session)
+    node = peers.get_or_add("worker-3-a1b2c3@h")
+    node.on_up(is_transient=False)
+    peers.on_ended(node.name, 5)
+    peers.remove_ended(5 + module.ENDED_MS)
+    assert peers.all() == [node]
+
+
+def test_removed_clients_then_the_newest_are_still_known_to_only_dial(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a call to such a client dials its host, and may time out instead of raising NoConnectionError."""
+    peers = PeerRecords(make_session)
+    monkeypatch.setattr(module, "PEERS_MAX", 3)
+    names = [f"client-{pid}-0000aa@h" for pid in range(5)]
+    for name in names:
+        client = peers.get_or_add(name)
+        client.on_up(is_transient=True)
+        client.only_dials = name != names[-1]
+        peers.on_ended(name, 5)
+        peers.remove_ended(5 + module.ENDED_MS)
+    assert not peers.all()
+    assert [peers.get_or_add(name).only_dials for name in names] == [False, True, True, True, False]
