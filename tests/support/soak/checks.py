@@ -25,7 +25,7 @@ REPORT_S = 45.0  # a loss is reported within this time, also if a freeze delays 
 CRASH_REPORTS = "may miss the publications|crashes that may have lost publications"
 LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
 ERRORS_SHARE_MAX = 0.01  # of the replies to surveys, after the start of the crowd
-SLOPES_AFTER_S = 1_200.0  # in a shorter run, the histories and caches are still filling
+REMEMBERED_MAX = 1_000  # programs that have ended. Memory grows until that many have
 GROWTH_BYTES_MAX = 2**20  # of one program in the second half of a run
 
 
@@ -274,7 +274,8 @@ class Accounts:
     def _check_usage(self) -> None:
         """Judge the second half of the run, for the programs that were never restarted."""
         half_s = (self.samples[-1].at - self._began) / 2
-        is_judged = 2 * half_s >= SLOPES_AFTER_S
+        ended_count = sum(run.first("exit") < self._began + half_s for run in self.runs)
+        self.has_judged_memory = ended_count > REMEMBERED_MAX
         surveys = sorted((each for run in self._of("surveyor") for each in run["surveyed"]), key=lambda each: each.at)
 
         def add_curve(what: str, points: list[tuple[float, float]], growth_max: float) -> None:
@@ -283,15 +284,16 @@ class Accounts:
             growth = linear_regression(times, values).slope * half_s
             medians = "".join(f"{median(part or [0]):9,.0f}" for part in sixths)
             self.curves.append(f"{what:24}{medians}   second half {growth:+,.0f}")
-            if is_judged and growth > growth_max:
+            if growth > growth_max:
                 self.problems.append(f"{what} grows by {growth:,.0f} in the second half")
 
+        bytes_max = GROWTH_BYTES_MAX if self.has_judged_memory else inf
         for run in self.runs:
             if run.id == f"{run.role}0.0" and run["ready"]:
                 usage = [(each.at, each.usage[run.id]) for each in self.samples if run.id in each.usage]
-                add_curve(f"{run.name} KiB", [(at, used[0] / 1024) for at, used in usage], GROWTH_BYTES_MAX / 1024)
+                add_curve(f"{run.name} KiB", [(at, used[0] / 1024) for at, used in usage], bytes_max / 1024)
                 blocks = [(each.at, each.answers[run.id]) for each in surveys if run.id in each.answers]
-                add_curve(f"{run.name} blocks", blocks, GROWTH_BYTES_MAX / 100)
+                add_curve(f"{run.name} blocks", blocks, bytes_max / 100)
                 add_curve(f"{run.name} descriptors", [(at, used[1]) for at, used in usage], 20)
         for host in "ab":
             add_curve(f"files of host {host}", [(each.at, each.files[host]) for each in self.samples], 20)

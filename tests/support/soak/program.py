@@ -161,10 +161,10 @@ def run_audit():
 
 STEPS = {  # with the pause between two of them, in seconds
     "sensor": (tick, 1.0),
-    "ventilator": (task, 0.1),
-    "caller": (ask, 0.5),
-    "producer": (order, 0.5),
-    "surveyor": (survey, 5.0),
+    "ventilator": (task, 0.25),
+    "caller": (ask, 1.0),
+    "producer": (order, 1.0),
+    "surveyor": (survey, 15.0),
 }
 TOPICS = {"display": f"ticks.{ZONE}", "sink": "results"}
 

@@ -35,8 +35,9 @@ SHARES |= {"hub": 0, "ventilator": 0, "sink": 0, "surveyor": 0}
 ON_HOST_B = ["sensor", "worker", "display", "consumer"]
 SOURCES = ["ventilator", "producer"]  # stop first, so that the others can finish their work
 FREEZES_S = [1, 5, 15]  # within the silence timeout, within the time of a replay, and beyond it
-FAULT_PAUSE_S, SCRIPT_PAUSE_S, SAMPLE_PAUSE_S = 6.0, 3.0, 10.0
-QUIET_S = 30.0  # without faults, after the start and before the end
+RECOVERY_PAUSE_S, SAMPLE_PAUSE_S = 6.0, 10.0
+SCRIPTS_MAX = 2  # at a time, so that they do not pile up on a slow host
+QUIET_S = 60.0  # without faults, after the start and before the end
 WITHIN_S = 180.0
 
 
@@ -144,26 +145,27 @@ class System:
 
     def __init__(self, folder: Path, python: str, size: int, seed: int) -> None:
         self.folder, self.python = folder, python
+        self._scripts: list[Program] = []
         self.processes: list[subprocess.Popen[bytes]] = []
         self._random = Random(seed)
         counts = Counter({role: max(2, share * size // 100) for role, share in SHARES.items()})
         self._programs = [Program(self, role, index, "a") for role in counts for index in range(counts[role])]
         self._programs += [Program(self, role, counts[role], "b") for role in ON_HOST_B]
 
-    def run(self, duration_s: float) -> None:
+    def run(self, duration_s: float, fault_pause_s: float, script_pause_s: float) -> None:
         with two_hosts() as store, TemporaryDirectory(prefix="zc-") as run_dirs:
             self.run_dirs = Path(run_dirs)
             topologies = f'[{{type = "Static", names = {json.dumps(HUBS)}}}]'
             self.environment = {"PATH": os.environ["PATH"], "ZMQCLUSTER_COOKIE": COOKIE}
             self.environment |= {"ZMQCLUSTER_TOPOLOGIES": topologies, "ZMQCLUSTER_STORE": store}
             try:
-                asyncio.run(self._run(duration_s))
+                asyncio.run(self._run(duration_s, fault_pause_s, script_pause_s))
             finally:
                 for process in self.processes:
                     process.kill()
                     process.wait()
 
-    async def _run(self, duration_s: float) -> None:
+    async def _run(self, duration_s: float, fault_pause_s: float, script_pause_s: float) -> None:
         for program in self._programs:
             program.start()
         async with asyncio.TaskGroup() as self._tasks:
@@ -171,15 +173,14 @@ class System:
             for program in self._programs:
                 await program.ready()
             await asyncio.sleep(QUIET_S)
-            scripts = count()
-            faults = self._tasks.create_task(self._repeat(self._begin_fault, FAULT_PAUSE_S))
-            starts = self._tasks.create_task(self._repeat(lambda: self._begin_script(next(scripts)), SCRIPT_PAUSE_S))
+            faults = self._tasks.create_task(self._repeat(self._begin_fault, fault_pause_s))
+            starts = self._tasks.create_task(self._repeat(self._begin_script, script_pause_s))
             await asyncio.sleep(duration_s)
             for task in (sampler, faults, starts):
                 task.cancel()
         await asyncio.sleep(QUIET_S)
         await asyncio.gather(*(each.stop() for each in self._programs if each.role in SOURCES))
-        await asyncio.gather(self._audit(), asyncio.sleep(FAULT_PAUSE_S))
+        await asyncio.gather(self._audit(), asyncio.sleep(RECOVERY_PAUSE_S))
         await asyncio.gather(*(each.stop() for each in self._programs if each.role not in SOURCES))
 
     async def _repeat(self, step: Callable[[], None], pause_s: float) -> None:
@@ -187,9 +188,13 @@ class System:
             step()
             await asyncio.sleep(pause_s)
 
-    def _begin_script(self, index: int) -> None:
+    def _begin_script(self) -> None:
+        if sum(each.process.returncode is None for each in self._scripts) >= SCRIPTS_MAX:
+            return
+        index = len(self._scripts)
         script = Program(self, "script", index, "b" if index % 7 == 6 else "a")
         script.start()
+        self._scripts.append(script)
         self._tasks.create_task(script.ended())
 
     def _begin_fault(self) -> None:
@@ -211,7 +216,7 @@ class System:
     async def _inject(self, fault: Callable[[Program, Random], Any], victims: list[Program]) -> None:
         for victim in victims:
             await fault(victim, self._random)
-        await asyncio.sleep(FAULT_PAUSE_S)
+        await asyncio.sleep(RECOVERY_PAUSE_S)
         victims[0].is_busy = False
 
     def _sample(self) -> None:
