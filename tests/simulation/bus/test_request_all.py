@@ -47,6 +47,20 @@ def test_a_starting_program_first_meets_the_others(world):  # noqa: F811
     assert [program for program, _ in ask(world)] == ["a", "b", "c"]
 
 
+@pytest.mark.parametrize("is_known", [False, True])
+def test_a_node_that_is_too_busy_to_name_its_instances_is_logged(trio, caplog, is_known):  # noqa: F811
+    for name in "bc":
+        serve(trio, name)
+    if is_known:
+        ask(trio)
+    trio.cluster.block("c")
+    for _ in range(2):
+        assert ask(trio, timeout_s=2) == [("b", ("b",)), *[("c", zc.CallTimeout)] * is_known]
+    trio.cluster.resume("c")
+    assert caplog.text.count("may have omitted") == (not is_known)
+    assert (f"instances of {trio.cluster.full_name('c')}," in caplog.text) != is_known
+
+
 def test_it_waits_for_min_count(trio):  # noqa: F811
     async def serve_later():
         await asyncio.sleep(2)
