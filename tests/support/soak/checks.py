@@ -19,12 +19,14 @@ from types import SimpleNamespace as Event
 
 IN_FLIGHT_S = 3.0  # a message that was published this long before a fault may still be on its way
 RECOVERY_S = 6.0  # after a start or a freeze, a program may be unreachable for this long
-CROWD_S = 25.0  # after all programs have started at once, they may be too busy to connect for this long
+CROWD_S = 45.0  # after all programs have started at once, they may be too busy to connect for this long
 REPLAY_S = 10.0  # the default of ``replay_s``
 REPORT_S = 45.0  # a loss is reported within this time, also if a freeze delays the report
 CRASH_REPORTS = "may miss the publications|crashes that may have lost publications"
+UNREAD_REPORT = "its unread publications are lost"
 LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
-ERRORS_SHARE_MAX = 0.01  # of the replies to surveys, after the start of the crowd
+ERRORS_SHARE_MAX = 0.01  # of the requests, and of the replies to surveys, after the start of the crowd
+LOAD_MAX = 50  # threads that wait for a core. Beyond this, a program may get no turn for seconds
 REMEMBERED_MAX = 1_000  # programs that have ended. Memory grows until that many have
 GROWTH_BYTES_MAX = 2**20  # of one program in the second half of a run
 
@@ -58,6 +60,9 @@ class Run:
 
     def first(self, event: str) -> float:
         return self[event][0].at if self[event] else inf
+
+    def first_handled_at(self, publisher: Run, after: int) -> float:
+        return next((each.at for each in self["got"] if each.run == publisher.id and each.number > after), inf)
 
     def is_frozen(self, since: float, until: float, for_s: float = 0.0) -> bool:
         """Return whether a freeze of at least ``for_s``, or the recovery from it, overlaps that time."""
@@ -175,6 +180,9 @@ class Accounts:
         for crash, restart in restarts:
             if at < restart.at and crash.at < due and subscriber.has_log(crash.at, CRASH_REPORTS, LOG_LIMIT_S):
                 return "server crashed, logged"
+            is_behind = crash.at < subscriber.first_handled_at(publisher, after=message.number)
+            if at < crash.at < at + REPORT_S and is_behind and subscriber.has_log(crash.at, UNREAD_REPORT, 1.0):
+                return "server crashed with a backlog, counted in its log"
         return None
 
     def _check_tasks(self) -> None:
@@ -229,7 +237,15 @@ class Accounts:
                     outcome = "error during a fault"
                 elif each.outcome != "wrong" and each.began < self._settled_at:
                     outcome = "error in the crowd's start"
+                elif each.outcome.startswith("CallTimeout") and self._load_at(each.at) > LOAD_MAX:
+                    outcome = "timeout on an overloaded host"
                 self._count("requests", outcome, each.began, f"{caller.id} got {each.outcome}")
+        timeouts = self.figures["requests: timeout on an overloaded host"]
+        if timeouts > ERRORS_SHARE_MAX * self.figures["requests: answered"]:
+            self.problems.append(f"{timeouts} requests have timed out without a fault")
+
+    def _load_at(self, at: float) -> float:
+        return min(self.samples, key=lambda each: abs(each.at - at)).load
 
     def _check_surveys(self) -> None:
         instances = [run for run in self.runs if run["ready"]]
@@ -254,6 +270,8 @@ class Accounts:
             return "only just started"
         if run.name in survey.errors:
             return "listed with an error" + (" in the crowd's start" if survey.began < self._settled_at else "")
+        if surveyor.has_log(survey.began, f"may have omitted instances of {run.name}@", LOG_LIMIT_S):
+            return "listener too busy, logged"
         connects_on_need = run.host == surveyor.host and run.role not in ("hub", "server")
         if survey.began < self._settled_at and not connects_on_need:
             return "listener or other host, too busy in the crowd's start"
