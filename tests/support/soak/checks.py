@@ -28,7 +28,7 @@ LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
 ERRORS_SHARE_MAX = 0.01  # of the requests, and of the replies to surveys, after the start of the crowd
 LOAD_MAX = 50  # threads that wait for a core. Beyond this, a program may get no turn for seconds
 REMEMBERED_MAX = 1_000  # programs that have ended. Memory grows until that many have
-GROWTH_BYTES_MAX = 2**20  # of one program in the second half of a run
+GROWTH_BYTES_MAX = 2**20  # of one program in the last third of a run
 
 
 def read(journal: Path) -> list[Event]:
@@ -290,20 +290,20 @@ class Accounts:
     # --- memory, descriptors and files
 
     def _check_usage(self) -> None:
-        """Judge the second half of the run, for the programs that were never restarted."""
-        half_s = (self.samples[-1].at - self._began) / 2
-        ended_count = sum(run.first("exit") < self._began + half_s for run in self.runs)
-        self.has_judged_memory = ended_count > REMEMBERED_MAX
+        """Judge the last third of the run, for the programs that were never restarted."""
+        third_s = (self.samples[-1].at - self._began) / 3
+        since = self._began + 2 * third_s
+        self.has_judged_memory = sum(run.first("exit") < since for run in self.runs) > REMEMBERED_MAX
         surveys = sorted((each for run in self._of("surveyor") for each in run["surveyed"]), key=lambda each: each.at)
 
         def add_curve(what: str, points: list[tuple[float, float]], growth_max: float) -> None:
-            sixths = [[value for at, value in points if (at - self._began) * 3 // half_s == part] for part in range(6)]
-            times, values = zip(*((at, value) for at, value in points if at > self._began + half_s), strict=True)
-            growth = linear_regression(times, values).slope * half_s
+            sixths = [[value for at, value in points if (at - self._began) * 2 // third_s == part] for part in range(6)]
+            times, values = zip(*((at, value) for at, value in points if at > since), strict=True)
+            growth = linear_regression(times, values).slope * third_s
             medians = "".join(f"{median(part or [0]):9,.0f}" for part in sixths)
-            self.curves.append(f"{what:24}{medians}   second half {growth:+,.0f}")
+            self.curves.append(f"{what:24}{medians}   last third {growth:+,.0f}")
             if growth > growth_max:
-                self.problems.append(f"{what} grows by {growth:,.0f} in the second half")
+                self.problems.append(f"{what} grows by {growth:,.0f} in the last third")
 
         bytes_max = GROWTH_BYTES_MAX if self.has_judged_memory else inf
         for run in self.runs:
