@@ -27,8 +27,6 @@ UNREAD_REPORT = "its unread publications are lost"
 LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
 ERRORS_SHARE_MAX = 0.01  # of the requests, and of the replies to surveys, after the start of the crowd
 LOAD_MAX = 50  # threads that wait for a core. Beyond this, a program may get no turn for seconds
-REMEMBERED_MAX = 1_000  # programs that have ended. Memory grows until that many have
-GROWTH_BYTES_MAX = 2**20  # of one program in the last third of a run
 
 
 def read(journal: Path) -> list[Event]:
@@ -290,13 +288,15 @@ class Accounts:
     # --- memory, descriptors and files
 
     def _check_usage(self) -> None:
-        """Judge the last third of the run, for the programs that were never restarted."""
+        """Judge the last third of the run, for the programs that were never restarted.
+
+        Memory is only shown. It grows until thousands of programs have ended: see test_many_scripts.py.
+        """
         third_s = (self.samples[-1].at - self._began) / 3
         since = self._began + 2 * third_s
-        self.has_judged_memory = sum(run.first("exit") < since for run in self.runs) > REMEMBERED_MAX
         surveys = sorted((each for run in self._of("surveyor") for each in run["surveyed"]), key=lambda each: each.at)
 
-        def add_curve(what: str, points: list[tuple[float, float]], growth_max: float) -> None:
+        def add_curve(what: str, points: list[tuple[float, float]], growth_max: float = inf) -> None:
             sixths = [[value for at, value in points if (at - self._began) * 2 // third_s == part] for part in range(6)]
             times, values = zip(*((at, value) for at, value in points if at > since), strict=True)
             growth = linear_regression(times, values).slope * third_s
@@ -305,13 +305,12 @@ class Accounts:
             if growth > growth_max:
                 self.problems.append(f"{what} grows by {growth:,.0f} in the last third")
 
-        bytes_max = GROWTH_BYTES_MAX if self.has_judged_memory else inf
         for run in self.runs:
             if run.id == f"{run.role}0.0" and run["ready"]:
                 usage = [(each.at, each.usage[run.id]) for each in self.samples if run.id in each.usage]
-                add_curve(f"{run.name} KiB", [(at, used[0] / 1024) for at, used in usage], bytes_max / 1024)
+                add_curve(f"{run.name} KiB", [(at, used[0] / 1024) for at, used in usage])
                 blocks = [(each.at, each.answers[run.id]) for each in surveys if run.id in each.answers]
-                add_curve(f"{run.name} blocks", blocks, bytes_max / 100)
+                add_curve(f"{run.name} blocks", blocks)
                 add_curve(f"{run.name} descriptors", [(at, used[1]) for at, used in usage], 20)
         for host in "ab":
             add_curve(f"files of host {host}", [(each.at, each.files[host]) for each in self.samples], 20)

@@ -35,7 +35,7 @@ SHARES |= {"hub": 0, "ventilator": 0, "sink": 0, "surveyor": 0}
 ON_HOST_B = ["sensor", "worker", "display", "consumer"]
 SOURCES = ["ventilator", "producer"]  # stop first, so that the others can finish their work
 FREEZES_S = [1, 5, 15]  # within the silence timeout, within the time of a replay, and beyond it
-RECOVERY_PAUSE_S, SAMPLE_PAUSE_S = 6.0, 10.0
+FAULT_PAUSE_S, SCRIPT_PAUSE_S, RECOVERY_PAUSE_S, SAMPLE_PAUSE_S = 12.0, 10.0, 6.0, 10.0
 SCRIPTS_MAX = 2  # at a time, so that they do not pile up on a slow host
 QUIET_S = 60.0  # without faults, after the start and before the end
 WITHIN_S = 180.0
@@ -152,20 +152,20 @@ class System:
         self._programs = [Program(self, role, index, "a") for role in counts for index in range(counts[role])]
         self._programs += [Program(self, role, counts[role], "b") for role in ON_HOST_B]
 
-    def run(self, duration_s: float, fault_pause_s: float, script_pause_s: float) -> None:
+    def run(self, duration_s: float) -> None:
         with two_hosts() as store, TemporaryDirectory(prefix="zc-") as run_dirs:
             self.run_dirs = Path(run_dirs)
             topologies = f'[{{type = "Static", names = {json.dumps(HUBS)}}}]'
             self.environment = {"PATH": os.environ["PATH"], "ZMQCLUSTER_COOKIE": COOKIE}
             self.environment |= {"ZMQCLUSTER_TOPOLOGIES": topologies, "ZMQCLUSTER_STORE": store}
             try:
-                asyncio.run(self._run(duration_s, fault_pause_s, script_pause_s))
+                asyncio.run(self._run(duration_s))
             finally:
                 for process in self.processes:
                     process.kill()
                     process.wait()
 
-    async def _run(self, duration_s: float, fault_pause_s: float, script_pause_s: float) -> None:
+    async def _run(self, duration_s: float) -> None:
         for program in self._programs:
             program.start()
         async with asyncio.TaskGroup() as self._tasks:
@@ -173,8 +173,8 @@ class System:
             for program in self._programs:
                 await program.ready()
             await asyncio.sleep(QUIET_S)
-            faults = self._tasks.create_task(self._repeat(self._begin_fault, fault_pause_s))
-            starts = self._tasks.create_task(self._repeat(self._begin_script, script_pause_s))
+            faults = self._tasks.create_task(self._repeat(self._begin_fault, FAULT_PAUSE_S))
+            starts = self._tasks.create_task(self._repeat(self._begin_script, SCRIPT_PAUSE_S))
             await asyncio.sleep(duration_s)
             for task in (sampler, faults, starts):
                 task.cancel()
