@@ -168,7 +168,7 @@ class PeerConnections:
     def has_had_session(self, node: str) -> bool:
         """Return whether a session with ``node`` has ended."""
         peer = self.peers.get(node)
-        return peer is not None and peer.left_ms > 0
+        return (peer is not None and peer.left_ms > 0) or self.peers.was_removed(node)
 
     def is_of_other_cluster(self, node: str) -> bool:
         """Return whether the last attempt has shown that ``node`` has another cookie or cluster, or is too old."""

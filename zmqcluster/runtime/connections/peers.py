@@ -6,8 +6,8 @@
                                └──> waiters           futures of ``connect``
 
 Invariant: a peer that never made a valid offer leaves no record, so it costs no memory. Nor does a client or a command
-that ended more than a minute ago, because its name is never used again. If it only dialled, its name is kept, so that a
-message to it still fails at once.
+that ended more than a minute ago, because its name is never used again. The newest of those names are kept, so that
+such a peer does not seem to be an unreached one. If it only dialled, a message to it also still fails at once.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from zmqcluster.support.constants import ACCEPTED
 __all__ = ["PeerRecord", "PeerRecords"]
 
 PEERS_MAX = 10_000  # records; beyond this, the oldest without a session is evicted
+REMOVED_MAX = 1_000  # names of removed records that are kept, besides those of peers that only dialled
 ENDED_MS = 60_000  # other nodes may name a peer as running for a while after its end, and its record contradicts them
 
 
@@ -150,7 +151,8 @@ class PeerRecords:
         self._by_source: dict[bytes, PeerRecord] = {}
         self._active: set[PeerRecord] = set()  # all that are not idle, and some that have just become so
         self._ended: deque[tuple[int, str]] = deque(maxlen=PEERS_MAX)  # time and name, the earliest first
-        self._only_dialled: dict[str, None] = {}  # the names of removed records with ``only_dials``, the earliest first
+        self._removed: dict[str, None] = {}  # the names of removed records, the earliest first
+        self._only_dialled: dict[str, None] = {}  # the same, of those with ``only_dials``
         self._numbers = count()
 
     def __len__(self) -> int:
@@ -207,13 +209,13 @@ class PeerRecords:
                 continue
             if peer.is_idle and peer.left_ms <= ended_ms:  # otherwise it only seemed to have died
                 del self._by_name[name]
+                _note_name(self._removed, name, REMOVED_MAX)
                 if peer.only_dials:
-                    self._note_only_dialled(name)
+                    _note_name(self._only_dialled, name, PEERS_MAX)
 
-    def _note_only_dialled(self, name: str) -> None:
-        self._only_dialled[name] = None
-        if len(self._only_dialled) > PEERS_MAX:
-            del self._only_dialled[next(iter(self._only_dialled))]
+    def was_removed(self, name: str) -> bool:
+        """Return whether ``name`` is one of the newest peers that ``remove_ended`` has removed."""
+        return name in self._removed or name in self._only_dialled
 
     def bind(self, peer: PeerRecord, source: bytes) -> None:
         """From now on the peer's frames come on ``source`` only."""
@@ -229,3 +231,9 @@ class PeerRecords:
         """Remove a record that contains nothing: no session, no attempt, and no valid offer so far."""
         if peer.is_idle and peer.session.offers.last is None and self._by_name.get(peer.name) is peer:
             del self._by_name[peer.name]
+
+
+def _note_name(names: dict[str, None], name: str, count_max: int) -> None:
+    names[name] = None
+    if len(names) > count_max:
+        del names[next(iter(names))]

@@ -107,3 +107,16 @@ def test_removed_clients_then_the_newest_are_still_known_to_only_dial(monkeypatc
         peers.remove_ended(5 + module.ENDED_MS)
     assert not peers.all()
     assert [peers.get_or_add(name).only_dials for name in names] == [False, True, True, True, False]
+
+
+def test_removed_clients_then_only_the_newest_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    peers = PeerRecords(make_session)
+    monkeypatch.setattr(module, "REMOVED_MAX", 2)
+    names = [f"client-{pid}-0000aa@h" for pid in range(4)]
+    for name in names:
+        client = peers.get_or_add(name)
+        client.on_up(is_transient=True)
+        client.only_dials = name == names[0]
+        peers.on_ended(name, 5)
+    peers.remove_ended(5 + module.ENDED_MS)
+    assert [peers.was_removed(name) for name in names] == [True, False, True, True]
