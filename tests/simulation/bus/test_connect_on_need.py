@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import random
 from contextlib import contextmanager
 
@@ -421,6 +422,22 @@ def test_first_survey_does_not_omit_a_busy_instance(host, monkeypatch, is_connec
         resumption.cancel()
         if expected != "c":
             world.cluster.resume("c")
+
+
+@pytest.mark.parametrize("caller", ["a", "listener"])
+def test_busy_instance_has_either_a_reply_or_a_warning(host, monkeypatch, caplog, caller):
+    logging.disable(logging.NOTSET)  # the other tests of this file are quiet
+    monkeypatch.setattr(NodeEntries, "is_suspended", lambda *_: False)
+    with host(small_max=32, listeners=["listener"]) as world:
+        for name in "bc":
+            world.run(name, world.buses[name].serve, "who", _answering(name))
+        world.meet(5)
+        world.cluster.block("c")
+        replies = world.run(caller, world.buses[caller].request_all, "who", timeout_s=3)
+        world.cluster.resume("c")
+        is_listed = caller == "a"
+        assert [each.program for each in replies] == ["b", *["c"] * is_listed]
+        assert (f"may have omitted instances of {world.cluster.full_name('c')}," in caplog.text) != is_listed
 
 
 def test_first_survey_does_not_omit_an_instance_that_connects_at_the_last_moment(host, monkeypatch):

@@ -7,7 +7,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.bus.test_waiting_publishers import in_each_layout, trio  # noqa: F401
-from tests.support.bus.bus_world import world  # noqa: F401
+from tests.support.bus.bus_world import BusWorld, world  # noqa: F401
+from zmqcluster.testing import Simulation
 
 
 def serve(world, name, function=None, **options):  # noqa: F811
@@ -59,6 +60,36 @@ def test_a_node_that_is_too_busy_to_name_its_instances_is_logged(trio, caplog, i
     trio.cluster.resume("c")
     assert caplog.text.count("may have omitted") == (not is_known)
     assert (f"instances of {trio.cluster.full_name('c')}," in caplog.text) != is_known
+
+
+def test_a_busy_bus_of_another_host_that_does_not_listen_is_logged(caplog):
+    busy = "c-client-1-000000"
+    with Simulation(1, ["a", "b"], clients=[busy], timing=zc.Timing.lan()) as cluster:
+        world = BusWorld(cluster)
+        for name in ("a", "b", busy):
+            world.start(name)
+        for name in ("b", busy):
+            serve(world, name)
+        world.meet(5)
+        cluster.block(busy)
+        assert ask(world) == [("b", ("b",))]
+        cluster.resume(busy)
+        assert f"may have omitted instances of {cluster.full_name(busy)}," in caplog.text
+
+
+@pytest.mark.parametrize("delay_ms", range(10))
+def test_a_healthy_node_that_connects_during_the_call_is_not_logged(caplog, delay_ms):
+    with Simulation(4 * delay_ms, ["a", "b", "c"], timing=zc.Timing.lan()) as cluster:
+        world = BusWorld(cluster)
+        for name in "ab":
+            world.start(name)
+        for name in "ab":
+            serve(world, name)
+        world.meet(6)
+        world.start("c")
+        cluster.run_ms(delay_ms)
+        assert [program for program, _ in ask(world)] == ["a", "b"]
+    assert "may have omitted" not in caplog.text
 
 
 def test_it_waits_for_min_count(trio):  # noqa: F811

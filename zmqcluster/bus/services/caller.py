@@ -8,10 +8,9 @@ Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
 from contextlib import suppress
 from copy import copy
-from typing import Any
+from typing import Any, NamedTuple
 
 from zmqcluster.bus.services.waiting_line import WaitingLine
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
@@ -43,6 +42,13 @@ __all__ = ["RequestTallies", "ServiceCaller"]
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
 RECHECK_S = 0.5  # no event says that a member of a stopping or lost node may be picked again
+
+
+class SilentPeers(NamedTuple):
+    """The connected peers whose members may be unknown."""
+
+    busy: set[str]  # have not answered in time
+    new: set[str]  # have connected since the others were asked
 
 
 class RequestTallies:
@@ -136,11 +142,8 @@ class ServiceCaller:
         if self._is_closed:
             raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
 
-    async def learn_members(self, limit_s: float) -> set[str]:
-        """Wait until ``all_members`` has those of each connected peer that runs the services of this scope.
-
-        Return the peers that have not answered in time, and those that have connected meanwhile.
-        """
+    async def learn_members(self, limit_s: float) -> SilentPeers:
+        """Wait until ``all_members`` has those of each connected peer that runs the services of this scope."""
         await start_for_node(self._groups)
         name = f"{GROUPS}:{self._groups.scope}"
         catch_up_with = self._scheduler.node_local[CATCH_UPS][name]
@@ -152,18 +155,20 @@ class ServiceCaller:
         asked = peers()
         with Barrier({peer: catch_up_with(peer) for peer in asked}) as barrier:
             await barrier.wait(max(0.0, limit_s))
-        return barrier.missing | set(peers()).difference(asked)
+        return SilentPeers(set(barrier.missing), set(peers()).difference(asked))
 
-    def late_providers(self, name: str, silent: Collection[str]) -> list[str]:
-        """Return the running programs of this host that have served ``name``, but have named no instance yet.
-
-        Args:
-            silent: the result of ``learn_members``.
-        """
+    def late_providers(self, name: str, silent: SilentPeers) -> list[str]:
+        """Return the running programs of this host that have served ``name``, but have named no instance yet."""
         meetings = self._scheduler.node_local.get(MEETINGS)
-        late = [] if meetings is None else meetings.late_takers(self._groups.scope, name, silent)
+        late = [] if meetings is None else meetings.late_takers(self._groups.scope, name, silent.busy | silent.new)
         known = {member.node for member in self.all_members(name)} if late else ()
         return [each for each in late if each not in known]
+
+    def possible_providers(self, name: str, silent: SilentPeers) -> list[str]:
+        """Return the busy peers that have named no instance of ``name``, and of which no entry says what they serve."""
+        meetings = self._scheduler.node_local.get(MEETINGS)
+        unknown = silent.busy.difference(member.node for member in self.all_members(name))
+        return sorted(peer for peer in unknown if meetings is None or not meetings.decides_on(peer))
 
     def all_members(self, name: str) -> list[Pid]:
         """After ``learn_members``: return all members, also those on a node that is stopping. Raises UsageError."""

@@ -4,7 +4,8 @@
 
 Invariant: each instance that is known then has one reply, and no request goes to another instance. So has each
 program of this host that is *late*: its entry lists the service, and it runs, but it has not named its instances.
-A node that listens has no such list. If it has named no instance and does not answer, the survey logs a warning.
+Only a Bus that connects on need has or reads such a list. The survey logs a warning for any other peer that has named
+no instance and does not answer.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from zmqcluster.bus.subscriptions.subscribers import NAMES_SHOWN_MAX, meet_peers
 from zmqcluster.core import Balancer, PendingRequest, current_scheduler
 from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, NoMember, NoProcessError
 from zmqcluster.ids import Pid
-from zmqcluster.network.node_identity import is_client_name, program_name
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.failure_limit import FailureLimit
@@ -41,8 +42,8 @@ PREPARATION_SHARE = 0.25  # of the timeout, for each of the first two steps. The
 LATE_POLL_S = 0.05
 TOO_LATE = "{program} has served {name!r}, but is too busy to say whether it still does; the request did not run"
 MAY_OMIT = (
-    "request_all(%r) may have omitted instances of %s, which has not said in time what it serves. Pass min_count to "
-    "wait for the instances that you expect"
+    "request_all(%r) may have omitted instances of %s, which has not said in time what it serves. Only min_count "
+    "makes the call wait for such instances"
 )
 OMISSION_LOG: NodeKey[FailureLimit] = NodeKey("bus.omission_log")
 
@@ -92,7 +93,7 @@ class ServiceSurvey:
             (each, NoMember(TOO_LATE.format(program=program_name(each), name=name)))
             for each in caller.late_providers(name, silent)
         ]
-        _warn_of_omissions(name, silent.difference(member.node for member in members))
+        _warn_of_omissions(name, caller.possible_providers(name, silent))
         limit_s = None if until_s == inf else max(0.0, until_s - now_s())
         requests = {member: PendingRequest(name, self._request.arguments, limit_s, self.span) for member in members}
         try:
@@ -155,9 +156,9 @@ class PinnedCaller:
         self._request.finish(NoMember(f"{instance} has stopped or is unreachable; the request did not run"))
 
 
-def _warn_of_omissions(name: str, silent: set[str]) -> None:
+def _warn_of_omissions(name: str, peers: list[str]) -> None:
     scheduler = current_scheduler()
-    for peer in sorted(each for each in silent if not is_client_name(each)):
+    for peer in peers:
         if OMISSION_LOG not in scheduler.node_local:
             scheduler.node_local[OMISSION_LOG] = FailureLimit("request_all", 1, scheduler.loop, "possible omissions")
         if scheduler.node_local[OMISSION_LOG].allows((name, peer)):
