@@ -42,16 +42,21 @@ MESSAGES: dict[str, Callable[[int], Any]] = {
 }
 
 
-@pytest.mark.parametrize("kind", MESSAGES)
-def test_the_estimate_is_near_the_allocated_memory(kind: str) -> None:
+def allocated_bytes(kind: str) -> int:
     tracemalloc.start()
     try:
         before_bytes, _ = tracemalloc.get_traced_memory()
-        message = MESSAGES[kind](64_000)
-        allocated_bytes = tracemalloc.get_traced_memory()[0] - before_bytes
+        _message = MESSAGES[kind](64_000)
+        return tracemalloc.get_traced_memory()[0] - before_bytes
     finally:
         tracemalloc.stop()
-    assert 0.7 < _core.message_bytes(message) / allocated_bytes < 2
+
+
+@pytest.mark.parametrize("kind", MESSAGES)
+def test_the_estimate_is_near_the_allocated_memory(kind: str) -> None:
+    # tracemalloc counts the whole process: also the first use of a codec, a table that grows, and other threads.
+    least_bytes = min(allocated_bytes(kind) for _ in range(3))
+    assert 0.7 < _core.message_bytes(MESSAGES[kind](64_000)) / least_bytes < 2
 
 
 def test_a_cycle_and_a_released_buffer_have_a_size() -> None:
