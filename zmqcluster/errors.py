@@ -38,6 +38,7 @@ __all__ = [
     "InternalError",
     "JobCancelled",
     "JobFailed",
+    "KeyReused",
     "LinkBusy",
     "LocalProtocolError",
     "LogReplaced",
@@ -850,6 +851,17 @@ class EnqueueError(ClusterError):
     @property
     def outcome(self) -> str:
         return "may have been stored" if self.may_be_stored else "was not stored"
+
+
+class KeyReused(ClusterError):
+    """The key {0.key!r} was already used with other arguments, so this call has had no effect.
+
+    ``reply`` is the stored reply of the first call with that key.
+    """
+
+    FIELDS = ("key", "reply")
+    key: Any
+    reply: Any
 
 
 class StateTooNew(ProcessError):

@@ -63,7 +63,7 @@ PUBLIC_ERRORS = """
     PositionError ProcessError ProgramExited ProtocolError Refusal RegistrationError RemoteBusy RemoteError
     RemoteExit RemoteProtocolError RequestFailed RestartsExceeded ServerExited SeveralNodes StartFailed
     StateNotEncodable StateTooLarge StateTooNew StateUnreachable StoreTimeout SupervisionError TooManyCallbacks
-    EnqueueError TooManyJobs UnsendableReply UsageError VotersDiffer
+    EnqueueError KeyReused TooManyJobs UnsendableReply UsageError VotersDiffer
 """
 ERRORS = {
     *(f"zmqcluster.errors:{name}" for name in PUBLIC_ERRORS.split()),
