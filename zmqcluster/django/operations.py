@@ -90,7 +90,7 @@ class TaskInfo:
     @property
     def held_because(self) -> str:
         """Why the task cannot run; "" unless it is held."""
-        if self.job is None or self.job.status != "waiting":
+        if self.job is None or self.job.status != "held":
             return ""
         return self.job.problem
 

@@ -125,7 +125,7 @@ async def test_another_value_holds_the_job_until_a_rollback(node, form):
     job_id = await begin(form)
     BODIES.append(partial(body, form, 2))
     await asyncio.sleep(110)
-    assert [job.status for job in await sales["a"].pay.list()] == ["waiting"]
+    assert [job.status for job in await sales["a"].pay.list()] == ["held"]
     BODIES.pop()
     assert await sales["a"].pay.result(job_id, timeout_s=200) == "charged"
 
@@ -154,7 +154,7 @@ async def is_held(first, second):
     BODIES.append(partial(run, second))
     await asyncio.sleep(110)
     statuses = [job.status for job in await sales["a"].pay.list()]
-    assert statuses in ([], ["waiting"])
+    assert statuses in ([], ["held"])
     return bool(statuses)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
 from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
@@ -25,11 +24,10 @@ def job_commands(key: Key, job: JobInfo) -> Commands:
 
     A signal is refused until its value is filled in: any default would approve or reject something.
     """
-    status = shown_status(job.status)
-    repair = REPAIRS.get(status)
+    repair = REPAIRS.get(job.status)
     flags = [[repair, f"--{repair}"]] if repair else []
     flags += [["signal", f"--send={name}", "--value=JSON"] for name in job.signals[:SIGNALS_MAX]]
-    flags.append(["discard" if status == "failed" else "cancel", "--status", status, "--cancel"])
+    flags.append(["discard" if job.status == "failed" else "cancel", "--status", job.status, "--cancel"])
     return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
 
 
