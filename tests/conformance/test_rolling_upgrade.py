@@ -125,8 +125,8 @@ def test_new_frame_to_an_old_node_then_dropped_and_the_session_stays(
 
 @pytest.mark.parametrize(
     "lacking",
-    ["indexes", "broadcasts", "greets", "stamps", "texts ends", "mesh watch ends"],
-    ids=["0.2", "0.3", "0.4", "0.5", "0.6", "0.7 without mesh"],
+    ["indexes", "broadcasts", "greets", "stamps", "texts ends", "ends", "credit"],
+    ids=["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8"],
 )
 @pytest.mark.parametrize("dialler", ["old", "new", "both"])
 def test_node_before_the_last_release_then_refused_with_the_release_to_pass_through(
@@ -141,7 +141,7 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
         assert not cluster.run(asyncio.wait_for(attempt, 10))
     cluster.loop.run_ms(50)
     advice = (
-        f"{A} runs a release before 0.8.0: upgrade the cluster to zmqcluster 0.8.0 first, "
+        f"{A} runs a release before 0.9.0: upgrade the cluster to zmqcluster 0.9.0 first, "
         "or stop all nodes of the older release before you start this one"
     )
     assert {f"{B} refused {A}: {advice}", f"{A} was refused by {B}: {advice}"} <= set(caplog.messages)
@@ -153,9 +153,9 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
 @pytest.mark.parametrize(
     ("lacking", "added"),
     [
-        pytest.param("mesh watch", [], id="0.8 without mesh"),
-        pytest.param("texts", ["quiet"], id="0.8 gateway"),
-        pytest.param("mesh watch texts", ["quiet"], id="0.8 gateway without mesh"),
+        pytest.param("mesh watch", [], id="0.9 without mesh"),
+        pytest.param("texts", ["quiet"], id="0.9 gateway"),
+        pytest.param("mesh watch texts", ["quiet"], id="0.9 gateway without mesh"),
         pytest.param("", [f"feature{number}" for number in range(500)], id="later release"),
     ],
 )

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import sqlite3
 import sys
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
@@ -13,7 +11,6 @@ from tests.support.bus.chat_site import ChatSite, chat_site
 from tests.support.netlab.nat import FRAME_PORTS, NODES_ADDRESS, Nat, masquerading
 from tests.support.releases import OLD, needs_release
 from tests.support.transport.open_ports import open_ports
-from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.tools.commands.doctor import EXIT_CODES
 
 A, B = (f"{name}@{NODES_ADDRESS}:{port}" for name, port in zip("ab", FRAME_PORTS, strict=True))
@@ -34,14 +31,11 @@ def test_ls_gets_an_answer_from_each_node_and_client(site: ChatSite, python: tup
     assert site.answering(python, A) == [A, B, site.ask("ada", "name")]
 
 
-def test_ping_top_call_and_upgrade_work(site: ChatSite) -> None:
+def test_ping_top_and_call_work(site: ChatSite) -> None:
     assert A in site.command(WEB, "ping", A)
     assert A in site.command(WEB, "top", A, "--once", "--plain")
     site.ask("ada", "use hello")
     assert "hello" in site.command(WEB, "call", "chat-echoes/hello", "read", "--node", A)
-    with closing(sqlite3.connect(f"{site.folder}/old.db")) as old:
-        old.executescript(OLD_TABLES)
-    assert site.ask("ada", "name") in site.command(WEB, "upgrade", "--store", "old.db", "--node", A)
 
 
 def test_doctor_finds_nothing_wrong_with_a_client(site: ChatSite) -> None:

@@ -24,10 +24,8 @@ from zmqcluster.stores.sqlite_row_ids import give_row_ids
 __all__ = [
     "BASE",
     "COUNTED",
-    "FENCE_COLLATION",
     "FORMAT",
     "MIGRATIONS",
-    "OLDEST_RELEASE_COUNT",
     "POSTGRES_FIRST_ROW",
     "POSTGRES_FORMAT_2",
     "SQLITE_FORMAT_2",
@@ -40,7 +38,6 @@ __all__ = [
 FORMAT = 2  # release 0.2 refuses a higher one, and 0.1.0 any but 1
 BASE = 2  # migrations that add only tables, and so affect no running node of any release
 COUNTED = 3  # the migration that adds the count. The format changes in the next
-OLDEST_RELEASE_COUNT = 6  # the migrations of release 0.6.0
 WITH_QUEUES = 7  # the migration that adds stored queues
 
 # The view ``zmqcluster_index (kind, index_name, key, columns)``, for reports: see index_store.py. It leaves out
@@ -103,33 +100,10 @@ class Migration(NamedTuple):
 
 # --- what the stores also run outside of a migration
 
-# A node of 0.1.0 reads the format only when it opens the file. Without this collation it cannot prepare its INSERT,
-# and the name is in its error. The body never runs. UPDATE and DELETE, as from a shell, need no collation.
-FENCE_COLLATION = "the store was upgraded, and this node needs a later release of zmqcluster"
-SQLITE_FORMAT_2 = (
-    f"UPDATE zmqcluster_store SET format = {FORMAT}",
-    f"""CREATE TRIGGER IF NOT EXISTS zmqcluster_upgraded BEFORE INSERT ON zmqcluster_state WHEN NEW.kind IS NULL
-BEGIN SELECT NEW.kind < NEW.name COLLATE "{FENCE_COLLATION}"; END""",
-)
-# A node of 0.1.0 reads the format only when it connects. The trigger knows it by its writer, which ends with 15 digits.
+SQLITE_FORMAT_2 = f"UPDATE zmqcluster_store SET format = {FORMAT} WHERE format < {FORMAT}"
 # An update moves the rows, of which there may be several before migration 3, so each gets the id that counts.
 POSTGRES_FORMAT_2 = f"""IF (SELECT max(format) FROM zmqcluster_store) < {FORMAT} THEN
     UPDATE zmqcluster_store SET format = {FORMAT}, id = (SELECT id FROM zmqcluster_store ORDER BY ctid LIMIT 1);
-    IF (
-        SELECT has_table_privilege(oid, 'TRIGGER') AND has_schema_privilege(relnamespace, 'CREATE')
-            AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = 'zmqcluster_upgraded')
-        FROM pg_class c WHERE oid = 'zmqcluster_state'::regclass
-    ) THEN
-        CREATE OR REPLACE FUNCTION zmqcluster_upgraded() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-            IF (SELECT max(format) FROM zmqcluster_store) >= {FORMAT} THEN
-                RAISE '{FENCE_COLLATION}';
-            END IF;
-            RETURN NEW;
-        END $$;
-        CREATE TRIGGER zmqcluster_upgraded BEFORE INSERT ON zmqcluster_state FOR EACH ROW
-        WHEN (right(NEW.writer, 16) LIKE '#%' AND NEW.writer NOT LIKE 'restore %')
-        EXECUTE FUNCTION zmqcluster_upgraded();
-    END IF;
 END IF"""
 
 
@@ -240,12 +214,6 @@ def _queue_tables(text: str, blob: str, serial: str, of_messages: str, task_key:
 def _add_count(database: sqlite3.Connection) -> None:
     if "migrations" not in (column[1] for column in database.execute("PRAGMA table_info(zmqcluster_store)")):
         database.execute("ALTER TABLE zmqcluster_store ADD COLUMN migrations INTEGER")
-
-
-def _set_format_2(database: sqlite3.Connection) -> None:
-    if database.execute("SELECT format FROM zmqcluster_store").fetchone()[0] < FORMAT:
-        for statement in SQLITE_FORMAT_2:
-            database.execute(statement)
 
 
 MIGRATIONS = (
@@ -367,7 +335,7 @@ ADD IF NOT EXISTS migrations integer, ADD IF NOT EXISTS claimed_at timestamptz""
 END IF""",
         ),
     ),
-    Migration("format 2", sqlite=(_set_format_2,), postgres=(_GRANT_ROWS, POSTGRES_FORMAT_2)),
+    Migration("format 2", sqlite=(SQLITE_FORMAT_2,), postgres=(_GRANT_ROWS, POSTGRES_FORMAT_2)),
     Migration(
         "names in the index of alarms",
         sqlite=(give_row_ids,),

@@ -91,8 +91,6 @@ class SqlStore(ABC):
     async def migrate(self) -> Schema:
         """Apply the migrations that are missing, or wait while another process does. It may be cancelled at any time.
 
-        The caller has made sure that no node of 0.1.0 uses the store.
-
         Raises:
             ConfigError: the store cannot be used, or, as NotMigrated, not be migrated.
         """

@@ -144,7 +144,7 @@ def test_a_frozen_subscriber_makes_the_publisher_wait(start):
 
 @needs_release
 @pytest.mark.parametrize("options", ["", "queue='q'"])
-def test_a_subscriber_of_the_last_release_always_has_room(start, options):
+def test_a_subscriber_of_the_last_release_gets_every_message(start, options):
     producer = start("""
         with zc.Bus("p") as bus:
             print("ready")
@@ -152,9 +152,8 @@ def test_a_subscriber_of_the_last_release_always_has_room(start, options):
                 bus.publish("t", (0, number, bytes(100_000)), wait=True)
     """)
     assert output(start(CONSUMER.format(options=options, count=200), python=OLD)) == "200"
-    _, logged = producer.communicate()
+    producer.communicate()
     assert producer.returncode == 0
-    assert logged.count("sink runs a release of zmqcluster before 0.9") == 1
 
 
 @pytest.mark.parametrize("python", [NEW, pytest.param(OLD, marks=needs_release)], ids=["this", "last_release"])

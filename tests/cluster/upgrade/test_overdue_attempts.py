@@ -70,19 +70,6 @@ def test_old_consumer_takes_over_from_our_hung_method(start, store: str) -> None
     await_value(lambda: execute(store, TASKS), [])
 
 
-@pytest.mark.parametrize("store", ["sqlite"], indirect=True)
-def test_hung_method_of_an_old_node_fails_only_the_messages_that_it_holds(start, store: str, tmp_path: Path) -> None:
-    """That node cannot withdraw a call, so the consumer takes it for started."""
-    old = start(OLD, "run('old')")
-    start(NEW, "run('new', Till.at(('till', 'old@127.0.0.1')).take, timeout_s=1, concurrency=2, retries=0)")
-    enqueue(store, "held", "behind", "waiting")
-    expected = [("held", "failed", 1), ("behind", "failed", 1), ("waiting", "waiting", 0)]
-    await_value(lambda: execute(store, TASKS), expected)
-    (tmp_path / "go").touch()
-    await_value(lambda: execute(store, TASKS), [])
-    assert [next_line(old) for _ in expected] == ["held 1", "behind 1", "waiting 1"]
-
-
 def test_our_restore_revokes_the_lease_of_an_old_consumer(start, store: str, tmp_path: Path) -> None:
     old = start(OLD, "run('old', work)")
     enqueue(store, "held")

@@ -11,11 +11,11 @@ import pytest
 from tests.support.bus.queue_scripts import DATABASES
 from tests.support.bus.scripts import Program, output, scripts
 from tests.support.postgres_server import new_database
-from tests.support.releases import NEW, OLD, PYTHON_0_7, needs_0_7, needs_release
+from tests.support.releases import NEW, OLD, PYTHON_0_7, PYTHON_0_8, needs_0_7, needs_0_8, needs_release
 
 pytestmark = pytest.mark.cluster
 
-PYTHONS = {"0.7": PYTHON_0_7, "old": OLD, "new": NEW}
+PYTHONS = {"0.7": PYTHON_0_7, "0.8": PYTHON_0_8, "old": OLD, "new": NEW}
 
 LEAVES_MESSAGES = """
 with zc.Bus("docs", store=STORE) as bus:
@@ -117,8 +117,8 @@ def test_durable_consumer_keeps_its_total_through_a_rollback_and_an_upgrade(star
     assert totals == ["0 5", "5 10", "10 15"]
 
 
-@needs_0_7
-def test_backlog_and_durable_consumer_of_0_7_continue(start: StartRelease) -> None:
-    output(start("0.7", LEAVES_A_BACKLOG))
+@pytest.mark.parametrize("earlier", [pytest.param("0.7", marks=needs_0_7), pytest.param("0.8", marks=needs_0_8)])
+def test_backlog_and_durable_consumer_of_an_earlier_release_continue(start: StartRelease, earlier: str) -> None:
+    output(start(earlier, LEAVES_A_BACKLOG))
     assert output(start("new", DRAINS)).split() == ["0", "1", "2"]
-    assert [output(start(release, LEDGER)) for release in ("0.7", "new")] == ["0 5", "5 10"]
+    assert [output(start(release, LEDGER)) for release in (earlier, "new")] == ["0 5", "5 10"]

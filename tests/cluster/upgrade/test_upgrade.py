@@ -8,10 +8,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-import sqlite3
 import subprocess
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager
 from pathlib import Path
 from signal import SIGTERM, Signals
 from tempfile import TemporaryDirectory
@@ -34,7 +33,8 @@ from tests.support.releases import (
     PYTHON_0_5,
     PYTHON_0_6,
     PYTHON_0_7,
-    from_0_2_to_0_6,
+    PYTHON_0_8,
+    from_0_2_to_0_8,
     needs_0_1,
     needs_0_2,
     needs_0_3,
@@ -42,11 +42,11 @@ from tests.support.releases import (
     needs_0_5,
     needs_0_6,
     needs_0_7,
+    needs_0_8,
     needs_release,
 )
 from tests.support.running import run_real
 from tests.support.upgrade import upgrade_node
-from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.durable.server.store_upgrade import StoreUpgrade
 from zmqcluster.durable.state.state_format import decode_entries
 from zmqcluster.durable.workers.directory import directory_of
@@ -144,9 +144,6 @@ class Site:
         command = [NEW, "-m", "zmqcluster", *arguments, "--store", self.store]
         return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=WITHIN_S)
 
-    async def upgrade(self, *options: str) -> subprocess.CompletedProcess[str]:
-        return await self.command("upgrade", "--node", self.names[0], *options)
-
     async def add(self, key: str, once_key: str) -> None:
         """Call as a web client does, until there is a reply. It must be the same as the first."""
         async with asyncio.timeout(WITHIN_S):
@@ -210,17 +207,14 @@ def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
             process.communicate()
 
 
-def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, monkeypatch) -> None:
-    with closing(sqlite3.connect(tmp_path / "state.db")) as old:
-        old.executescript(OLD_TABLES)
-
+def test_calls_in_a_web_process_name_the_node_that_is_too_old(monkeypatch) -> None:
     has_entered, errors = asyncio.Event(), []
 
     async def find_old_nodes(node) -> list[str]:
         await has_entered.wait()
         return ["old@host"]
 
-    class Refused(zc.GenServer, durable="refused beside 0.1.0"):
+    class Refused(zc.GenServer, durable="refused beside an old node"):
         total: int = 0
 
         @zc.call
@@ -232,54 +226,20 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(tmp_path: Path, mo
         children = (workers,)
 
     async def main() -> None:
-        async with zc.running(Tree, store=tmp_path / "state.db"):
+        async with zc.running(Tree, name=free_name("web"), cookie=COOKIE, store="copies"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.8\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.9\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.8\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.9\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("site", "python", "replies_count"),
-    [
-        pytest.param("sqlite", PYTHON_0_1, 0, id="0.1.0", marks=needs_0_1),
-        pytest.param("sqlite", PYTHON_0_2, 0, id="0.2.0-format 1", marks=needs_0_2),
-        pytest.param("sqlite", PYTHON_0_2, 100, id="0.2.0-format 2", marks=needs_0_2),
-        pytest.param("postgres", PYTHON_0_2, 100, id="0.2.0-postgres", marks=needs_0_2),
-    ],
-    indirect=["site"],
-)
-def test_a_store_is_not_migrated_beside_a_node_that_is_too_old(site: Site, python: str, replies_count: int) -> None:
-    first, second = site.names
-    site.open_with(python)
-    if replies_count:
-        site.fill_with(python, replies_count)
-
-    async def main() -> None:
-        old = await site.spawn_old(python)
-        await site.check_refusal()
-        refused = await site.upgrade("--cookie", COOKIE)
-        assert refused.returncode == 1 and f"{first} {TOO_OLD}" in refused.stderr, refused.stderr
-        unchecked = await site.upgrade("--cookie", COOKIE[::-1])
-        assert unchecked.returncode == 1 and "cannot be checked" in unchecked.stderr, unchecked.stderr
-        _, applied_count = await site.schema()
-        assert old.poll() is None and applied_count == 2  # opening a store adds the tables for rows and mail
-        old.terminate()
-        await asyncio.to_thread(old.wait, WITHIN_S)
-        site.spawn(second, NEW, [first])
-        await site.wait_for_migration()
-
-    asyncio.run(main())
-
-
-@from_0_2_to_0_6
+@from_0_2_to_0_8
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
@@ -423,6 +383,7 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
         pytest.param(PYTHON_0_5, NEW, id="0.5.0", marks=needs_0_5),
         pytest.param(PYTHON_0_6, NEW, id="0.6.0", marks=needs_0_6),
         pytest.param(PYTHON_0_7, NEW, id="0.7.0", marks=needs_0_7),
+        pytest.param(PYTHON_0_8, NEW, id="0.8.0", marks=needs_0_8),
         pytest.param(PYTHON_0_4, NEW, id="0.4.0", marks=needs_0_4),
         pytest.param(PYTHON_0_3, NEW, id="0.3.0", marks=needs_0_3),
     ],

@@ -19,11 +19,13 @@ from tests.support.releases import (
     PYTHON_0_5,
     PYTHON_0_6,
     PYTHON_0_7,
+    PYTHON_0_8,
     needs_0_3,
     needs_0_4,
     needs_0_5,
     needs_0_6,
     needs_0_7,
+    needs_0_8,
     needs_release,
 )
 
@@ -65,6 +67,7 @@ def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
         pytest.param(PYTHON_0_5, COMMITS, id="0.5.0", marks=needs_0_5),
         pytest.param(PYTHON_0_6, COMMITS, id="0.6.0", marks=needs_0_6),
         pytest.param(PYTHON_0_7, COMMITS, id="0.7.0", marks=needs_0_7),
+        pytest.param(PYTHON_0_8, COMMITS, id="0.8.0", marks=needs_0_8),
     ],
 )
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)

@@ -17,7 +17,7 @@ from tests.support.cookie import COOKIE
 from tests.support.durable.quick_expiry import LAST
 from tests.support.node_process import ROOT, free_name
 from tests.support.postgres_server import new_database
-from tests.support.releases import NEW, OLD, PYTHON_0_2, from_0_2_to_0_6, needs_0_2, needs_release
+from tests.support.releases import NEW, OLD, PYTHON_0_2, needs_0_2, needs_release
 
 pytestmark = pytest.mark.cluster
 
@@ -103,15 +103,3 @@ def test_rows_that_0_2_has_written_expire(start: Any) -> None:
         new("close", "old")
         until(lambda: has_expired(new("rows", "old")))
         check_last_replies(new, "old", 2 * MANY)
-
-
-@from_0_2_to_0_6
-def test_a_refused_node_on_a_migrated_store_loses_no_call(start: Any, python: str, capfd) -> None:
-    """Each side runs the worker, as in a partition, and the store refuses the commit of the stale instance."""
-    old_name, new_name = free_name("old"), free_name("new")
-    with start(NEW, new_name) as new:
-        new("rows", "x")
-        with start(python, old_name, new_name) as old:
-            until(lambda: f"{old_name} runs a release before 0.8.0" in capfd.readouterr().err)
-            replies = [node("add", "x", number, number + 1) for number, node in enumerate((old, new) * 3)]
-            assert replies == [[total] for total in range(1, 7)] and not new("peers")

@@ -1,4 +1,4 @@
-"""The first ``enqueue`` migrates a store, also beside the durable workers of 0.6, which has no stored queues."""
+"""The first ``enqueue`` migrates a store, also one of 0.6, which has no stored queues."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ import pytest
 from tests.support.postgres_server import new_database, pgbouncer
 from tests.support.readme import ROOT
 from tests.support.releases import NEW, PYTHON_0_6, needs_0_6
-from tests.support.stores.either_store import execute, remove_stored_queues
-from zmqcluster.__main__ import main as command
+from tests.support.stores.either_store import execute
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
@@ -59,26 +58,16 @@ def enqueue_together(store: str) -> None:
     assert counts == [PROGRAMS_COUNT, 0]
 
 
-def old_command(*words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([PYTHON_0_6, "-m", "zmqcluster", *words], capture_output=True, text=True, check=False)
-
-
 def test_programs_that_start_together_create_one_store(store: str) -> None:
     enqueue_together(store)
     assert execute(store, "SELECT count(*) FROM zmqcluster_store") == [(1,)]
 
 
 @needs_0_6
-def test_workers_of_0_6_outlast_the_migration_and_a_rollback(store: str) -> None:
+def test_a_store_of_0_6_gets_stored_queues_and_keeps_its_workers(store: str) -> None:
     with programs(PYTHON_0_6, "donate", store) as before:
-        assert old_command("backup", "by_old.db", "--store", store).returncode == 0
-        assert command(["backup", "by_new.db", "--store", store]) == 0
         assert execute(store, "SELECT migrations FROM zmqcluster_store") == [(6,)]
-        enqueue_together(store)
-    with programs(PYTHON_0_6, "donate", store) as after:
-        for words in (["backup", "refused.db"], ["restore", "by_old.db", "--replace"]):
-            assert "use the later release" in old_command(*words, "--store", store).stderr
+    enqueue_together(store)
+    with programs(NEW, "donate", store) as after:
+        pass
     assert int(after[0]) == int(before[-1]) + 1
-    assert command(["restore", "by_old.db", "--replace", "--store", store]) == 0
-    remove_stored_queues(store)
-    assert "restored 1 state" in old_command("restore", "by_new.db", "--replace", "--store", store).stdout

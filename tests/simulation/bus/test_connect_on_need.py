@@ -248,8 +248,6 @@ def test_starts_remove_the_files_of_killed_programs_that_nobody_needed(tmp_path,
     let_clients_use_ipc(monkeypatch)
     with HostSimulation(1, "abcdefg", tmp_path, listeners=["h"]) as cluster:
         cluster.start("h")
-        (tmp_path / "nodes/gone@127.0.0.1.notes").mkdir()
-        (tmp_path / "nodes/gone@127.0.0.1.notes/script@127.0.0.1 1").touch()
         cluster.stall("h")  # it would remove them
         for name in "abcdefg":
             cluster.start(name)

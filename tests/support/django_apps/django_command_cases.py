@@ -64,7 +64,7 @@ def store(tmp_path):
 def test_store_of_tasks_precedes_the_environment_but_not_the_flag(manage, store, tmp_path, monkeypatch):
     monkeypatch.setenv("ZMQCLUSTER_STORE", "other.db")
     assert manage("zmqcluster", "backup", str(tmp_path / "copy.db"))[0] == 0
-    assert manage("zmqcluster", "upgrade", "--force")[0] == 0
+    assert manage("zmqcluster", "upgrade")[0] == 0
     code, said = manage("zmqcluster", "jobs", "hooks", "--store", "missing.db")
     assert code == 2
     assert "missing.db" in said

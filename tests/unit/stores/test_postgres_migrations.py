@@ -135,17 +135,16 @@ def test_a_node_serves_while_its_index_is_built_whatever_timeouts_its_role_has(u
 
 def test_commits_pass_a_migration_that_waits_for_an_open_transaction(url: str) -> None:
     sql(url, OF_0_2)
-    claims = "SELECT to_jsonb(store) ->> 'claimed_at' FROM zmqcluster_store store"
+    waiting_builds = "SELECT pid FROM pg_stat_progress_create_index WHERE current_locker_pid <> 0"
 
     async def main() -> None:
-        store, seen = PostgresStore(url), set()
+        store = PostgresStore(url)
         async with migrating(url) as done:
             with psycopg.connect(url) as other:
                 other.execute("INSERT INTO zmqcluster_state VALUES ('k', 'other', 1, 'w', 1, '', NULL)")
-                while len(seen - {None}) < 2:  # two attempts
-                    assert await store.save([Change(Key("k", "n"), "w", 0, 1, b"1")]) == [True]
-                    seen.add(sql(url, claims)[0][0])
-                assert await store.schema() == (3, LAST)
+                await until(lambda: sql(url, waiting_builds), WITHIN_S)
+                assert await store.save([Change(Key("k", "n"), "w", 0, 1, b"1")]) == [True]
+                assert await store.schema() == (4, LAST)
             await done
         await store.close()
 
@@ -194,7 +193,7 @@ def test_a_role_that_may_not_migrate_serves_and_names_the_command(url, new_shape
 
 def test_a_role_that_may_not_migrate_is_only_warned_by_the_command(url: str, capsys) -> None:
     sql(url, f"{OF_0_2}; UPDATE zmqcluster_store SET format = 2")
-    assert command(["upgrade", "--force", "--store", as_shop(url)]) == 0
+    assert command(["upgrade", "--store", as_shop(url)]) == 0
     assert "upgrade --sql" in capsys.readouterr().err
 
 
@@ -226,8 +225,7 @@ def test_a_store_of_a_later_release_is_used_but_not_backed_up(url: str, caplog) 
 
 
 @pytest.mark.parametrize("words", ["upgrade --check", "upgrade --sql", "states donors", "mail"])
-def test_a_command_that_only_reads_creates_nothing(url: str, words: str, monkeypatch) -> None:
-    monkeypatch.setattr("zmqcluster.tools.commands.upgrade.list_entries", list)
+def test_a_command_that_only_reads_creates_nothing(url: str, words: str) -> None:
     assert command([*words.split(), "--store", url]) == (0 if "--sql" in words else 2)
     assert sql(url, SHAPE) == []
     sql(url, OF_0_1)

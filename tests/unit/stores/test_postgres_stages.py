@@ -90,18 +90,6 @@ def test_an_upgrade_sets_the_format_and_keeps_the_identity(url: str) -> None:
     assert sql(url, "SELECT DISTINCT * FROM zmqcluster_store") == [("first", 2)]
 
 
-def test_an_upgrade_rejects_a_node_of_the_release_that_is_still_connected(url: str) -> None:
-    save = f"""INSERT INTO zmqcluster_state VALUES ('k', 'n', 1, 'w#{1:015}', 1, '', NULL)
-        ON CONFLICT (kind, name) DO UPDATE SET revision = 2"""
-    sql(url, f"{RELEASED}; {save}")
-    for _ in range(2):
-        assert ask(url, lambda store: store.change_stage(Stage.SHARED, Stage.UPGRADED)) is Stage.UPGRADED
-    with pytest.raises(psycopg.Error, match="needs a later release"):
-        sql(url, save)
-    write(url)
-    restore_rows(url, list(read_rows(url)), may_replace=True)
-
-
 def test_empty_tables_are_a_new_store(url: str) -> None:
     sql(url, STATES_DDL + ROWS_DDL)
     assert stage(as_shop(url)) is Stage.UPGRADED

@@ -24,16 +24,14 @@ def advised_arguments(text):
     return shlex.split(text.split("`")[1])[3:]
 
 
-def test_store_of_an_early_release_needs_upgrade(tmp_path):
+def test_first_enqueue_migrates_a_store_of_format_1(tmp_path):
     store = str(tmp_path / "docs.db")
     zc.run(enqueue, store=store)
     remove_stored_queues(store)
     execute(store, "UPDATE zmqcluster_store SET migrations = NULL, format = 1")
-    with pytest.raises(zc.ConfigError, match="early release") as raised:
-        zc.run(enqueue, store=store)
-    assert execute(store, "SELECT format FROM zmqcluster_store") == [(1,)]
-    assert command([*advised_arguments(str(raised.value)), "--force"]) == 0
     zc.run(enqueue, store=store)
+    assert execute(store, "SELECT format FROM zmqcluster_store") == [(2,)]
+    assert execute(store, "SELECT count(*) FROM zmqcluster_messages") == [(1,)]
 
 
 def test_command_in_the_log_lists_the_failed_and_the_running_messages(tmp_path, caplog, capsys):

@@ -297,7 +297,7 @@ def test_a_file_of_an_earlier_release_is_migrated_under_its_open_connection(path
         assert old.execute("SELECT id, format FROM zmqcluster_store").fetchall() == [("old", 2)]
         assert old.execute("SELECT count(*) FROM own").fetchone() == (2,)
         names = {name for (name,) in old.execute("SELECT name FROM sqlite_master WHERE sql GLOB '*_state*'")}
-        assert names == {"zmqcluster_state", "zmqcluster_alarms", "zmqcluster_upgraded", "own", "w"}
+        assert names == {"zmqcluster_state", "zmqcluster_alarms", "own", "w"}
 
 
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="it takes Linux to count the bytes that are read")

@@ -96,7 +96,7 @@ def test_without_room_for_the_rebuild_a_node_warns_and_serves(old: Path, monkeyp
 
 def test_the_command_fails_if_a_migration_does(old: Path, monkeypatch, capsys) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1_000))
-    assert command(["upgrade", "--force", "--store", str(old)]) == 1
+    assert command(["upgrade", "--store", str(old)]) == 1
     assert "free bytes" in capsys.readouterr().err
 
 

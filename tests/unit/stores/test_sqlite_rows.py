@@ -154,19 +154,15 @@ def test_writer_is_known_with_and_without_its_number(tmp_path: Path) -> None:
     using(tmp_path / "s.db", main)
 
 
-def test_open_connection_of_the_release_writes_until_the_upgrade(tmp_path: Path) -> None:
+def test_an_upgrade_sets_the_format_and_a_later_format_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "s.db"
-    with closing(sqlite3.connect(path, isolation_level=None)) as old:
-        old.executescript(OLD_TABLES)
+    with closing(sqlite3.connect(path, isolation_level=None)) as own:
+        own.executescript(OLD_TABLES)
         assert using(path, lambda store: store.stage()) is Stage.SHARED
-        assert (old.execute(OLD_SAVE).rowcount, *old.execute("SELECT * FROM zmqcluster_store")) == (1, ("old", 1))
         assert using(path, lambda store: store.change_stage(Stage.SHARED, Stage.UPGRADED)) is Stage.UPGRADED
-        assert old.execute("SELECT format FROM zmqcluster_store").fetchall() == [(2,)]
-        with pytest.raises(sqlite3.OperationalError, match="needs a later release of zmqcluster"):
-            old.execute(OLD_SAVE)
-        old.executescript("UPDATE zmqcluster_state SET version = 2; DELETE FROM zmqcluster_state; VACUUM")  # a shell
-        assert using(path, lambda store: store.save([change("a", 0, b"2")])) == [True]
-        old.execute("UPDATE zmqcluster_store SET format = 3")
+        assert own.execute("SELECT * FROM zmqcluster_store").fetchall() == [("old", 2)]
+        assert own.execute(OLD_SAVE).rowcount == 1  # a user's own INSERT still works
+        own.execute("UPDATE zmqcluster_store SET format = 3")
     with pytest.raises(ConfigError, match="later release of zmqcluster: its format is 3"):
         using(path, lambda store: store.stage())
 

@@ -10,7 +10,6 @@ round the *ring* of that host's consumers, in the order of their names, until on
 Each node with stored queues has a process of one name, which takes these messages from those of its peers:
 
     ("members", node, store, scopes, queues, is_first)    the queues that have a consumer there. The first is answered
-    ("answers", node)                                     ignored. Without it, a node of 0.8 sends no "wake"
     ("wake", node, queue, first_number, serial)           messages from that number on may be new
     ("woken", queue, serial, is_accepted)                 the answer
     ("ring", origin, queue, first_number)                 a wake-up that goes on if nobody accepts it
@@ -257,7 +256,6 @@ class Wakeups:
         own = (self._scheduler.node, self._store.identity, sorted(self._scopes), sorted(self._consumers))
         for peer in peers:
             if self._scopes and self._node.state(peer) != "down":
-                self._scheduler.deliver_internal(self._pid, (NAME, peer), ("answers", self._scheduler.node))
                 self._scheduler.deliver_internal(self._pid, (NAME, peer), ("members", *own, is_first))
 
     def _on_node_event(self, event: NodeUp | NodeDown) -> None:

@@ -1,11 +1,7 @@
 """StoreUpgrade: migrates and repairs an older store when a node has opened it, before the node's first load.
 
-    last used by 0.1 or 0.2? ──> a node of these? ── no ──> migrate ──> repair the alarms that 0.1.0 has stalled
-                                   └── yes: the program fails   └── not allowed: a warning
-
-Nodes of 0.1 and 0.2 cannot join this one, so both sides would run the same workers. With ``store="copies"`` the program
-fails too: the states are in the memory of the old nodes, and a rolling upgrade that went on would lose them.
-Nodes of 0.3 to 0.6 cannot join either. Their SQL stores look like ours, so only a node with copies searches for them.
+With ``store="copies"`` there is nothing to migrate, but the program fails if it finds a node that is too old to join
+it: the states are in the memory of the old nodes, and a rolling upgrade that continued would lose them.
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
 commands change nothing. The *stage* of a store says which releases may write to it; UPGRADED locks out release 0.1.0.
@@ -34,13 +30,11 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import fail_program
 from zmqcluster.runtime.old_nodes import find_old_nodes
 from zmqcluster.runtime.process import spawn
-from zmqcluster.stores.migrations import OLDEST_RELEASE_COUNT
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import Schema, SqlStore
-from zmqcluster.stores.store import Change, Key, Store
-from zmqcluster.support.own_command import own_command
+from zmqcluster.stores.store import Change, Key
 
-__all__ = ["StoreUpgrade", "change_to_upgraded", "is_of_old_release"]
+__all__ = ["StoreUpgrade", "change_to_upgraded"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -50,7 +44,6 @@ MARKER = "zc.repeats"  # the kind of the markers, whose names are kinds of serve
 SEARCHED = encode({"searched": True})
 AT_ONCE_MS = 1
 BESIDE_OLD_NODES = "this node does not use {store!r}, because {old} {too_old}"
-OTHER_STORE = ". If they use another store, run: "
 NOT_MIGRATED = "%r works, but is not migrated; the next node that starts tries again: %s"
 LATER_RELEASE = "%r has %d migrations, of a later release of zmqcluster. This one knows %d, and ignores the others"
 
@@ -93,14 +86,10 @@ class StoreUpgrade:
     async def _upgrade(self) -> None:
         store = self._store
         stages = self._stages
-        schema = self._schema
         if getattr(store, "is_in_cluster", False):
-            spawn(self._refuse_old_nodes, "")  # there is nothing to migrate, so no load waits for it
+            spawn(self._refuse_old_nodes)  # there is nothing to migrate, so no load waits for it
             return
         is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
-        is_old = is_format_1 or (schema is not None and schema.applied_count < OLDEST_RELEASE_COUNT)
-        if is_old and await self._refuse_old_nodes(OTHER_STORE + own_command("upgrade", "--force")):
-            return
         if isinstance(store, SqlStore):
             migrated = asyncio.get_running_loop().create_future()
             spawn(self._migrate, store, migrated)
@@ -112,14 +101,13 @@ class StoreUpgrade:
         if is_format_1:
             await self._requests.ask(stages.update, [None])
 
-    async def _refuse_old_nodes(self, advice: str) -> bool:
-        """Fail the program if the node finds one that is too old to join it; return whether it has."""
+    async def _refuse_old_nodes(self) -> None:
+        """Fail the program if the node finds one that is too old to join it."""
         old = await find_old_nodes(node())
         if old:
-            self._refusal = BESIDE_OLD_NODES.format(store=self._store, old=", ".join(old), too_old=TOO_OLD) + advice
+            self._refusal = BESIDE_OLD_NODES.format(store=self._store, old=", ".join(old), too_old=TOO_OLD)
             log.error("%s", self._refusal)
             fail_program(ConfigError(self._refusal))
-        return bool(old)
 
     async def _migrate(self, store: SqlStore, migrated: asyncio.Future[None]) -> None:
         """Apply the missing migrations, set ``migrated``, and repair the alarms."""
@@ -145,11 +133,6 @@ class StoreUpgrade:
             except Exception as problem:
                 log.warning("%r: the search for alarms that release 0.1.0 has stalled fails: %r", self._store, problem)
                 return None
-
-
-async def is_of_old_release(store: Store) -> bool:
-    """Return whether a SQL store lacks migrations of the oldest release that may join, so older nodes may use it."""
-    return isinstance(store, SqlStore) and (await store.schema()).applied_count < OLDEST_RELEASE_COUNT
 
 
 def _changes_nothing() -> bool:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from zmqcluster.core import hash64
 
-__all__ = ["MANY_PUBLISHERS", "leave_note", "read_notes", "remove_notes", "subscribers_with_notes"]
+__all__ = ["MANY_PUBLISHERS", "leave_note", "read_notes", "remove_notes"]
 
 SUFFIX = ".notes"
 NOTES_MAX = 1_000
@@ -38,11 +38,6 @@ def leave_note(directories: Iterable[Path], subscriber: str, publisher: str, sco
             (folder / f"{publisher if has_room else MANY_PUBLISHERS} {hash64(scope)}").touch()
             is_written = True
     return is_written
-
-
-def subscribers_with_notes(directory: Path) -> list[str]:
-    """Raises OSError."""
-    return [name.removesuffix(SUFFIX) for name in os.listdir(directory) if name.endswith(SUFFIX)]
 
 
 def read_notes(directories: Iterable[Path], subscriber: str) -> dict[str, set[str]]:

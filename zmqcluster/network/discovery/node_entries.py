@@ -29,7 +29,7 @@ from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.entry_cache import EntryCache
 from zmqcluster.network.discovery.hidden_programs import has_hidden_programs, stamps_of
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
-from zmqcluster.network.discovery.loss_notes import remove_notes, subscribers_with_notes
+from zmqcluster.network.discovery.loss_notes import remove_notes
 from zmqcluster.network.discovery.meetings import MEETINGS, Meetings
 from zmqcluster.network.discovery.protocol.needs import TAKE, Needs
 from zmqcluster.network.node_identity import is_client_name
@@ -181,9 +181,6 @@ class NodeEntries:
             others = sorted(names - {self._name}, key=lambda name: (name < self._name, name))
             for side in (others, others[::-1]):
                 any(map(self.confirm_running, side))
-            for directory in self._directories:
-                for subscriber in set(subscribers_with_notes(directory)) - names:  # release 0.8 has removed its entry
-                    self.confirm_running(subscriber)
 
     def running_programs(self, *, on_need: bool = False) -> list[str]:
         """Return the other sought nodes that run, or only those that connect ``on_need``."""

@@ -108,12 +108,6 @@ class Inquiries:
             found.update(each)
         return found
 
-    def count_on(self, link: Link, question: Question) -> int | None:
-        """Return how many attendees one peer has for a followed question, or None until it has answered."""
-        self._consult(link, question)
-        found = self._by_peer(question).get(link.node)
-        return None if found is None else found.total()
-
     def watched_nodes(self) -> list[str]:
         """Return the peers that run a program whose end this node wants to hear of."""
         questions = [each for each in self._open if each.topic is None]

@@ -24,7 +24,7 @@ from math import inf
 
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.network.protocol.session.handshake import CLIENT, CREDIT
+from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.promises import LinkPromises
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -108,7 +108,7 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
-        self.gives_credit = CREDIT in capabilities and not self.is_hidden
+        self.gives_credit = not self.is_hidden
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent
         self.gaps: dict[int | None, Unreported] = {}  # by publisher

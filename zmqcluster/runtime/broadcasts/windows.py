@@ -10,9 +10,6 @@
 credit.py is the subscriber's side, and native/bus/windows.pxi has what each message needs. The subscriptions of this
 node take part in the same way, without a link. A node imports this module at its first ``publish(wait=True)``.
 
-A peer of release 0.8 gives no credit. Its attendance says whether it subscribes. Its windows bound only what waits in
-the link, and a mark frees them.
-
 Invariant: credit is a total, and ``CreditWanted`` follows the messages that it counts. So a message that never reaches
 a backlog cannot occupy its window forever.
 """
@@ -20,7 +17,6 @@ a backlog cannot occupy its window forever.
 from __future__ import annotations
 
 import logging
-import sys
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from math import inf
@@ -31,7 +27,7 @@ from zmqcluster.core import BaseOutbox, BaseWindow, BaseWindows, Delivery, Gate,
 from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX, Question
+from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
@@ -53,26 +49,18 @@ __all__ = ["CreditWindow", "Obstacle", "Windows"]
 log = logging.getLogger("zmqcluster.bus")
 
 ASK_S = 0.05  # between two questions to one subscription, so that credit still comes in bulk
-QUESTIONS_MAX = 256  # topics whose attendance is followed for peers of 0.8. For further ones, the interest decides
-WARNED_MAX = 1_000
-ORDINARY = 0  # in place of a subscription's number: all of a peer of 0.8 that are in no queue group
 
-NO_CREDIT = (
-    "%s runs a release of zmqcluster before 0.9, so publish(wait=True) cannot wait for its subscriptions. They drop "
-    "messages if they fall behind"
-)
 ENDED_BEFORE = "the subscriptions to %r have ended before a message with wait=True was sent to them"
 
 
 class CreditWindow(BaseWindow):
-    """The room of one subscription. Without ``gives_credit``, it is the room in the link to a peer of 0.8."""
+    """The room that one subscription has for the messages of this node."""
 
-    def __init__(self, node: str, scope: str, subscription: int, count_max: int, *, gives_credit: bool = True) -> None:
+    def __init__(self, node: str, scope: str, subscription: int, count_max: int) -> None:
         super().__init__(count_max)
         self.node = node
         self.scope = scope
         self.subscription = subscription
-        self.gives_credit = gives_credit
         self.state = OPEN
         self.filters: list[PlainFilter] = []
         self.asked_count: int | None = None  # its ``sent_count`` at the question that has no answer yet
@@ -136,8 +124,6 @@ class Windows(BaseWindows):
         self._links = self._addressing.links
         self._on_room = on_room
         self._by_node: dict[str, dict[str, NodeWindows]] = {}  # and then by scope
-        self._questions: set[Question] = set()
-        self._warned: set[str] = set()
         self._is_changing = False  # a waiting call in the outbox must not get a gate that lacks the change
         self._meetings = scheduler.node_local.get(MEETINGS)
         if self._meetings is not None:
@@ -189,55 +175,19 @@ class Windows(BaseWindows):
         known = self._known(link.node, scope)
         if known is None:
             known = self._add_known(link.node, scope)
-            if link.gives_credit:
-                link.notify(WindowsWanted(scope))
-                link.marks.send(partial(self._on_answered, known))
-            else:
-                known.has_answered = True
-        if link.gives_credit and known.has_answered:
+            link.notify(WindowsWanted(scope))
+            link.marks.send(partial(self._on_answered, known))
+        if known.has_answered:
             return known.matching(topic)
-        if not link.gives_credit and (windows := self._ordinary_of_0_8(link, known, scope, topic)) is not None:
-            return windows
         if link.interest.has_listed(scope, topic) or self._now_s() < known.asked_s + ANSWER_S_MAX:
             return Obstacle(f"{program_name(link.node)} to answer", is_brief=True)
         return []
-
-    def _ordinary_of_0_8(self, link: Link, known: NodeWindows, scope: str, topic: str) -> list[CreditWindow] | None:
-        """Return None until the peer has answered. Its interest begins before a subscription, and outlasts it."""
-        if not link.interest.wants(scope, topic):
-            return []
-        inquiries = self._addressing.start_inquiries()
-        question = Question(scope, topic)
-        if question not in self._questions and len(self._questions) < QUESTIONS_MAX:
-            inquiries.follow(question, self.on_change)
-            self._questions.add(question)
-        if question in self._questions:
-            count = inquiries.count_on(link, question)
-            if count is None:
-                return None
-            queues = self._addressing.table.queues_of(scope, topic).values()
-            has_subscription = count > sum(member.node == link.node for members in queues for member in members)
-        else:
-            has_subscription = link.interest.has_listed(scope, topic)
-        return [self._window_of_0_8(known, link.node, scope, ORDINARY)] if has_subscription else []
-
-    def _window_of_0_8(self, known: NodeWindows, node: str, scope: str, subscription: int) -> CreditWindow:
-        if subscription not in known.by_number:
-            known.by_number[subscription] = CreditWindow(node, scope, subscription, sys.maxsize, gives_credit=False)
-            program = program_name(node)
-            if program not in self._warned and len(self._warned) < WARNED_MAX:
-                self._warned.add(program)
-                log.warning(NO_CREDIT, program)
-        return known.by_number[subscription]
 
     def _group_of(self, members: list[QueueTableMember]) -> list[CreditWindow]:
         """Return the windows of a queue group. A tool has none."""
         group = []
         for member in members:
             known = self._known(member.node, member.notice.scope)
-            link = self._links.get(member.node)
-            if known is not None and link is not None and not link.gives_credit:
-                self._window_of_0_8(known, member.node, member.notice.scope, member.address)
             if known is not None and (window := known.by_number.get(member.address)) is not None:
                 window.member = member
                 window.queue = member.notice.queue
@@ -263,7 +213,7 @@ class Windows(BaseWindows):
 
     def ask_for_credit(self, window: CreditWindow, *, at_once: bool) -> None:
         """A caller waits for this window."""
-        is_too_soon = window.gives_credit and not at_once and self._now_s() < window.asked_s + ASK_S
+        is_too_soon = not at_once and self._now_s() < window.asked_s + ASK_S
         if window.asked_count == window.sent_count or is_too_soon:
             return
         window.asked_count = window.sent_count
@@ -272,15 +222,8 @@ class Windows(BaseWindows):
         link = self._links.get(window.node)
         if window.node == self._node:
             self._addressing.credits.on_notice(self._node, wanted)
-        elif link is not None and window.gives_credit:
-            link.notify(wanted, BUS_SENDER)
         elif link is not None:
-            link.marks.send(partial(self._free, window, wanted.sent_count, wanted.sent_bytes), after=BUS_SENDER)
-
-    def _free(self, window: CreditWindow, freed_count: int, freed_bytes: int) -> None:
-        window.asked_count = None
-        self.set_freed(window, freed_count, freed_bytes)
-        self._on_room()
+            link.notify(wanted, BUS_SENDER)
 
     # --- events
 
@@ -291,7 +234,9 @@ class Windows(BaseWindows):
         window = known.by_number.get(notice.subscription)
         if isinstance(notice, Credit):
             if window is not None:
-                self._free(window, notice.freed_count, notice.freed_bytes)
+                window.asked_count = None
+                self.set_freed(window, notice.freed_count, notice.freed_bytes)
+                self._on_room()
             return
         self.send_bookings()
         if notice.state == CLOSED:
@@ -330,7 +275,7 @@ class Windows(BaseWindows):
         known = self._known(node, member.scope)
         if member.state != LEFT:
             self.send_bookings()
-        elif known is not None and member.subscription in known.by_number:  # a peer of 0.8 sends no WindowState
+        elif known is not None and member.subscription in known.by_number:  # its WindowState arrives only later
             known.remove(known.by_number[member.subscription])
             self.on_change()
 

@@ -48,7 +48,7 @@ BESIDE_STATES = f"""PERFORM set_config('search_path', relnamespace::regnamespace
 FROM pg_class WHERE oid = 'zmqcluster_state'::regclass"""
 HEAD = """\
 -- Migrations {first} to {last} of a store of zmqcluster. Run this with psql, outside of a transaction, as the owner
--- of the tables or as a role that may create them. Nodes keep running; first stop those of release 0.1.0.
+-- of the tables or as a role that may create them. Nodes can keep running.
 -- After an error, such as a lock timeout, run it again."""
 GRANTS = """\
 GRANT SELECT, INSERT, UPDATE, DELETE ON zmqcluster_state, zmqcluster_rows, zmqcluster_mail, zmqcluster_stage TO {0};
@@ -109,8 +109,8 @@ def build_index(index: SqlIndex) -> str:
 def change_stage(old: Stage, new: Stage) -> str:
     """Return the statement of ``RowStore.change_stage``. It needs no right but to update the tables."""
     steps = [f"PERFORM {LOCK}", f"IF ({STAGE}) <> '{old.value}' THEN RETURN; END IF", "DELETE FROM zmqcluster_stage"]
-    if new is Stage.UPGRADED:  # the role is reset for the statements of a restore
-        steps += [BESIDE_STATES, POSTGRES_FORMAT_2, "SET LOCAL role TO DEFAULT"]
+    if new is Stage.UPGRADED:
+        steps.append(POSTGRES_FORMAT_2)
     return _block(*steps)
 
 

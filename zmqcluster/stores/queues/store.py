@@ -7,7 +7,7 @@ import logging
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.migrations import OLDEST_RELEASE_COUNT, WITH_QUEUES
+from zmqcluster.stores.migrations import WITH_QUEUES
 from zmqcluster.stores.queues.database import SHORT_LOCK_S, QueueDatabase
 from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.stores.sqlite.queue_database import MemoryQueueDatabase
@@ -23,7 +23,6 @@ NEEDED = (
     "stored queues need SQLite or PostgreSQL, and this node has {found}. Give all programs the same store, as in "
     "zc.Bus('docs', store='docs.db'), or set ZMQCLUSTER_STORE"
 )
-OLD_STORE = "{store!r} is of an early release, whose nodes may still use it. Stop those, and run `{command}`"
 CREATED = "%s did not exist, so it is a new, empty store"
 
 
@@ -97,8 +96,6 @@ async def _prepare(store: SqlStore, may_migrate: bool) -> str:
         if schema.applied_count < WITH_QUEUES:
             if not may_migrate:
                 return ""
-            if schema.applied_count < OLDEST_RELEASE_COUNT:
-                raise ConfigError(OLD_STORE.format(store=store, command=own_command("upgrade", *_store_options(store))))
             await store.migrate()
         return await store.identity()
     finally:

@@ -28,7 +28,6 @@ from zmqcluster.stores.backup_queues import (
     require_queues,
 )
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
-from zmqcluster.stores.migrations import WITH_QUEUES
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sqlite.file import SqliteFile, check_log, explained_errors
 from zmqcluster.stores.sqlite.lock import LockFile
@@ -56,11 +55,6 @@ PUT = """
 INSERT INTO zmqcluster_state (kind, name, revision, version, state, wake_ms, writer) VALUES (?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (kind, name) DO UPDATE SET revision = excluded.revision, version = excluded.version,
     state = excluded.state, wake_ms = excluded.wake_ms, writer = excluded.writer
-"""
-# A backup without stored queues does not count their migration, so that release 0.6 can restore it.
-UNCOUNT_QUEUES = f"""
-UPDATE zmqcluster_store SET migrations = {WITH_QUEUES - 1} WHERE migrations = {WITH_QUEUES}
-    AND NOT EXISTS (SELECT * FROM zmqcluster_messages) AND NOT EXISTS (SELECT * FROM zmqcluster_queues)
 """
 
 
@@ -110,8 +104,8 @@ def write_backup(path: Path, rows: Iterable[BackupItem]) -> None:
             with database:
                 database.execute("BEGIN")
                 if _put_items(database, path, rows, None, "backup") is not Stage.UPGRADED:
-                    database.execute("UPDATE zmqcluster_store SET format = 1")  # so that the older release opens it
-                database.execute(UNCOUNT_QUEUES)
+                    # A restore must not change the format of a store whose role cannot use the tables of format 2.
+                    database.execute("UPDATE zmqcluster_store SET format = 1")
         os.rename(name, path)
     finally:
         Path(name).unlink(missing_ok=True)

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.migrations import BASE, COUNTED, FENCE_COLLATION, FORMAT, MIGRATIONS, SQLITE_FORMAT_2
+from zmqcluster.stores.migrations import BASE, COUNTED, FORMAT, MIGRATIONS, SQLITE_FORMAT_2
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.sql_store import DROPPED, NO_TABLES, NotMigrated, Schema
 
@@ -26,6 +26,8 @@ __all__ = [
 
 OLDEST_VERSION = (3, 24, 0)  # which has INSERT ... ON CONFLICT DO UPDATE
 ROW_TABLES = {"zmqcluster_rows", "zmqcluster_mail", "zmqcluster_numbers", "zmqcluster_stage"}
+# Releases up to 0.9 added a trigger with this collation to the files that they upgraded from format 1.
+FENCE_COLLATION = "the store was upgraded, and this node needs a later release of zmqcluster"
 ACCEPT_LOSS = "DROP VIEW zmqcluster_index"
 STAGE = "SELECT format, (SELECT max(is_new) FROM zmqcluster_stage) FROM zmqcluster_store"
 
@@ -117,8 +119,7 @@ def read_stage(database: sqlite3.Connection) -> Stage:
 def change_stage(database: sqlite3.Connection, old: Stage, new: Stage) -> Stage:
     """See ``RowStore.change_stage``. Call it in a transaction."""
     if old is read_stage(database) is not Stage.UPGRADED:
-        for statement in SQLITE_FORMAT_2 if new is Stage.UPGRADED else ["UPDATE zmqcluster_stage SET is_new = 0"]:
-            database.execute(statement)
+        database.execute(SQLITE_FORMAT_2 if new is Stage.UPGRADED else "UPDATE zmqcluster_stage SET is_new = 0")
     return read_stage(database)
 
 

@@ -232,7 +232,7 @@ def _queue_line(row: StoredQueueRow) -> StoredQueueLine:
         printable(queue.name),
         programs=len(row.members),
         waiting=capped_count(queue.waiting, QUEUE_COUNT_MAX),
-        delayed="" if row.delayed is None else capped_count(row.delayed, QUEUE_COUNT_MAX),
+        delayed=capped_count(row.delayed, QUEUE_COUNT_MAX),
         running=capped_count(queue.running, QUEUE_COUNT_MAX),
         failed=capped_count(queue.failed, QUEUE_COUNT_MAX),
         oldest=duration(queue.oldest_s),

@@ -515,8 +515,8 @@ class Inspector(SystemServer):
             case ("arguments", tuple(about)):
                 spawn(_reply_with_arguments, about, caller)
                 return NoReply()
-            case ("stored queues" | "stored queues and delays" as wanted, float(wait_s)):
-                spawn(_reply_about_queues, wait_s, wanted != "stored queues", caller)
+            case ("stored queues and delays", float(wait_s)):
+                spawn(_reply_about_queues, wait_s, caller)
                 return NoReply()
             case ("detailed traffic",):
                 from zmqcluster.tools.monitoring.traffic.node_details import detailed_traffic
@@ -541,7 +541,7 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         from zmqcluster.tools.monitoring.traffic.node_details import droppable_backlogs
 
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
-        fields["counts_delayed"] = True
+        fields["counts_delayed"] = True  # without it, the commands of 0.9 send another request
         fields["store_use"] = queue_readings.store_use(own_node())
         fields["enqueued"] = queue_readings.enqueued_topics(own_node())
         fields["consumers"] = queue_readings.consumer_reports(own_node())
@@ -553,12 +553,12 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
     reply(caller, fields)
 
 
-async def _reply_about_queues(wait_s: float, wants_delayed: bool, caller: Call) -> None:
+async def _reply_about_queues(wait_s: float, caller: Call) -> None:
     from zmqcluster.tools.monitoring.queue_readings import queue_readings  # slow to import
 
     readings = queue_readings(own_node())
     report = await readings.report(wait_s)
-    reply(caller, (report, readings.delayed) if wants_delayed else report)
+    reply(caller, (report, readings.delayed))
 
 
 async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:

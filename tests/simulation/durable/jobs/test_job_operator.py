@@ -1,15 +1,12 @@
-"""Jobs stay safe and make progress under an operator, and do not on release 0.4.0. See job_operator.py."""
+"""Jobs stay safe and make progress under an operator. See job_operator.py."""
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Sequence
-from pathlib import Path
 
 import pytest
 
 from tests.simulation.durable.jobs.job_operator import ACTIONS, run_seed
-from tests.support.releases import PYTHON_0_4, needs_0_4
 
 SEEDS = range(len(ACTIONS))  # each action comes first once
 
@@ -48,22 +45,3 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
     first = capsys.readouterr().out
     run_seed(10, prints=True)
     assert "cancels" in first and capsys.readouterr().out == first
-
-
-@needs_0_4
-@pytest.mark.parametrize(
-    ("seed", "problems"),
-    [
-        pytest.param(10, ["a cancelled job begins a step", "a cancelled delayed start runs"], id="cancel"),
-        pytest.param(2, ["a healthy node interrupts a step", "an idle tenant waits beside a free slot"], id="scale"),
-        pytest.param(7, ["the backlog crawls after a rollback"], id="rollback"),
-        pytest.param(3, ["a job passes an earlier one"], id="rename"),
-    ],
-)
-def test_campaign_finds_the_faults_of_release_0_4(seed: int, problems: list[str], tmp_path: Path) -> None:
-    (tmp_path / "tests").symlink_to(Path(__file__).parents[3])
-    command = [PYTHON_0_4, "-m", "tests.simulation.durable.jobs.job_operator", str(seed)]
-    run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=600)
-    assert run.returncode == 1
-    for problem in problems:
-        assert f"{problem}: " in run.stderr

@@ -1,4 +1,4 @@
-"""The command ``upgrade`` while no node runs. With nodes: tests/cluster/upgrade/test_upgrade.py."""
+"""The command ``upgrade``."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def dump(file: Path) -> list[str]:
         return list(database.iterdump())
 
 
-def test_the_upgrade_applies_all_migrations_and_can_be_repeated(tmp_path: Path, run_dir: str, capsys) -> None:
+def test_the_upgrade_applies_all_migrations_and_can_be_repeated(tmp_path: Path, capsys) -> None:
     create(tmp_path / "state.db")
-    for options in ([], [], ["--force"], ["--check"]):
-        assert main(["upgrade", "--store", str(tmp_path / "state.db"), "--run-dir", run_dir, *options]) == 0
+    for options in ([], [], ["--check"]):
+        assert main(["upgrade", "--store", str(tmp_path / "state.db"), *options]) == 0
         last = capsys.readouterr().out.splitlines()[-1]
-        assert last.startswith("stage: upgraded") and "no rollback" in last
+        assert last.startswith("stage: upgraded") and "format 2" in last
         assert f"{len(MIGRATIONS)} of {len(MIGRATIONS)} migrations" in last
 
 

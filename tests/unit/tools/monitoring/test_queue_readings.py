@@ -27,7 +27,6 @@ from zmqcluster.tools.monitoring.queue_readings import may_have_queues, queue_re
 from zmqcluster.tools.monitoring.traffic.collect import add_queues, collect, measure, store_at
 from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-from zmqcluster.tools.monitoring.traffic.summary import summarize
 
 
 async def refuse(message: zc.Message[str]) -> None:
@@ -67,14 +66,8 @@ def problems(cluster: Simulation) -> dict[str, str]:
     return {each.kind: each.text for each in findings(measured(cluster)) if each.is_problem}
 
 
-def test_delayed_messages_are_counted_unless_the_nodes_are_of_release_0_8(cluster: Simulation) -> None:
-    async def delayed_of_older_nodes() -> list[object]:
-        snapshot = await collect([cluster.full_name("b")])
-        await add_queues(snapshot, {name: {"counts_queues": True} for name in snapshot.reports}, 2.0)
-        return [(each.queue.waiting, each.delayed) for each in summarize(None, snapshot).stored_queues.rows]
-
+def test_delayed_messages_are_counted(cluster: Simulation) -> None:
     assert [(each.queue.waiting, each.delayed) for each in measured(cluster).stored_queues.rows] == [(2, 1)]
-    assert cluster.run_on("b", delayed_of_older_nodes) == [(2, None)]
 
 
 def test_findings_outlast_the_members_and_show_no_value(cluster: Simulation) -> None:

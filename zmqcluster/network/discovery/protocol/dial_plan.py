@@ -1,7 +1,7 @@
 """``DialPlan``: which programs of its host a Bus dials, and for which of them its messages wait.
 
     another program                                      is dialled   is awaited
-    lists no needs, as a listening node or release 0.8   yes          by the start of the Bus, as any peer
+    lists no needs, as a listening node                  yes          by the start of the Bus, as any peer
     takes what this one sends, or sends what it takes    yes          yes
     is one of its nearest in a pool                      yes          yes
     runs while this one needs everybody                  yes          yes

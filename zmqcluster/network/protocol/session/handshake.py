@@ -52,11 +52,12 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.8.0"
+OLDEST_RELEASE = "0.9.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
     *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets", "stamps", "digests", "ends"),
+    "credit",
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -71,7 +72,6 @@ WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see f
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
-CREDIT = "credit"  # tells waiting publishers of the room in its subscriptions: see runtime/broadcasts/windows.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp
@@ -206,10 +206,7 @@ def local_endpoints(endpoints: Iterable[str]) -> tuple[str, ...]:
 
 
 def has_required(node: NodeDescription) -> bool:
-    """Return whether a node has the capabilities of OLDEST_RELEASE.
-
-    A node of 0.7 with MESH has them too. It announces the same as a node of 0.8, and so cannot be refused.
-    """
+    """Return whether a node has the capabilities of OLDEST_RELEASE."""
     return set(REQUIRED) <= set(node.capabilities)
 
 

@@ -56,10 +56,8 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
     """Ask the nodes whose answer to ``store_at`` offers stored queues."""
 
     async def ask(name: str) -> None:
-        counts_delayed = stores[name].get("counts_delayed")  # a node of release 0.8 does not
-        request = ("stored queues and delays" if counts_delayed else "stored queues", timeout_s / 2)
         try:
-            answer = await call((inspect.NAME, name), request, timeout_s=timeout_s)
+            answer = await call((inspect.NAME, name), ("stored queues and delays", timeout_s / 2), timeout_s=timeout_s)
         except (NoConnectionError, NoProcessError):
             pass  # it has just ended, and its members with it
         except ClusterError as error:
@@ -67,7 +65,7 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
             if not is_ending:
                 snapshot.queues[name] = QueueReport(None, 0.0, str(error), "", ())
         else:
-            snapshot.queues[name], snapshot.delayed[name] = answer if counts_delayed else (answer, [])
+            snapshot.queues[name], snapshot.delayed[name] = answer
 
     for name, store in stores.items():
         snapshot.consumers[name] = [ConsumerReport(*each) for each in store.get("consumers", ())]
@@ -81,7 +79,6 @@ def _counting_nodes(stores: dict[str, dict[str, Any]]) -> list[str]:
     """Return the nodes that use stored queues, and one node for each store that nobody on its host is using.
 
     Any other node would open a connection only to repeat a count, and a hundred of those exhaust a database's limit.
-    A node of release 0.8 does not say whether it uses its store.
     """
     asked: list[str] = []
     used: set[tuple[str, int]] = set()
@@ -89,7 +86,7 @@ def _counting_nodes(stores: dict[str, dict[str, Any]]) -> list[str]:
     for name, store in sorted(stores.items()):
         if not store.get("counts_queues"):
             continue
-        address, is_used = store.get("store_use", (0, True))
+        address, is_used = store["store_use"]
         place = (NodeName.parse(name).host, address)  # on another host, the same address may be another store
         if is_used:
             asked.append(name)
@@ -100,7 +97,7 @@ def _counting_nodes(stores: dict[str, dict[str, Any]]) -> list[str]:
 
 
 def add_server_faults(snapshot: Snapshot, stores: dict[str, dict[str, Any]]) -> None:
-    """Take them, and the publishers that wait, from the answers to ``store_at``. Nodes of 0.8 report none."""
+    """Take them, and the publishers that wait, from the answers to ``store_at``."""
     for name, store in stores.items():
         if name in snapshot.reports:
             snapshot.crashes[name] = [ServerCrashes(*each) for each in store.get("crashes", ())]

@@ -79,11 +79,11 @@ class ConsumerReport:
 
 @dataclass(frozen=True, slots=True)
 class StoredQueueRow:
-    """``members`` are the nodes that have any. ``delayed`` is None if only nodes of release 0.8 have counted."""
+    """``members`` are the nodes that have any."""
 
     queue: CountedQueue
     members: list[str]
-    delayed: int | None = None
+    delayed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +114,7 @@ def queue_overview(
             stores[counts.store] = counts
             delayed_counts |= {(counts.store, scope, name): count for scope, name, count in delayed.get(node, ())}
     rows = [
-        StoredQueueRow(queue, members.get(key, []), delayed_counts.get(key))
+        StoredQueueRow(queue, members.get(key, []), delayed_counts.get(key, 0))
         for store, counts in sorted(stores.items())
         for queue in counts.queues
         for key in [(store, queue.scope, queue.name)]
