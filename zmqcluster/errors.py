@@ -856,12 +856,18 @@ class EnqueueError(ClusterError):
 class KeyReused(ClusterError):
     """The key {0.key!r} was already used with other arguments, so this call has had no effect.
 
-    ``reply`` is the stored reply of the first call with that key.
+    ``reply`` is the stored reply of the first call with that key. After ``enqueue`` or ``enqueue_many`` it is None,
+    ``ids`` lists the ids of the messages that were not stored, and ``key`` is the first of them.
     """
 
     FIELDS = ("key", "reply")
     key: Any
     reply: Any
+    ids: tuple[str, ...] = ()
+    explanation: str = ""  # replaces the message
+
+    def __str__(self) -> str:
+        return self.explanation or super().__str__()
 
 
 class StateTooNew(ProcessError):
