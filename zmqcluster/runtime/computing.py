@@ -49,6 +49,11 @@ class NamedWork:
 
     __slots__ = ()
 
+    @property
+    def runs_again(self) -> bool:
+        """Whether the work is running, and an earlier run of it may have had effects."""
+        return False
+
 
 class RunningFunction:
     """A function that runs in a thread of a pool. That thread creates this object."""

@@ -283,7 +283,8 @@ class Steps:
         self.attempt.on_try_begins()
         retry = 0 if tries is None else tries.failed_count
         repeat = 0 if self._record is None else self._record.repeats.get(encode_name(step.name), 0)
-        return RunningStep(self.attempt.key, self.attempt.id, step.name, retry, repeat)
+        attempt = self.attempt
+        return RunningStep(attempt.key, attempt.id, step.name, retry, repeat, is_resumed=attempt.number > 1)
 
     def _count_failed_try(self, step: OpenStep, call: StepFunction, earlier: Tries | None, error: Exception) -> Tries:
         """Log a try that will be repeated, and return what to save of it."""

@@ -53,9 +53,12 @@ UNORDERED = (
 class RunningStep(NamedWork):
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
 
-    __slots__ = ("_counts", "_job_id", "_repeat", "_senders", "_server", "is_running", "name", "retry")
+    __slots__ = ("_counts", "_is_resumed", "_job_id", "_repeat", "_senders", "_server", "is_running", "name", "retry")
 
-    def __init__(self, server: Key, job_id: str, name: str, retry: int, repeat: int = 0) -> None:
+    def __init__(
+        self, server: Key, job_id: str, name: str, retry: int, repeat: int = 0, *, is_resumed: bool = False
+    ) -> None:
+        self._is_resumed = is_resumed  # an earlier attempt of its job may have begun the step, which is not saved
         self._repeat = repeat  # how often ``retry(from_step=...)`` has run it again after its success
         self._server = server
         self._job_id = job_id
@@ -70,6 +73,10 @@ class RunningStep(NamedWork):
 
     def end(self) -> None:
         self.is_running = False
+
+    @property
+    def runs_again(self) -> bool:
+        return self.is_running and (self.retry > 0 or self._is_resumed)
 
     @property
     def key(self) -> str:
