@@ -1,4 +1,4 @@
-"""Programs of 0.8 that depend on a real process: its end, and the output and exit codes of commands."""
+"""The end of a real Bus program, and the output and exit codes of commands."""
 
 import json
 import os
@@ -8,6 +8,8 @@ from contextlib import contextmanager
 from textwrap import dedent
 
 import pytest
+
+pytestmark = pytest.mark.cluster
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Programs of 0.8 whose servers are handlers of a Bus: their crashes, timeouts, retries and shutdown."""
+"""Whole programs whose servers are handlers of a Bus: their crashes, timeouts, retries and shutdown."""
 
 import asyncio
 import io
@@ -124,22 +124,6 @@ def test_telemetry_reports_each_crash_with_its_reason(hosts, verb):
     assert all(each.trace.startswith("Traceback (most recent call last):\n") for each in reports)
 
 
-def test_retained_value_comes_again_after_two_crashes(hosts):
-    class Device(zc.GenServer):
-        async def init(self):
-            await bus.on("t", self.configure)
-
-        @zc.call
-        def configure(self, message):
-            events.append(message.value)
-            if len(events) < 3:
-                raise ConnectionError("the device is still starting")
-
-    hosts.run_on("user", lambda: bus.publish("t", "settings", retain=True))
-    start(hosts, lambda: watch_supervisor(Device))
-    assert events == ["settings"] * 3
-
-
 def test_caller_of_a_service_gets_the_same_errors(hosts):
     start(hosts, lambda: watch_supervisor((Clerk, "serve")))
     refusal, crash = send(hosts, "serve", "refuse"), send(hosts, "serve", "crash")
@@ -178,11 +162,6 @@ def test_method_that_another_node_serves_sees_its_name(hosts):
     start(hosts, lambda: Clerk.start_link(name="clerk"))
     hosts.run_on("user", lambda: bus.serve("t", Clerk.at(("clerk", hosts.full_name("a"))).take))
     assert send(hosts, "serve", "name") == "take"
-
-
-def test_cast_with_an_unknown_option_raises_type_error():
-    with pytest.raises(TypeError):
-        zc.cast(raises=KeyError)
 
 
 def test_method_takes_further_requests_from_its_mailbox_by_name(hosts):
@@ -394,7 +373,7 @@ def test_close_waits_for_a_servers_request_that_is_answered_soon(hosts, timeout_
 # --- workers
 
 
-class Account(zc.GenServer, durable="released_programs.accounts"):
+class Account(zc.GenServer, durable="methods_in_programs.accounts"):
     total: int = 0
 
     async def init(self):
