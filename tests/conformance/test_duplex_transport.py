@@ -20,11 +20,11 @@ from zmqcluster.network.transport.zeromq.cuttable_transport import CutPeer, Cutt
 from zmqcluster.network.transport.zeromq.sockets import GOSSIP_DOMAIN, ServerSocket
 
 
-@pytest.fixture(params=["tcp-cookie", "tcp-pyzmq-cookie"])
-def network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[TransportNetwork]:
+@pytest.fixture
+def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[TransportNetwork]:
     monkeypatch.setattr(transport_network, "ZmqTransport", CuttableTransport)
     with tempfile.TemporaryDirectory(prefix="zmqcluster-") as folder:
-        yield TransportNetwork(request.param, Path(folder))
+        yield TransportNetwork("tcp-cookie", Path(folder))
 
 
 class Duplex(NamedTuple):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 import resource
 import socket
@@ -24,10 +23,11 @@ from zmqcluster.network.transport.addresses import FREE_PORT_MAX, FREE_PORT_MIN,
 from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX, DialEvent
 from zmqcluster.network.transport.run_directory import RunDirectories, local_endpoint
 from zmqcluster.network.transport.zeromq import sockets
+from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 from zmqcluster.runtime.connections.network import dial_endpoints
 
 # By which a node reads the frames of others.
-WAYS = pytest.mark.parametrize("options", [{}, {"raw": False}, {"direct_ipc": True}], ids=["libzmq", "pyzmq", "direct"])
+WAYS = pytest.mark.parametrize("options", [{}, {"direct_ipc": True}], ids=["libzmq", "direct"])
 DIRECT = pytest.mark.parametrize("direct_ipc", [False, True])
 
 
@@ -255,20 +255,10 @@ async def test_largest_gossip_frame_arrives(network: TransportNetwork, cookie: s
     await network.until(lambda: bytes(GOSSIP_BYTES_MAX) in a.gossip)
 
 
-def test_without_direct_calls_of_libzmq_a_warning_is_logged_and_pyzmq_is_used(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_pyzmq_that_hides_libzmq_is_refused_with_the_cure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "load_library", lambda path: False)
-
-    @on_loop
-    async def scenario(network: TransportNetwork) -> None:
-        a, b = await network.open("a"), await network.open("b")
-        assert (await a.dial(b.frame_endpoint).connected()).push(b"hello")
-        await network.until(lambda: b.frames)
-
-    with caplog.at_level(logging.WARNING, "zmqcluster.transport"):
-        scenario(network=TransportNetwork("tcp", tmp_path))
-    assert "cannot be called directly" in caplog.text
+    with pytest.raises(ConfigError, match=r"this build of pyzmq .* pip install"):
+        ZmqTransport(NodeName.parse("a@127.0.0.1"), cookie=None)
 
 
 @WAYS

@@ -348,7 +348,7 @@ def load_library(str path not None):
     """Look up libzmq's functions in the shared library at ``path``, which this OS process has loaded already.
 
     Returns:
-        False: it is not loaded, or lacks a function. Then use pyzmq's own methods.
+        False: it is not loaded, or lacks a function.
     """
     global is_loaded
     if is_loaded:

@@ -29,16 +29,9 @@ async def pair(cluster: SocketCluster, **options: Any) -> tuple[Node, Node]:
     return await cluster.start("c", is_client=True, **options), await cluster.start("a", **options)
 
 
-@pytest.mark.parametrize(
-    ("encryption", "is_raw"),
-    [("curve", True), ("listen_curve", True), ("listen_none", True), ("none", True), ("curve", False), ("none", False)],
-)
+@pytest.mark.parametrize("encryption", ["curve", "listen_curve", "listen_none", "none"])
 @on_loop
-async def test_short_and_long_messages_go_both_ways(
-    cluster: SocketCluster, monkeypatch: pytest.MonkeyPatch, encryption: str, is_raw: bool
-) -> None:
-    if not is_raw:
-        monkeypatch.setattr(transport, "can_call_libzmq", lambda: False)
+async def test_short_and_long_messages_go_both_ways(cluster: SocketCluster, encryption: str) -> None:
     client, node = await pair(cluster, encryption=encryption)
     assert await client.connect(node.name)
     await eventually(node.nodes)

@@ -23,7 +23,7 @@ from zmqcluster.network.transport.interface import DialEvent
 
 pytestmark = pytest.mark.cluster
 
-WAYS = pytest.mark.parametrize("options", [{}, {"raw": False}, {"direct_ipc": True}], ids=["libzmq", "pyzmq", "direct"])
+WAYS = pytest.mark.parametrize("options", [{}, {"direct_ipc": True}], ids=["libzmq", "direct"])
 
 # A node whose loop is blocked forever once it is open; only its threads continue.
 BLOCKED_NODE = """

@@ -28,8 +28,6 @@ ZMQ_KINDS: dict[str, tuple[int, dict[str, Any]]] = {
     "tcp": (1, {}),
     "ipc-cookie": (0, {"cookie": COOKIE}),
     "tcp-cookie": (1, {"cookie": COOKIE}),
-    "ipc-pyzmq": (0, {"raw": False}),
-    "tcp-pyzmq-cookie": (1, {"cookie": COOKIE, "raw": False}),
     "ipc-direct": (0, {}),
     "ipc-direct-dialler": (0, {"cookie": COOKIE}),
     "ipc-direct-acceptor": (0, {"cookie": COOKIE}),

@@ -21,8 +21,6 @@ from zmqcluster.native.frame_io import (
     drain_raw,
     load_library,
 )
-from zmqcluster.network.transport.zeromq.router_socket import drain_pyzmq
-from zmqcluster.network.transport.zeromq.sockets import ZmqFrameSocket
 
 
 class Recorder:
@@ -259,16 +257,7 @@ def test_drain_stops_at_frames_max_and_continues_with_the_next_frame(router: Soc
     assert recorder.frames == [b"%d" % number for number in range(10)]
 
 
-def drain_with(is_raw: bool, router: Socket, frame_receiver: FrameReceiver) -> bool:
-    return (
-        drain_raw(handle(router), frame_receiver, 64)
-        if is_raw
-        else drain_pyzmq(ZmqFrameSocket(router), frame_receiver, 64)
-    )
-
-
-@pytest.mark.parametrize("is_raw", [True, False])
-def test_drain_stops_when_the_receiver_ends_the_batch(is_raw: bool, router: Socket, ten_frames: Socket) -> None:
+def test_drain_stops_when_the_receiver_ends_the_batch(router: Socket, ten_frames: Socket) -> None:
     calls: list[bytes] = []
 
     def feed(source: bytes, frame: bytes) -> bool:
@@ -276,9 +265,9 @@ def test_drain_stops_when_the_receiver_ends_the_batch(is_raw: bool, router: Sock
         return frame == b"3"
 
     frame_receiver = CallableFrameReceiver(feed)
-    assert not drain_with(is_raw, router, frame_receiver)
+    assert not drain_raw(handle(router), frame_receiver, 64)
     assert calls == [b"0", b"1", b"2", b"3"]
-    assert drain_with(is_raw, router, frame_receiver)
+    assert drain_raw(handle(router), frame_receiver, 64)
     assert calls == [b"%d" % number for number in range(10)]
 
 

@@ -1,4 +1,4 @@
-"""The compiled heartbeat thread and the one in Python behave the same."""
+"""The compiled heartbeat thread."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
 
@@ -23,8 +23,6 @@ from zmqcluster.native.frame_io import load_library
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
 from zmqcluster.network.transport.security.zap_handler import key_refusal, zap_reply
-from zmqcluster.network.transport.zeromq.gossip_sockets import HeartbeatPublisher
-from zmqcluster.network.transport.zeromq.python_heartbeat import PythonHeartbeatThread, until_heartbeat_ns
 from zmqcluster.support.system.clocks import lease_clock_ms
 
 KEY, OTHER = bytes(range(32)), bytes(range(32, 64))
@@ -39,7 +37,7 @@ LEASE_MS = 1_000  # longer than a busy machine stops a process
 class ThreadSockets:
     """The sockets of a heartbeat thread, and their other ends: of the loop, a subscriber and a handshake."""
 
-    def __init__(self, make_thread: Callable[..., Any], publisher: int = zmq.PUB) -> None:
+    def __init__(self, publisher: int = zmq.PUB) -> None:
         context: zmq.Context[Socket] = zmq.Context()
         self.context = context
         self.publisher, self.frames, self.zap_socket = map(context.socket, (publisher, zmq.PAIR, zmq.REP))
@@ -53,7 +51,8 @@ class ThreadSockets:
             bound.bind(f"inproc://{id(bound)}")
             connected.connect(f"inproc://{id(bound)}")
             connected.rcvtimeo = WAIT_MS
-        self.thread: HeartbeatPublisher = make_thread(self)
+        assert load_library(_zmq.__file__)
+        self.thread = HeartbeatThread(self.publisher, self.frames, self.zap_socket, KEY, self.wake)
 
     def wake(self) -> None:
         self.loop_frames.send(b"", zmq.NOBLOCK)
@@ -65,21 +64,9 @@ class ThreadSockets:
         self.context.term()
 
 
-def native_thread(sockets: ThreadSockets) -> HeartbeatThread:
-    assert load_library(_zmq.__file__)
-    return HeartbeatThread(sockets.publisher, sockets.frames, sockets.zap_socket, KEY, sockets.wake)
-
-
-def python_thread(sockets: ThreadSockets) -> PythonHeartbeatThread:
-    poller = zmq.Poller()
-    poller.register(sockets.frames, zmq.POLLIN)
-    poller.register(sockets.zap_socket, zmq.POLLIN)
-    return PythonHeartbeatThread(sockets.publisher, sockets.frames, sockets.zap_socket, KEY, sockets.wake, poller.poll)
-
-
-@pytest.fixture(params=[native_thread, python_thread])
-def sockets(request: pytest.FixtureRequest) -> Iterator[ThreadSockets]:
-    sockets = ThreadSockets(request.param)
+@pytest.fixture
+def sockets() -> Iterator[ThreadSockets]:
+    sockets = ThreadSockets()
     yield sockets
     sockets.close()
 
@@ -119,7 +106,7 @@ def test_start_heartbeats_before_start(sockets: ThreadSockets) -> None:
 
 def test_heartbeats_continue_while_another_thread_keeps_the_gil() -> None:
     """Also if the loop used the lease table when that thread got the GIL."""
-    sockets, receive = ThreadSockets(native_thread), ctypes.PyDLL(_zmq.__file__).zmq_recv
+    sockets, receive = ThreadSockets(), ctypes.PyDLL(_zmq.__file__).zmq_recv
     subscriber, missed = ctypes.c_void_p(sockets.subscriber.underlying), []
     sockets.thread.start()
     sockets.thread.start_heartbeats(b"", 1)
@@ -137,20 +124,19 @@ def test_heartbeats_continue_while_another_thread_keeps_the_gil() -> None:
     assert not any(missed)
 
 
-@pytest.mark.parametrize("kind", ["native_thread", "python_thread"])
-def test_the_process_ends_with_its_lease_unless_the_loop_or_heartbeats_renew_it(kind: str) -> None:
-    program = "from tests.unit.native import test_heartbeat as test; test.block(test.{}, '{}')"
+def test_the_process_ends_with_its_lease_unless_the_loop_or_heartbeats_renew_it() -> None:
+    program = "from tests.unit.native import test_heartbeat as test; test.block('{}')"
     blocked, turning, acknowledged = (
-        subprocess.run([sys.executable, "-c", program.format(kind, renewed)], cwd=ROOT, capture_output=True, timeout=60)
+        subprocess.run([sys.executable, "-c", program.format(renewed)], cwd=ROOT, capture_output=True, timeout=60)
         for renewed in ("", "by the loop", "by heartbeats")
     )
     assert (blocked.returncode, turning.returncode, acknowledged.returncode) == (75, 0, 0)
     assert b"the event loop is blocked" in blocked.stderr
 
 
-def block(make_thread: Callable[..., Any], renewed: str) -> None:
+def block(renewed: str) -> None:
     """Hold a lease for longer than it lasts; the whole process of the test above."""
-    sockets, acks = ThreadSockets(make_thread), b"a" * ACK_PREFIX_BYTES
+    sockets, acks = ThreadSockets(), b"a" * ACK_PREFIX_BYTES
     voter, reader = sockets.context.socket(zmq.PUB), sockets.context.socket(zmq.SUB)
     voter.bind("inproc://voter")
     reader.connect("inproc://voter")
@@ -198,7 +184,7 @@ def test_a_rest_of_the_loop_is_no_lag(running: ThreadSockets) -> None:
 
 @pytest.mark.parametrize("prefix", [b"", b"\x10", b"\x10own"])
 def test_heartbeats_on_demand_are_published_only_while_a_peer_subscribes_to_them(prefix: bytes) -> None:
-    sockets = ThreadSockets(native_thread, zmq.XPUB)
+    sockets = ThreadSockets(zmq.XPUB)
     subscriber, thread = sockets.subscriber, sockets.thread
 
     def let_the_thread_turn() -> None:
@@ -278,7 +264,7 @@ def test_admit_replaces_the_keys_of_a_running_thread(running: ThreadSockets) -> 
 
 @pytest.mark.parametrize("keys", [b"", KEY[:31], KEY * 17])
 def test_admit_accepts_one_to_sixteen_keys(keys: bytes) -> None:
-    sockets = ThreadSockets(native_thread)
+    sockets = ThreadSockets()
     with pytest.raises(ValueError, match="1 to 16 keys"):
         sockets.thread.admit(keys)
     sockets.close()
@@ -320,7 +306,7 @@ def test_zap_socket_without_keys_or_keys_without_zap_socket_raises(zap_socket: A
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_stop_in_a_forked_child_does_not_affect_the_parent() -> None:
-    sockets = ThreadSockets(native_thread)
+    sockets = ThreadSockets()
     sockets.thread.start()
     child = os.fork()
     if child == 0:
@@ -330,14 +316,6 @@ def test_stop_in_a_forked_child_does_not_affect_the_parent() -> None:
     sockets.loop_frames.send(b"still forwarded")
     assert sockets.subscriber.recv() == b"still forwarded"
     sockets.close()
-
-
-def test_time_to_the_next_heartbeat_ends_at_a_multiple_of_the_interval() -> None:
-    interval_ns = 250_000_000
-    for now_ns in (0, 1, interval_ns // 2, interval_ns * 7 - 1, 1_700_000_000_123_456_789):
-        left_ns = until_heartbeat_ns(interval_ns, now_ns)
-        assert interval_ns // 4 < left_ns <= interval_ns * 5 // 4
-        assert (now_ns + left_ns) % interval_ns == 0
 
 
 def test_heartbeats_are_published_at_multiples_of_the_interval(running: ThreadSockets) -> None:

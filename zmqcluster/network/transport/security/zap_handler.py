@@ -5,8 +5,8 @@
     reply    version | id | "200" or "400" | text | user id | metadata
 
 Public keys and passwords are checked by the native heartbeat thread, so that a peer is admitted while the loop is busy
-(``heartbeat.pyx``, ``admit``); ``key_refusal`` is the same in Python, for ``PythonHeartbeatThread``. Auth tokens are
-checked on the loop by ``TokenZapHandler``: without encryption, peers wait while the loop is busy.
+(``heartbeat.pyx``, ``admit``); ``key_refusal`` is the same in Python, for the gateway. Auth tokens are checked on
+the loop by ``TokenZapHandler``: without encryption, peers wait while the loop is busy.
 """
 
 from __future__ import annotations

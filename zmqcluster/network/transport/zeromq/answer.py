@@ -11,7 +11,6 @@ from collections.abc import Callable
 
 from zmqcluster.native.frame_io import SocketFrameSender
 from zmqcluster.network.transport.interface import ACCEPTED, DialEvent
-from zmqcluster.network.transport.zeromq.dial import PyzmqFrameSender
 from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
 
 __all__ = ["RouterAnswer"]
@@ -29,15 +28,10 @@ class RouterAnswer:
         router: RouterSocket,
         source: bytes,
         *,
-        is_raw: bool,
         on_event: Callable[[DialEvent], None],
         on_closed: Callable[[RouterAnswer], object],
     ) -> None:
-        self.frame_sender: SocketFrameSender | PyzmqFrameSender = (
-            SocketFrameSender(router.socket.handle, self._on_pushed, source)
-            if is_raw
-            else PyzmqFrameSender(router.socket, self._on_pushed, source)
-        )
+        self.frame_sender = SocketFrameSender(router.socket.handle, self._on_pushed, source)
         self._loop = asyncio.get_running_loop()
         self._router, self._source = router, source
         self._on_event, self._on_closed = on_event, on_closed

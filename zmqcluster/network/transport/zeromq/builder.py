@@ -25,7 +25,7 @@ from zmqcluster.network.transport.security.auth_mechanisms import Credentials
 from zmqcluster.network.transport.security.plain_login import login_refusal
 from zmqcluster.network.transport.security.policy import SecurityPolicy
 from zmqcluster.network.transport.security.zap_handler import TokenZapHandler
-from zmqcluster.network.transport.zeromq.gossip_sockets import GossipSockets, HeartbeatPublisher
+from zmqcluster.network.transport.zeromq.gossip_sockets import GossipSockets
 from zmqcluster.network.transport.zeromq.gossip_subscriptions import SUBSCRIPTION_EVENTS, GossipSubscriptions
 from zmqcluster.network.transport.zeromq.heartbeat_acks import HeartbeatAcks
 from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
@@ -44,7 +44,6 @@ from zmqcluster.network.transport.zeromq.sockets import (
     admitted_keys,
     allow_networks,
     authenticate_client,
-    poll_function,
 )
 from zmqcluster.network.transport.zeromq.udp_socket import UdpSocket
 from zmqcluster.support.frozen import frozen
@@ -126,7 +125,6 @@ class TransportBuilder:
         handler: TransportHandler,
         resources: contextlib.ExitStack,
         *,
-        is_raw: bool,
         dial_ms_max: int,
     ) -> None:
         self.loop = asyncio.get_running_loop()
@@ -138,7 +136,6 @@ class TransportBuilder:
         self.address = address
         self._security = security
         self._handler = handler
-        self._is_raw = is_raw
 
     def open_socket(self, kind: int) -> Socket:
         return self._closed_at_end(self.sockets.open(kind))
@@ -235,37 +232,20 @@ class TransportBuilder:
             partial(authenticate_client, subscriber, domain=GOSSIP_DOMAIN),
             self._security.client_credentials,
         )
-        heartbeats = self._heartbeat_thread(publisher, thread_end, zap_socket, lambda: queue.send(b""))
+        keyring = self._security.keyring
+        keys = admitted_keys(keyring.keys) if zap_socket and keyring else b""
+        heartbeats = HeartbeatThread(publisher, thread_end, zap_socket, keys, lambda: queue.send(b""))
 
         def filter_prefix(prefix: bytes, is_wanted: bool) -> None:
             (subscriber.subscribe if is_wanted else subscriber.unsubscribe)(prefix)
 
         gossip = GossipSockets(
-            self.loop,
-            queue,
-            frame_socket,
-            subscriptions,
-            heartbeats,
-            self._handler.on_gossip,
-            filter_prefix,
-            is_raw=self._is_raw,
+            self.loop, queue, frame_socket, subscriptions, heartbeats, self._handler.on_gossip, filter_prefix
         )
         self.resources.callback(gossip.close)
         acks = HeartbeatAcks(self.loop, self.sockets, heartbeats, self._security.client_credentials)
         self.resources.callback(acks.close)
         return gossip, acks
-
-    def _heartbeat_thread(
-        self, publisher: Socket, frames: Socket, zap_socket: Socket | None, wake: Callable[[], object]
-    ) -> HeartbeatPublisher:
-        keyring = self._security.keyring
-        keys = admitted_keys(keyring.keys) if zap_socket and keyring else b""
-        if self._is_raw:
-            return HeartbeatThread(publisher, frames, zap_socket, keys, wake)
-        from zmqcluster.network.transport.zeromq.python_heartbeat import PythonHeartbeatThread  # rarely needed
-
-        wait = poll_function(filter(None, (frames, publisher, zap_socket)))
-        return PythonHeartbeatThread(publisher, frames, zap_socket, keys, wake, wait)
 
     def open_udp_socket(self, frame_endpoints: tuple[str, ...]) -> UdpSocket:
         """Open a UDP socket at the tcp port of ``frame_endpoints``."""
@@ -283,6 +263,6 @@ class TransportBuilder:
         return udp
 
     def open_router(self, socket: Socket) -> RouterSocket:
-        router = RouterSocket(self.loop, ZmqFrameSocket(socket), self._handler.frame_receiver, is_raw=self._is_raw)
+        router = RouterSocket(self.loop, ZmqFrameSocket(socket), self._handler.frame_receiver)
         self.resources.callback(router.close)
         return router

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from zmqcluster.native.frame_io import CallableFrameSender, FrameReceiver, SocketFrameSender
+from zmqcluster.native.frame_io import FrameReceiver, SocketFrameSender
 from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.network.transport.zeromq.connection_fds import enlarge_send_buffer, set_linear_timeouts
 from zmqcluster.network.transport.zeromq.refusal_check import RefusalCheck
@@ -26,40 +26,7 @@ from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
 from zmqcluster.support.constants import WINDOW_BYTES_MAX
 
-__all__ = ["PyzmqFrameSender", "SocketDial"]
-
-
-class PyzmqFrameSender(CallableFrameSender):
-    """Does what ``SocketFrameSender`` does, with pyzmq's methods."""
-
-    def __init__(self, socket: FrameSocket, check_events: Callable[[], object], source: bytes = b"") -> None:
-        super().__init__(self._push)
-        self._source = source
-        self.blocked = False
-        self._expects_replies = True
-        self._is_detached = False
-        self._socket = socket
-        self._check_events = check_events
-
-    def _push(self, frame: bytes) -> bool:
-        if self.blocked or self._is_detached:
-            return False
-        self.blocked = not (self._socket.send_to(self._source, frame) if self._source else self._socket.send(frame))
-        if self.blocked or self._expects_replies:
-            self._check_events()
-        return not self.blocked
-
-    def unblock(self) -> None:
-        self.blocked = False
-
-    def expect_no_replies(self) -> None:
-        self._expects_replies = False
-
-    def detach(self) -> None:
-        self._is_detached = True
-
-    def attach(self, _: int) -> None:
-        self._is_detached = False
+__all__ = ["SocketDial"]
 
 
 class SocketDial:
@@ -67,7 +34,6 @@ class SocketDial:
 
     Args:
         socket, monitor: a new DEALER that is not connected yet, and its monitor; the dial closes both.
-        is_raw: whether frames are pushed by libzmq's own functions.
         on_closed: called once, when the sockets are closed.
         read_inbound: called before the end of a session's connection is reported. The peer's last frames and its
             goodbye arrive on another connection, and a busy node would otherwise take a graceful stop for a crash.
@@ -80,7 +46,6 @@ class SocketDial:
         socket: FrameSocket,
         monitor: SocketMonitor,
         *,
-        is_raw: bool,
         on_event: Callable[[DialEvent], None],
         on_reply: Callable[[bytes], None],
         on_closed: Callable[[SocketDial], None],
@@ -88,14 +53,11 @@ class SocketDial:
         read_inbound: Callable[[], None] = lambda: None,
     ) -> None:
         self._read_inbound = read_inbound
-        self._frame_receiver, self._is_raw = frame_receiver, is_raw
+        self._frame_receiver = frame_receiver
         self._reader: RouterSocket | None = None
         self.endpoint = endpoint
         self.is_held = False
-        self.frame_sender: SocketFrameSender | PyzmqFrameSender
-        self.frame_sender = (
-            SocketFrameSender(socket.handle, self._on_pushed) if is_raw else PyzmqFrameSender(socket, self._on_pushed)
-        )
+        self.frame_sender = SocketFrameSender(socket.handle, self._on_pushed)
         if endpoint.startswith("ipc://"):
             self.frame_sender.allow_long_parts(WINDOW_BYTES_MAX)
         self._loop = loop
@@ -133,7 +95,7 @@ class SocketDial:
         self._is_established = True
         if source and self._frame_receiver is not None and not self._is_closed:
             parts = self._loop, self._socket, self._frame_receiver
-            self._reader = RouterSocket(*parts, is_raw=self._is_raw, source=source, on_drained=self._on_drained)
+            self._reader = RouterSocket(*parts, source=source, on_drained=self._on_drained)
             return
         self.frame_sender.expect_no_replies()
         if not self._is_closed:

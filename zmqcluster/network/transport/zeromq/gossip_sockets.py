@@ -9,35 +9,18 @@ import asyncio
 from collections.abc import Callable, Iterator, Set
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Protocol
 
 from zmqcluster.errors import FrameTooLarge
 from zmqcluster.native.frame_io import receive_raw
-from zmqcluster.native.lease_table import LeaseTable
+from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX
 from zmqcluster.network.transport.zeromq.gossip_subscriptions import GossipSubscriptions
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket
 
-__all__ = ["GossipSockets", "HeartbeatPublisher"]
+__all__ = ["GossipSockets"]
 
 READ_FRAMES_MAX = 64  # in one turn; then the loop's other callbacks run
 READ_BYTES_MAX = 64 * 1024  # the same: it takes milliseconds to decode so much
-
-
-class HeartbeatPublisher(Protocol):
-    """``HeartbeatThread``, or ``PythonHeartbeatThread`` in its place."""
-
-    @property
-    def leases(self) -> LeaseTable: ...
-    def start(self) -> None: ...
-    def admit(self, keys: bytes) -> None: ...
-    def start_heartbeats(self, prefix: bytes, interval_ms: int) -> None: ...
-    def set_on_demand(self, is_on_demand: bool) -> None: ...
-    def turned(self, rest_s: float = 0) -> None: ...
-    def read_acks(self, socket: Any) -> None: ...
-    def publish_on(self, socket: Any) -> None: ...
-    def pause(self) -> None: ...
-    def stop(self) -> None: ...
 
 
 class GossipSockets:
@@ -47,7 +30,6 @@ class GossipSockets:
         queue: the PAIR to the heartbeat thread.
         subscriber: the SUB that receives the gossip of all peers, and has subscribed to all frames.
         filter_prefix: subscribes that SUB to a prefix of frames, or unsubscribes it.
-        is_raw: whether frames are received by libzmq's own functions.
     """
 
     def __init__(
@@ -56,19 +38,16 @@ class GossipSockets:
         queue: FrameSocket,
         subscriber: FrameSocket,
         subscriptions: GossipSubscriptions,
-        heartbeats: HeartbeatPublisher,
+        heartbeats: HeartbeatThread,
         on_gossip: Callable[[bytes], None],
         filter_prefix: Callable[[bytes, bool], None],
-        *,
-        is_raw: bool = False,
     ) -> None:
         self.turned = heartbeats.turned
         self._loop = loop
         self._queue = queue
         self._subscriber = subscriber
         self._read, self._read_queue = (
-            partial(self._read_from, partial(receive_raw, each.handle) if is_raw else each.receive)
-            for each in (subscriber, queue)
+            partial(self._read_from, partial(receive_raw, each.handle)) for each in (subscriber, queue)
         )
         self._subscriptions = subscriptions
         self.heartbeats = heartbeats

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials
-from zmqcluster.network.transport.zeromq.gossip_sockets import HeartbeatPublisher
 from zmqcluster.network.transport.zeromq.gossip_subscriptions import SUBSCRIPTION_EVENTS, GossipSubscriptions
 from zmqcluster.network.transport.zeromq.heartbeat_acks import AckSocket
 from zmqcluster.network.transport.zeromq.sockets import XSUB, Sockets
@@ -21,7 +21,7 @@ __all__ = ["GossipUplink"]
 
 class GossipUplink:
     def __init__(
-        self, sockets: Sockets, heartbeats: HeartbeatPublisher, credentials: Callable[[str, str], Sequence[Credentials]]
+        self, sockets: Sockets, heartbeats: HeartbeatThread, credentials: Callable[[str, str], Sequence[Credentials]]
     ) -> None:
         self._heartbeats = heartbeats
         socket = self._socket = AckSocket(sockets.open(XSUB), heartbeats.leases)

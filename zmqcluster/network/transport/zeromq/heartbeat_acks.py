@@ -11,9 +11,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 
+from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.native.lease_table import LeaseTable
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials
-from zmqcluster.network.transport.zeromq.gossip_sockets import HeartbeatPublisher
 from zmqcluster.network.transport.zeromq.gossip_subscriptions import SUBSCRIPTION_EVENTS, GossipSubscriptions
 from zmqcluster.network.transport.zeromq.socket_protocols import SocketMonitor
 from zmqcluster.network.transport.zeromq.sockets import (
@@ -63,7 +63,7 @@ class HeartbeatAcks:
         self,
         loop: asyncio.AbstractEventLoop,
         sockets: Sockets,
-        heartbeats: HeartbeatPublisher,
+        heartbeats: HeartbeatThread,
         credentials: Callable[[str, str], Sequence[Credentials]],
     ) -> None:
         self.leases = heartbeats.leases

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from zmqcluster.native.frame_io import FrameReceiver, drain_raw
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket
 
-__all__ = ["CATCH_UP_BATCHES_MAX", "RouterSocket", "drain_pyzmq"]
+__all__ = ["CATCH_UP_BATCHES_MAX", "RouterSocket"]
 
 DRAIN_FRAMES_MAX = 1024  # in one turn, unless the receiver ends the batch sooner; then the loop's other callbacks run
 CATCH_UP_BATCHES_MAX = 64  # other peers may keep the socket filled
@@ -26,7 +26,6 @@ class RouterSocket:
         socket: FrameSocket,
         frame_receiver: FrameReceiver,
         *,
-        is_raw: bool,
         source: bytes = b"",
         on_drained: Callable[[], None] | None = None,
     ) -> None:
@@ -35,7 +34,6 @@ class RouterSocket:
         self._loop = loop
         self.socket = socket
         self.frame_receiver = frame_receiver
-        self._is_raw = is_raw
         self._is_drain_scheduled = False
         self._is_closed = False
         loop.add_reader(socket.fd, self.drain)
@@ -78,35 +76,10 @@ class RouterSocket:
         is_empty = False
         self.is_draining = True
         try:
-            if self._is_raw:
-                is_empty = drain_raw(self.socket.handle, self.frame_receiver, DRAIN_FRAMES_MAX, self._source)
-            else:
-                is_empty = drain_pyzmq(self.socket, self.frame_receiver, DRAIN_FRAMES_MAX, self._source)
+            is_empty = drain_raw(self.socket.handle, self.frame_receiver, DRAIN_FRAMES_MAX, self._source)
         finally:  # also if the frame_receiver raised: the descriptor does not signal the remaining frames again
             self.is_draining = False
             if not is_empty:
                 self.drain_soon()
             if self._on_drained is not None:
                 self._on_drained()
-
-
-def drain_pyzmq(socket: FrameSocket, frame_receiver: FrameReceiver, frames_max: int, source: bytes = b"") -> bool:
-    """Do what ``drain_raw`` does, with pyzmq's methods."""
-    is_open = False
-    try:
-        for _ in range(frames_max):
-            if source:
-                received = None if (frame := socket.receive()) is None else (source, frame)
-            else:
-                received = socket.receive_from()
-            if received is None:
-                return True
-            if not is_open:
-                frame_receiver.begin_batch()
-                is_open = True
-            if frame_receiver.feed_bytes(*received):
-                break
-        return False
-    finally:
-        if is_open:
-            frame_receiver.end_batch()

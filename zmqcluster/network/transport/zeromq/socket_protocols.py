@@ -30,10 +30,6 @@ class FrameSocket(Protocol):
         """Return the next frame; None: the socket is empty."""
         ...
 
-    def receive_from(self) -> tuple[bytes, bytes] | None:
-        """Return the id of a connection and the frame that came over it; None: the socket is empty."""
-        ...
-
     def send(self, frame: bytes) -> bool:
         """Return whether the frame was taken; False: the socket is full."""
         ...

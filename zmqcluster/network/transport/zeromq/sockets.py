@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
-import logging
 import os
 import struct
 import sys
@@ -24,6 +23,7 @@ import zmq
 import zmq.backend
 from zmq.utils import z85
 
+from zmqcluster.errors import ConfigError
 from zmqcluster.native.frame_io import load_library
 from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX
 from zmqcluster.network.transport.listener.tcp_port import BACKLOG
@@ -37,10 +37,6 @@ from zmqcluster.support.constants import (
     SETUP_MS_MAX,
     WINDOW_BYTES_MAX,
 )
-
-# libzmq's functions are looked up in pyzmq's extension module. Its other backend, CFFI, is written in Python.
-_backend_path = sys.modules[zmq.backend.Socket.__module__].__file__ or ""
-LIBRARY_PATH: str | None = _backend_path if _backend_path.endswith(".so") else None
 
 __all__ = [
     "DEALER",
@@ -61,18 +57,15 @@ __all__ = [
     "admitted_keys",
     "allow_networks",
     "authenticate_client",
-    "can_call_libzmq",
     "connect_once",
     "limit_unacked",
-    "poll_function",
+    "load_libzmq",
     "read_certificate",
 ]
 
 Socket = zmq.Socket[bytes]
 DEALER, PUB, ROUTER, SUB, XSUB = zmq.DEALER, zmq.XPUB, zmq.ROUTER, zmq.SUB, zmq.XSUB  # see gossip_uplink.py
 PULL = zmq.PULL
-
-_log = logging.getLogger("zmqcluster.transport")
 
 # In the queue of a DEALER. With fewer, the loop is woken too often to fill it. The limit on bytes is the window.
 CONNECTION_FRAMES_MAX = 32
@@ -162,21 +155,9 @@ class ZmqFrameSocket:
         if not int(self.socket.get(EVENTS)) & POLLIN:  # an exception would cost ten times as much
             return None
         frame = self.socket.recv(zmq.NOBLOCK)
-        self._drop_rest()
-        return frame
-
-    def receive_from(self) -> tuple[bytes, bytes] | None:
-        try:
-            source = self.socket.recv(zmq.NOBLOCK)
-        except zmq.Again:
-            return None
-        frame = self.socket.recv(zmq.NOBLOCK) if self.socket.get(zmq.RCVMORE) else b""
-        self._drop_rest()
-        return source, frame
-
-    def _drop_rest(self) -> None:
-        while self.socket.get(zmq.RCVMORE):
+        while self.socket.get(zmq.RCVMORE):  # drop any further parts
             self.socket.recv(zmq.NOBLOCK)
+        return frame
 
     def send(self, frame: bytes) -> bool:
         return self._try_send(frame) or (self.has_room() and self._try_send(frame))  # see SocketFrameSender.push_two
@@ -422,20 +403,14 @@ def limit_unacked(socket: Socket, ms: int) -> None:
     socket.set(zmq.TCP_MAXRT, ms)
 
 
-def poll_function(sockets: Iterable[Socket]) -> Callable[[int], object]:
-    """Return a function that waits until one of the sockets can be read, or until a timeout in ms."""
-    poller = zmq.Poller()
-    for socket in sockets:
-        poller.register(socket, zmq.POLLIN)
-    return poller.poll
-
-
-def can_call_libzmq() -> bool:
-    """Return whether libzmq's functions can be called without pyzmq. Log a warning if not."""
-    if LIBRARY_PATH is not None and load_library(LIBRARY_PATH):
-        return True
-    _log.warning("libzmq cannot be called directly here; pyzmq's methods are used, which makes calls slower")
-    return False
+def load_libzmq() -> None:
+    """Look up libzmq's functions through pyzmq's extension module, for the compiled code. Raises ConfigError."""
+    backend = sys.modules[zmq.backend.Socket.__module__].__file__ or ""
+    if not load_library(backend):
+        raise ConfigError(
+            f"zmqcluster calls libzmq directly, but cannot find its functions through this build of pyzmq ({backend}). "
+            "Unset PYZMQ_BACKEND, or install a wheel: pip install --force-reinstall --only-binary :all: pyzmq"
+        )
 
 
 # --- the gateway

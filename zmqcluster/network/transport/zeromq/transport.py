@@ -70,9 +70,9 @@ from zmqcluster.network.transport.zeromq.sockets import (
     ZmqFrameSocket,
     admitted_keys,
     authenticate_client,
-    can_call_libzmq,
     connect_once,
     limit_unacked,
+    load_libzmq,
 )
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.forks import on_fork
@@ -99,13 +99,12 @@ class ZmqTransport:
         unacked_ms_max: end a connection if sent data is not acknowledged within this time. There is no other sign that
             a peer no longer receives. None: as the kernel does, after a quarter of an hour on Linux.
         dial_ms_max: redial if a tcp connection is not established within this time.
-        raw: call libzmq's functions directly, if that works.
         encryption: see ``auth_mechanisms``.
         allow: the networks that may connect; empty: all.
         incarnation: the node's incarnation; peers verify it if the connection is not encrypted.
         direct_ipc: exchange frames with nodes of this host without libzmq, see ``direct_ipc``.
     Raises:
-        ConfigError: the cookie is empty, or ``encryption`` or ``allow`` is malformed.
+        ConfigError: the cookie is empty, ``encryption`` or ``allow`` is malformed, or pyzmq hides libzmq's functions.
     """
 
     def __init__(
@@ -118,17 +117,16 @@ class ZmqTransport:
         any_port: bool = False,
         unacked_ms_max: int | None = None,
         dial_ms_max: int = DIAL_MS_MAX,
-        raw: bool = True,
         encryption: Encryption = "curve",
         allow: Sequence[str] = (),
         incarnation: int = 0,
         direct_ipc: bool = False,
     ) -> None:
+        load_libzmq()
         keyring = cookie if cookie is None or isinstance(cookie, Keyring) else Keyring(cookie)
         self.name = name
         self.has_ports = True
         self.raises_fd_limit = True
-        self.is_raw = raw and can_call_libzmq()
         self._security = SecurityPolicy(Identity(name, incarnation), keyring, encryption, allow)
         self._listen = listen
         self._run_dirs = run_dirs or RunDirectories()
@@ -188,13 +186,7 @@ class ZmqTransport:
             resources.callback(names.release)
             address = ListenAddress(self.name, names.held, bound, advertised)
             builder = TransportBuilder(
-                address,
-                names,
-                self._security,
-                handler,
-                resources,
-                is_raw=self.is_raw,
-                dial_ms_max=self._dial_ms_max,
+                address, names, self._security, handler, resources, dial_ms_max=self._dial_ms_max
             )
             ports = free_ports(self.name, "links") if port is None else (port,)
             self._parts, endpoints = self._build(builder, ports if self.has_ports else None)
@@ -359,7 +351,6 @@ class ZmqTransport:
             endpoint,
             ZmqFrameSocket(socket),
             monitor,
-            is_raw=self.is_raw,
             on_event=on_event,
             on_reply=on_reply,
             on_closed=self._dials.pop,
@@ -394,7 +385,7 @@ class ZmqTransport:
 
     def answer(self, source: bytes, on_event: Callable[[DialEvent], None], node: str = "") -> Dial:
         router = self._opened().router
-        answer = RouterAnswer(router, source, is_raw=self.is_raw, on_event=on_event, on_closed=self._answers.pop)
+        answer = RouterAnswer(router, source, on_event=on_event, on_closed=self._answers.pop)
         self._answers[answer] = node
         return answer
 

@@ -10,22 +10,27 @@ import pytest
 from zmqcluster.network.transport.zeromq.answer import RETRY_S, RETRY_S_MAX, RouterAnswer
 
 
-def test_retries_back_off_until_the_connection_has_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retries_back_off_until_the_connection_has_room(monkeypatch: pytest.MonkeyPatch, connection) -> None:
     loop, router = Mock(), Mock()
     monkeypatch.setattr(asyncio, "get_running_loop", lambda: loop)
-    router.is_gone.return_value = router.socket.send_to.return_value = False
+    router.is_gone.return_value = False
+    socket, peer = connection
+    router.socket.handle = socket.underlying
 
     def push(_: object = None) -> None:
         answer.frame_sender.push_bytes(b"frame")
 
-    answer = RouterAnswer(router, b"source", is_raw=False, on_event=push, on_closed=Mock())
-    push()
+    answer = RouterAnswer(router, b"source", on_event=push, on_closed=Mock())
+    while not answer.frame_sender.blocked:
+        push()
     for _ in range(10):
         loop.call_later.call_args.args[1]()
     delay_s, retry = loop.call_later.call_args.args
     assert (delay_s, loop.call_later.call_count) == (RETRY_S_MAX, 11)
 
-    router.socket.send_to.side_effect = [True, False]
+    while peer.poll(0):
+        peer.recv()
     retry()
-    push()
+    while not answer.frame_sender.blocked:
+        push()
     assert (loop.call_later.call_args.args[0], loop.call_later.call_count) == (RETRY_S, 12)

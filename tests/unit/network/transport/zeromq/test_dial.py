@@ -8,6 +8,7 @@ from collections import deque
 from pathlib import Path
 
 import pytest
+import zmq
 
 from tests.support.transport.fake_sockets import FakeMonitor, ReadableFd
 from zmqcluster.network.transport.interface import DialEvent
@@ -16,15 +17,13 @@ from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent
 
 
 class FakeDealer(ReadableFd):
-    """A ``FrameSocket`` with room for ``room`` frames."""
+    """A ``FrameSocket``. Frames are sent on the real socket ``handle``, if any."""
 
-    handle = 0
-
-    def __init__(self) -> None:
+    def __init__(self, handle: int) -> None:
         super().__init__()
+        self.handle = handle
         self.replies: deque[bytes] = deque()
-        self.sent: list[bytes] = []
-        self.room = 10
+        self.is_full = False
         self.is_open = True
         self.calls: list[str] = []
 
@@ -38,22 +37,9 @@ class FakeDealer(ReadableFd):
         assert self.is_open
         return self.replies.popleft() if self.replies else None
 
-    def receive_from(self) -> tuple[bytes, bytes] | None:
-        raise NotImplementedError
-
-    def send_to(self, source: bytes, frame: bytes) -> bool:
-        raise NotImplementedError
-
-    def send(self, frame: bytes) -> bool:
-        if self.has_room():
-            self.sent.append(frame)
-            self.room -= 1
-            return True
-        return False
-
     def has_room(self) -> bool:
         assert self.is_open
-        return self.room > 0
+        return not self.is_full
 
     def close(self) -> None:
         assert self.is_open
@@ -74,16 +60,15 @@ class DealerMonitor(FakeMonitor):
 class Bench:
     """A dial on fakes; ``reported`` has its events and replies in order."""
 
-    def __init__(self, endpoint: str = "ipc:///nowhere.ipc") -> None:
+    def __init__(self, endpoint: str = "ipc:///nowhere.ipc", handle: int = 0) -> None:
         self.reported: list[object] = []
-        self.socket = FakeDealer()
+        self.socket = FakeDealer(handle)
         self.monitor = DealerMonitor(self.socket)
         self.dial = SocketDial(
             asyncio.get_running_loop(),
             endpoint,
             self.socket,
             self.monitor,
-            is_raw=False,
             on_event=self.reported.append,
             on_reply=self.reported.append,
             on_closed=lambda dial: self.reported.append("closed"),
@@ -192,23 +177,28 @@ def test_last_replies_are_reported_before_disconnected() -> None:
 
 
 def test_full_socket_takes_no_frame_until_writable_is_reported_once() -> None:
-    async def scenario() -> tuple[list[object], list[bytes]]:
-        bench = Bench()
+    async def scenario() -> list[object]:
+        bench = Bench(handle=sender.underlying)
         bench.dial.established()
-        bench.socket.room = 1
+        bench.socket.is_full = True
         push = bench.dial.frame_sender.push_bytes
-        assert [push(b"1"), push(b"2"), push(b"2")] == [True, False, False]
+        assert [push(b"1"), push(b"2"), push(b"3"), push(b"3")] == [True, True, False, False]
         await bench.turn()
         assert bench.reported == []
-        bench.socket.room = 5
-        assert not push(b"2")  # not before WRITABLE
+        assert [peer.recv(), peer.recv()] == [b"1", b"2"]
+        bench.socket.is_full = False
+        assert not push(b"3")  # not before WRITABLE
         await bench.turn()
         await bench.turn()
-        assert push(b"2")
+        assert push(b"3") and peer.recv() == b"3"
         bench.dial.close()
-        return bench.reported, bench.socket.sent
+        return bench.reported
 
-    assert asyncio.run(scenario()) == ([DialEvent.WRITABLE, "closed"], [b"1", b"2"])
+    with zmq.Context() as context, context.socket(zmq.PUSH) as sender, context.socket(zmq.PULL) as peer:
+        sender.sndhwm = peer.rcvhwm = 1
+        peer.bind("inproc://peer")
+        sender.connect("inproc://peer")
+        assert asyncio.run(scenario()) == [DialEvent.WRITABLE, "closed"]
 
 
 def test_established_dial_does_not_read_replies() -> None:
