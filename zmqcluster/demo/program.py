@@ -89,12 +89,10 @@ def run_demo(file: Path | None, rate: float | None, store: Path | None = None) -
         return 2
     path = SAMPLE if file is None else file
     try:
-        donations, bad, encoding = read(path)
+        donations, bad = read(path)
     except UnreadableFile as error:
         warn(f"cannot read the donations: {error}")
         return 2
-    if encoding == "cp1252":
-        warn(f"{path} is not UTF-8 but in a code page of Windows: names may be shown wrong")
     warn_of_bad_rows(bad, path)
     if not donations:
         warn(f"cannot read the donations: {path} has no good row")

@@ -1,6 +1,6 @@
 """CSV reader for donations, as people and spreadsheets save them.
 
-It detects the encoding, the separator and the decimal sign of the file. It never guesses: an ambiguous row is reported
+The file must be UTF-8. Its separator and its decimal sign are detected. An ambiguous row is never guessed, but reported
 with its line number, and skipped.
 """
 
@@ -34,26 +34,24 @@ class BadRow(NamedTuple):
 
 
 class Contents(NamedTuple):
-    """The valid rows and the invalid ones; ``encoding`` is ``cp1252`` for any 8-bit code page of Windows."""
+    """The valid rows and the invalid ones."""
 
     donations: list[Donation]
     bad: list[BadRow]
-    encoding: str
 
 
 def read(path: Path) -> Contents:
     """Read the donations in the file ``path``.
 
     Raises:
-        UnreadableFile: the file cannot be read, is not text, or no line names the columns.
+        UnreadableFile: the file cannot be read, is not UTF-8 text, or no line names the columns.
     """
     try:
-        text, encoding = _decoded(path.read_bytes())
+        lines = path.read_text("utf-8-sig").split("\n")
     except OSError as error:
         raise UnreadableFile(f"{path}: {error.strerror}") from error
-    except ValueError as error:
-        raise UnreadableFile(f"{path}: {error}") from error
-    lines = re.split(r"\r\n|\r|\n", text)
+    except UnicodeDecodeError as error:
+        raise UnreadableFile(f'{path}: it is not UTF-8 text: save it as "CSV UTF-8"') from error
     top, separator = _header(path, lines)
     header = _columns(lines[top], separator)
     rows = list(_rows(lines, top + 1, separator))
@@ -70,23 +68,7 @@ def read(path: Path) -> Contents:
             good[donation.id] = donation
         except ValueError as error:
             bad.append(BadRow(number, str(error)))
-    return Contents(list(good.values()), bad, encoding)
-
-
-def _decoded(content: bytes) -> tuple[str, str]:
-    """Return the text and its encoding. Raises ValueError if the content is not text."""
-    if content.startswith(b"PK\x03\x04"):
-        raise ValueError("this is an Excel workbook: save it as CSV")
-    if content.startswith((b"\xff\xfe", b"\xfe\xff")):
-        return content.decode("utf-16", errors="surrogatepass"), "utf-16"
-    if content[1:2] == b"\0":  # without a byte-order mark
-        return content.decode("utf-16-le", errors="surrogatepass"), "utf-16"
-    text = content.decode("utf-8-sig", errors="surrogateescape")
-    damaged = [letter for letter in text if letter > "\x7f"]
-    if not damaged or any(letter < "\udc80" or letter > "\udcff" for letter in damaged):
-        return text, "utf-8"  # valid UTF-8 letters show the encoding; invalid bytes are reported by row
-    # All code pages of Windows have the same English letters, digits and separators, which is enough here.
-    return content.decode("cp1252", errors="replace"), "cp1252"
+    return Contents(list(good.values()), bad)
 
 
 def _header(path: Path, lines: list[str]) -> tuple[int, str]:
@@ -142,11 +124,9 @@ def _donation(header: list[str], fields: list[str], usual_mark: str | None) -> D
     if len(fields) != len(header):
         raise ValueError(f"{len(fields)} fields, not {len(header)}")
     values = {"region": "", **dict(zip(header, fields, strict=True))}
-    for column in COLUMNS:
-        if not values[column] and column in REQUIRED:
+    for column in REQUIRED:
+        if not values[column]:
             raise ValueError(f"{column} is empty")
-        if any("\ud800" <= letter <= "\udfff" for letter in values[column]):
-            raise ValueError(f"{column} is not valid UTF-8")
     currency = unicodedata.normalize("NFKC", values["currency"]).upper().rstrip(".")
     if not re.fullmatch("[A-Z]{3}", currency):
         raise ValueError(f"currency {_short(values['currency'])!r} is not a code of three letters")

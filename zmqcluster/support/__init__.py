@@ -9,7 +9,6 @@ node_log.py        the log records of a node
 shown_text.py      escapes users' text for terminals and logs
 secret_text.py     masks secrets in that text
 own_command.py     the commands that messages suggest
-text_encoding.py   the encoding of files that people have saved
 
 daemon_threads.py  threads that do not keep a program alive
 end_of_loop.py     tasks that outlast the end of ``asyncio.run``

@@ -81,7 +81,7 @@ def test_exact_recording_is_replayed_whole_and_the_tap_sees_it(shell: Shell) -> 
 
 def test_bad_line_stops_a_pipe_there_and_a_file_at_its_start(shell: Shell, tmp_path: Path) -> None:
     path = tmp_path / "recording"
-    path.write_text('{"topic": "in.file", "message": 1}\r\n{"topic"', encoding="utf-16")
+    path.write_text('{"topic": "in.file", "message": 1}\r\n{"topic"', encoding="utf-8-sig")
     with path.open("rb") as file:
         of_file = shell.run("pub market", stdin=file)
     of_pipe = shell.run("pub market", '{"topic": "in.pipe", "message": 1}\n{"topic"')

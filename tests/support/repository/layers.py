@@ -30,7 +30,7 @@ ROWS = [
     ["frozen", "system"],
     [
         *("errors", "constants", "exits", "telemetry", "lazy_imports"),
-        *("text_encoding", "shown_text", "secret_text", "node_local", "node_log", "own_command"),
+        *("shown_text", "secret_text", "node_local", "node_log", "own_command"),
     ],
     ["private_names", "interrupts", "locks"],
     ["forks", "failure_limit"],

@@ -27,12 +27,9 @@ def with_commas(text: str) -> str:
 
 FORMS: dict[str, str | bytes] = {
     "UTF-8 with a byte-order mark": CLEAN.encode("utf-8-sig"),
-    "UTF-16": CLEAN.encode("utf-16"),
-    "UTF-16 without a byte-order mark": CLEAN.encode("utf-16-le"),
-    "UTF-16 with tabs, Excel's Unicode text": CLEAN.replace(",", "\t").encode("utf-16"),
-    "Windows-1252": CLEAN.encode("cp1252"),
     "line ends of Windows": CLEAN.replace("\n", "\r\n"),
     "line ends of the old Mac": CLEAN.replace("\n", "\r"),
+    "tabs": CLEAN.replace(",", "\t"),
     "semicolons": CLEAN.replace(",", ";"),
     "semicolons and decimal commas": with_commas(CLEAN),
     "thousands points and decimal commas": with_commas(CLEAN).replace("1234,50", "1.234,50"),
@@ -61,9 +58,10 @@ def test_ordinary_form_when_read_then_the_rows_are_those_of_the_clean_file(
     assert found.bad == []
 
 
-def test_code_page_when_read_then_that_is_reported(tmp_path: Path) -> None:
-    assert reader.read(written(tmp_path, CLEAN.encode("cp1252"))).encoding == "cp1252"
-    assert reader.read(written(tmp_path, CLEAN)).encoding == "utf-8"
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le"])
+def test_other_encoding_is_refused_with_the_cure(tmp_path: Path, encoding: str) -> None:
+    with pytest.raises(reader.UnreadableFile, match='not UTF-8 text: save it as "CSV UTF-8"'):
+        reader.read(written(tmp_path, CLEAN.encode(encoding)))
 
 
 def test_one_comma_when_the_file_has_decimal_points_then_it_is_for_thousands(tmp_path: Path) -> None:
@@ -79,12 +77,12 @@ def test_one_comma_when_the_file_does_not_say_what_it_means_then_the_row_is_repo
 
 
 def test_sample_when_read_then_it_has_10000_donations_of_1000_donors() -> None:
-    good, bad, _ = reader.read(SAMPLE)
+    good, bad = reader.read(SAMPLE)
     assert (len(good), len({each.donor for each in good}), bad) == (10_000, 1_000, [])
 
 
 def test_columns_when_in_another_order_then_amounts_are_exact(tmp_path: Path) -> None:
-    good, bad, _ = reader.read(written(tmp_path, "amount,id,currency,region,donor,note\n0.10,A,EUR,Europe,D-1,x\n"))
+    good, bad = reader.read(written(tmp_path, "amount,id,currency,region,donor,note\n0.10,A,EUR,Europe,D-1,x\n"))
     assert [(each.id, each.donor, each.amount) for each in good] == [("A", "D-1", Decimal("0.10"))]
     assert bad == []
 
@@ -105,7 +103,6 @@ BAD_ROWS = {
     "A,D-1,r,1.00,EUR,x": "6 fields, not 5",
     "A,D-1": "2 fields, not 5",
     "GOOD,D-1,r,1.00,EUR": "id GOOD is a duplicate",
-    "A,Zoë \udcff,r,1.00,EUR": "donor is not valid UTF-8",
 }
 
 
@@ -113,8 +110,8 @@ BAD_ROWS = {
 def test_bad_row_when_read_then_it_is_reported_with_its_line_and_the_rest_is_kept(
     tmp_path: Path, row: str, problem: str
 ) -> None:
-    text = f"{HEADER}GOOD,D-1,r,1.00,EUR\n\n{row}\nLAST,D-2,r,2.00,EUR\n".encode(errors="surrogateescape")
-    good, bad, _ = reader.read(written(tmp_path, text))
+    text = f"{HEADER}GOOD,D-1,r,1.00,EUR\n\n{row}\nLAST,D-2,r,2.00,EUR\n"
+    good, bad = reader.read(written(tmp_path, text))
     assert [each.id for each in good] == ["GOOD", "LAST"]
     assert bad == [reader.BadRow(4, problem)]
 
@@ -125,7 +122,7 @@ def test_bad_row_when_read_then_it_is_reported_with_its_line_and_the_rest_is_kep
         ("", "the file is empty; its first line names the columns id, donor, region, amount, currency"),
         ("id,donor,region,currency\n", "no line names the column amount; the first line is 'id,donor,region,currency'"),
         (";" * 100, f"the first line is '{';' * 60}...'"),
-        (b"PK\x03\x04 and more", "this is an Excel workbook: save it as CSV"),
+        (b"PK\x03\x04\xff, an Excel workbook", "save it as .CSV UTF-8"),
     ],
 )
 def test_unusable_file_when_read_then_the_error_says_why(tmp_path: Path, text: str | bytes, problem: str) -> None:
@@ -135,5 +132,5 @@ def test_unusable_file_when_read_then_the_error_says_why(tmp_path: Path, text: s
 
 @pytest.mark.parametrize("text", ["id,donor,amount,currency\nA,D-1,5,EUR\n", HEADER + "A,D-1,,5,EUR\n"])
 def test_region_may_be_left_out(tmp_path: Path, text: str) -> None:
-    good, bad, _ = reader.read(written(tmp_path, text))
+    good, bad = reader.read(written(tmp_path, text))
     assert ([(each.region, each.amount) for each in good], bad) == ([("", 5)], [])

@@ -31,18 +31,29 @@ def found(text: str | bytes, folder: Path, **variables: str) -> dict[str, Any]:
     [
         TEXT.encode(),
         TEXT.encode("utf-8-sig"),
-        TEXT.encode("utf-16"),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode(),
-        TEXT.replace('"', "\u201d").encode(),
-        TEXT.replace(" = ", "\u00a0= ").encode(),
-        TEXT.replace("the shop", "B\u00fcro").encode("cp1252"),
-        TEXT.replace("name", "Name").replace("hidden", "HIDDEN").replace("true", "True").encode(),
+        TEXT.replace("name", "Name").replace("hidden", "HIDDEN").encode(),
     ],
-    ids=["plain", "BOM", "utf-16", "CRLF", "CR", "typographic quotes", "spaces of a web page", "cp1252", "capitals"],
+    ids=["plain", "BOM", "CRLF", "CR", "capitals"],
 )
-def test_file_saved_in_any_way_then_the_same_settings(content: bytes, tmp_path: Path) -> None:
+def test_file_saved_as_utf_8_then_the_same_settings(content: bytes, tmp_path: Path) -> None:
     assert found(content, tmp_path) == {"name": NAME, "hidden": True, "allow": ["10.0.0.0/8"]}
+
+
+@pytest.mark.parametrize(
+    ("content", "cure"),
+    [
+        (TEXT.encode("utf-16"), "save it as UTF-8"),
+        (TEXT.replace("the shop", "B\u00fcro").encode("cp1252"), "save it as UTF-8"),
+        (TEXT.replace('"', "\u201d"), "line 3.* straight quotes"),
+        (TEXT.replace("true", "True"), "line 4.* lowercase"),
+    ],
+    ids=["utf-16", "cp1252", "typographic quotes", "True"],
+)
+def test_file_that_is_not_toml_in_utf_8_then_the_error_has_the_cure(content, cure, tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=cure):
+        found(content, tmp_path)
 
 
 def test_variable_and_file_then_the_variable_counts(tmp_path: Path) -> None:
@@ -130,7 +141,7 @@ def test_topologies_as_a_list_of_tables_then_each_is_used(tmp_path: Path) -> Non
     [
         ("nme = 5", "shop.toml: there is no setting 'nme': did you mean name?"),
         ("name = 5", "shop.toml: name is text in quotes, not 5"),
-        (f"name = {NAME}", "(at line 1, column 8). Put strings in quotes"),
+        (f"name = {NAME}", "(at line 1, column 8). Put strings in straight quotes"),
         ('hidden = "perhaps"', "true or false"),
         ('cookie = "secret"', "write cookie_file = "),
         ('shutdown_s = "long"', "shutdown_s is a number of seconds, not 'long'"),

@@ -17,11 +17,10 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.support.daemon_threads import in_own_thread
-from zmqcluster.support.text_encoding import encoding_of
 
 __all__ = ["HostsFile"]
 
-FILE_BYTES_MAX = 1 << 20
+FILE_CHARS_MAX = 1 << 20
 WORD = re.compile(r"""[^\s,;"']+""")  # some write commas or quotes, as in other formats
 
 log = logging.getLogger("zmqcluster.discovery")
@@ -33,7 +32,7 @@ class HostsFile(Discovery):
     A line that is not a node name is skipped, and logged once. While the file is missing, existing connections remain.
 
     Args:
-        path: The file. It has one node name on each line, and ``#`` begins a comment.
+        path: The file. It is UTF-8 text with one node name on each line, and ``#`` begins a comment.
         **options: The options of ``Discovery``, such as ``interval_s`` and ``prune_after``.
 
     Source: libcluster's ErlangHosts strategy, which reads ``.hosts.erlang`` once.
@@ -47,11 +46,11 @@ class HostsFile(Discovery):
         self._problems: set[str] = set()  # already logged, and not fixed yet
 
     async def find(self) -> Collection[str]:
-        """Raises OSError if the file cannot be read."""
-        content = await in_own_thread("zmqcluster-hosts", self._read)
+        """Raises OSError if the file cannot be read, and ConfigError if it is not UTF-8."""
+        text = await in_own_thread("zmqcluster-hosts", self._read)
         names: list[str] = []
         problems: set[str] = set()
-        for number, line in enumerate(_text(content).splitlines(), 1):
+        for number, line in enumerate(text.splitlines(), 1):
             for word in WORD.findall(line.partition("#")[0]):
                 try:
                     names.append(NodeName.parse(word))
@@ -62,11 +61,9 @@ class HostsFile(Discovery):
         self._problems = problems
         return names
 
-    def _read(self) -> bytes:
-        with self.path.open("rb") as file:
-            return file.read(FILE_BYTES_MAX)
-
-
-def _text(content: bytes) -> str:
-    """Return the text of a file that any editor has saved. Names are ASCII, so only comments can be damaged."""
-    return content.decode(encoding_of(content), errors="replace")
+    def _read(self) -> str:
+        try:
+            with self.path.open(encoding="utf-8-sig") as file:
+                return file.read(FILE_CHARS_MAX)
+        except UnicodeDecodeError as error:
+            raise ConfigError(f"{self.path} is not UTF-8 text: save it as UTF-8") from error

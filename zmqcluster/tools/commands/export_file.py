@@ -34,7 +34,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key
-from zmqcluster.support.text_encoding import encoding_of
 from zmqcluster.tools.commands.export_edits import check_unedited, with_edits
 from zmqcluster.tools.commands.readable_jobs import jobs_with_rows, readable_jobs
 from zmqcluster.tools.commands.readable_letter import values_of_letter
@@ -106,10 +105,8 @@ def read_export(file: Path) -> Iterator[Part]:
 def _lines(file: Path) -> Iterator[tuple[int, str]]:
     with ExitStack() as stack:
         source: Any = sys.stdin.buffer if str(file) == "-" else stack.enter_context(file.open("rb"))
-        buffer = io.BufferedReader(source)
-        stack.callback(buffer.detach)
         # Names and values may have the other line separators of Unicode.
-        lines = io.TextIOWrapper(buffer, encoding_of(buffer.peek(2)), "surrogateescape", newline="\n")
+        lines = io.TextIOWrapper(source, "utf-8-sig", "surrogateescape", newline="\n")
         stack.callback(lines.detach)
         number = 1
         try:
@@ -118,7 +115,7 @@ def _lines(file: Path) -> Iterator[tuple[int, str]]:
                     yield number, text.encode().decode()
                 number += 1
         except UnicodeError:
-            raise ConfigError(f"{file} is not UTF-8 text, in line {number}") from None
+            raise ConfigError(f"{file} is not UTF-8 text, in line {number}: save it as UTF-8") from None
 
 
 def _object_of(pairs: list[tuple[str, Any]]) -> Line:

@@ -9,7 +9,6 @@ A file is checked completely before its first message is published. A pipe is pu
 from __future__ import annotations
 
 import argparse
-import io
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -18,7 +17,6 @@ from typing import TextIO
 from zmqcluster.bus.checks import checked_topic
 from zmqcluster.errors import ConfigError, FrameTooLarge, UsageError
 from zmqcluster.native.notes import Undecoded
-from zmqcluster.support.text_encoding import encoding_of
 from zmqcluster.tools.commands.command import Command, Options, print_remark, utf_8_text
 from zmqcluster.tools.commands.command_bus import CommandBus, add_bus_options
 from zmqcluster.tools.commands.recording import RecordedLine, read_lines
@@ -48,10 +46,9 @@ def _perform(options: Options) -> None:
     if options.text or sys.stdin is None or sys.stdin.isatty():
         raise ConfigError("give a topic and a value, or a recording of tap: pub SCOPE < FILE")
     try:
-        with open(sys.stdin.fileno(), "rb", closefd=False) as source:
-            _replay(_as_text(source), options)
-    except UnicodeError:
-        raise ConfigError("the input begins as UTF-16, but is cut or damaged") from None
+        # Invalid UTF-8 passes as surrogates, so that its line can be named.
+        with open(sys.stdin.fileno(), encoding="utf-8-sig", errors="surrogateescape", closefd=False) as source:
+            _replay(source, options)
     except OSError as error:
         if error.errno is None:  # an error of the bus, such as a timeout
             raise
@@ -77,11 +74,6 @@ def _publish_value(options: Options) -> None:
 def _remark_if_unheard(bus: CommandBus, topic: str) -> None:
     if not bus.is_wanted(topic):
         print_remark(f"zmqcluster: nobody subscribes to {topic!r}")
-
-
-def _as_text(source: io.BufferedReader) -> TextIO:
-    """Invalid UTF-8 passes as surrogates, so that its line can be named."""
-    return io.TextIOWrapper(source, encoding_of(source.peek(2)), errors="surrogateescape")
 
 
 def _replay(file: TextIO, options: Options) -> None:

@@ -68,7 +68,7 @@ def _fields_of(text: str) -> dict[str, Any]:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise ConfigError("it is not valid UTF-8") from None
+        raise ConfigError("it is not UTF-8 text: save the recording as UTF-8") from None
     if not text.startswith("{"):
         raise ConfigError(f"it is not an object of JSON such as {EXAMPLE}, which tap writes to a file or a pipe")
     try:

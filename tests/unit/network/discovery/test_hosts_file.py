@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from zmqcluster.errors import ConfigError
 from zmqcluster.network.discovery.hosts_file import HostsFile
 
 A, B = "shop@10.0.0.5", "shop@db7:7200"
@@ -19,19 +20,24 @@ TEXT = f"# the shop\n\n{A}\n  {B}   # the new one, b\u00fcro\n"
     [
         TEXT.encode(),
         TEXT.encode("utf-8-sig"),
-        TEXT.encode("utf-16"),
-        TEXT.encode("cp1252"),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode(),
         f"{A}, {B}".encode(),
         f'"{A}";\n"{B}";'.encode(),
     ],
-    ids=["utf-8", "with BOM", "utf-16", "cp1252", "CRLF", "CR", "commas", "quotes"],
+    ids=["utf-8", "with BOM", "CRLF", "CR", "commas", "quotes"],
 )
 def test_file_saved_in_any_way_then_the_same_names(content: bytes, tmp_path: Path) -> None:
     path = tmp_path / "hosts"
     path.write_bytes(content)
     assert asyncio.run(HostsFile(path).find()) == [A, B]
+
+
+def test_file_that_is_not_utf_8_then_the_error_has_the_cure(tmp_path: Path) -> None:
+    path = tmp_path / "hosts"
+    path.write_text(TEXT, "utf-16")
+    with pytest.raises(ConfigError, match="save it as UTF-8"):
+        asyncio.run(HostsFile(path).find())
 
 
 def test_changed_file_then_read_again(tmp_path: Path) -> None:
