@@ -223,7 +223,7 @@ bench-cuts: $(venv)/.built  ## measure what network cuts lose, beside pyzmq, Zen
 bench-core: $(venv)/.built  ## time the parts of the core with pytest-benchmark
 	@$(python) -m pytest benchmarks --benchmark-columns=min,median,ops,rounds $(ARGS)
 
-bench-install: $(venv)/.required  ## time pip and uv installing HEAD and 0.5.0 from source; a quarter of an hour: ARGS=--record writes the figures
+bench-install: $(venv)/.required  ## time pip and uv installing HEAD and the last release from source; a quarter of an hour: ARGS=--record writes the figures
 	@echo "installing uv" && $(pip) uv
 	@$(python) -m benchmarks.core.install_time $(ARGS)
 

@@ -16,7 +16,6 @@ from collections.abc import Sequence
 
 from benchmarks import figures, run
 from benchmarks.harness import releases
-from benchmarks.harness.former_names import present_row
 from benchmarks.plan import FLOORS, FLOORS_FILE, KINDS, RATE, Measure, Pair
 
 RUNS_COUNT = 3
@@ -95,12 +94,12 @@ def main(arguments: list[str]) -> int:
 
 def set_from_history(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     measures = run.chosen_measures(parser, options.only, None)
-    names = {name for measure in measures for name in measure.figures()}
+    pairs = {(name, baseline) for each in measures for name in each.figures() for baseline in each.baselines}
     try:
         recorded = recorded_ratios(*options.history)
     except subprocess.CalledProcessError as error:
         parser.error(f"--history needs two commits of this clone that have {RECORDED_FILE}: {error.stderr.strip()}")
-    ratios = {(name, baseline): found for (name, baseline), found in recorded.items() if name in names}
+    ratios = {pair: found for pair, found in recorded.items() if pair in pairs}
     set_floors(ratios, is_recorded=options.record)
     return 0
 
@@ -116,7 +115,7 @@ def recorded_ratios(first: str, last: str) -> dict[Pair, list[float]]:
     for commit in (first, *later):
         rows = json.loads(git("show", f"{commit}:{RECORDED_FILE}"))
         previous = newest
-        newest = {(present_row(row["name"]), row["baseline_name"]): row["ratio"] for row in rows}
+        newest = {(row["name"], row["baseline_name"]): row["ratio"] for row in rows}
         for pair, ratio in newest.items():
             if ratio != previous.get(pair):
                 ratios.setdefault(pair, []).append(rounded(ratio))

@@ -1,4 +1,4 @@
-"""Baseline goal: limits for the figures that do not depend on the speed of the machine."""
+"""Baseline goal: limits for the figures that do not depend on the speed of the machine, or have no peer."""
 
 from __future__ import annotations
 
@@ -12,7 +12,15 @@ INDEX_GOALS = {
     "find_plain": 5.0,
     "moved": 1.0,
 }
+MACHINE_GOALS = {  # for the two cores of the recorded runs
+    "bus.crowd_idle_cpu": 4.2,
+    "bus.crowd_script_cpu_ms": 278.0,
+    "queues.postgres_enqueue_many": 63_000.0,
+    "queues.sqlite_drain_10": 41_000.0,
+    "queues.sqlite_enqueue_many": 104_000.0,
+}
 FIXED_GOALS = {
+    **MACHINE_GOALS,
     **{f"index.{name}_{store}": goal for name, goal in INDEX_GOALS.items() for store in STORES},
     **{name: 1.5 for names in GROWTH.values() for name in names},
     **{name: 1.25 for names in BACKLOGS.values() for name in names},  # noise, and caches that fill

@@ -160,7 +160,7 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
     shape("script", ("nats", *BROKERLESS, LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
     idle_shape("idle", "zenoh", ("cpu",)),
-    idle_shape("crowd", "released", ("idle_cpu", "script_cpu_ms")),
+    idle_shape("crowd", "goal", ("idle_cpu", "script_cpu_ms")),
 ]
 
 HANDLER_GOALS = {  # a receiver's CPU time, over that of a loop over a subscription, or of an async service
@@ -330,13 +330,13 @@ GROWTH_GOALS: dict[str, float] = {}
 
 for store, needs in STORES.items():
     pgqueuer = ("pgqueuer",) if store == "postgres" else ()
-    baselines = (*BROKERS, "dramatiq", *(pgqueuer or ["huey"]), "release_0_7")
+    baselines = (*BROKERS, "dramatiq", *(pgqueuer or ["huey"]))
     names = tuple(f"queues.{store}_{figure}" for figure in QUEUE_GOALS[store])
     queue_rate = partial(Measure, kind=RATE, unit="messages/s", needs=needs, fresh=True)
     MEASURES += [
         queue_rate(f"queues.{store}", baselines=baselines, names=names, row_s=300.0),
-        queue_rate(f"queues.{store}_drain_10", baselines=(*pgqueuer, "release_0_7"), row_s=60.0),
-        queue_rate(f"queues.{store}_enqueue_many", baselines=("redis", *pgqueuer, "release_0_7"), row_s=60.0),
+        queue_rate(f"queues.{store}_drain_10", baselines=pgqueuer or ("goal",), row_s=60.0),
+        queue_rate(f"queues.{store}_enqueue_many", baselines=("redis", *pgqueuer, "goal"), row_s=60.0),
         Measure(f"queues.{store}_many_memory", SIZE, "x", ("goal",), needs=needs, fresh=True),
     ]
     for request in (f"growth.{store}_waiting", f"growth.{store}_delayed"):
@@ -515,8 +515,6 @@ GOALS: dict[Pair, float] = {
         for peer in SYNCED_BROKERS
     },
     ("queues.postgres_drain_10", "pgqueuer"): 1,
-    ("queues.sqlite_enqueue_many", "release_0_7"): 40,
-    ("queues.postgres_enqueue_many", "release_0_7"): 25,
     **{(name, "empty_store"): goal for name, goal in GROWTH_GOALS.items()},
     **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in VIEW_GOALS.items()},
     **{(f"bus.{name}_rate", "pyzmq"): goal for name, goal in PIPELINE_GOALS.items()},
@@ -527,8 +525,6 @@ GOALS: dict[Pair, float] = {
     ("bus.request_thread_p50_us", "zenoh"): 1,
     ("bus.script_cpu_ms", "nats"): 1.6,
     ("bus.idle_cpu", "zenoh"): 1,
-    ("bus.crowd_idle_cpu", "released"): 0.1,
-    ("bus.crowd_script_cpu_ms", "released"): 0.5,
     **{(f"channels.{name}_cpu_us", "redis"): goal for name, goal in LAYER_GOALS.items()},
     **{(name, "pyzmq"): 1.1 for name in WAITS},
     ("gateway.forward", "pyzmq"): 0.5,

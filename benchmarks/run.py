@@ -47,7 +47,6 @@ from benchmarks.figures import (
 )
 from benchmarks.harness import beam, releases
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
-from benchmarks.harness.former_names import FormerContender, has_former_names, present_row
 from benchmarks.plan import BROKERS, FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, QUEUE_LIBRARIES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
 
@@ -89,11 +88,10 @@ MODULES = {
     **{("codec", name): "benchmarks.messages.codec" for name in ("msgspec", "pydantic")},
     ("codec", "bytes"): "benchmarks.messages.references",
     ("bus", OURS): "benchmarks.bus.bus_ours",
-    ("bus", "released"): "benchmarks.bus.bus_released",
     **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats", "iceoryx2")},
     ("bus", "no_bus"): "benchmarks.bus.no_bus",
     ("queues", OURS): "benchmarks.queues.queues_ours",
-    **{("queues", name): f"benchmarks.queues.queues_{name}" for name in (*BROKERS, *QUEUE_LIBRARIES, "release_0_7")},
+    **{("queues", name): f"benchmarks.queues.queues_{name}" for name in (*BROKERS, *QUEUE_LIBRARIES)},
     ("growth", OURS): "benchmarks.queues.growth_ours",
     ("growth", "empty_store"): "benchmarks.queues.growth_empty",
     ("channels", OURS): "benchmarks.channels.channels_ours",
@@ -185,8 +183,6 @@ NEEDS: dict[str, tuple[Callable[[str], object], str]] = {  # of some rows: what 
 SYSTEM_PEERS: dict[str, tuple[Callable[[], object], str]] = {  # likewise, of baselines that no file shows
     "zenoh": (lambda: importlib.util.find_spec("zenoh"), "make bench-peers"),
     "iceoryx2": (lambda: importlib.util.find_spec("iceoryx2"), "make bench-peers"),
-    "released": (lambda: os.environ.get("BENCH_RELEASED"), "set BENCH_RELEASED to a built checkout of 0.5.0"),
-    "release_0_7": (lambda: os.environ.get("PYTHON_0_7"), "set PYTHON_0_7 to a Python that has zmqcluster 0.7.0"),
     "redis": (
         lambda: shutil.which("redis-server") and importlib.util.find_spec("hiredis"),
         "make bench-peers, and on Debian: apt-get install redis-server",
@@ -232,8 +228,7 @@ class Baselines:
         # The subject also runs the baselines of its family, since many are zmqcluster with other settings.
         command = releases.command_in(checkout, module)
         if command is not None:
-            contender_class = FormerContender if has_former_names(checkout) else ContenderProcess
-            return contender_class(command, timeout_s, checkout)
+            return ContenderProcess(command, timeout_s, checkout)
         if name in (OURS, OTHER):
             raise SystemExit(f"{checkout} has no module {module}")
         return ContenderProcess([sys.executable, "-m", module], timeout_s)
@@ -495,7 +490,6 @@ def refuse_quick_record(parser: argparse.ArgumentParser, options: argparse.Names
 
 def selects(word: str, measure: Measure) -> bool:
     """A word of ``--only`` is the name of a group, or the beginning of a request."""
-    word = present_row(word)
     return measure.request in GROUPS[word] if word in GROUPS else measure.request.startswith(word)
 
 

@@ -61,7 +61,7 @@ def subscription_of(role: Role) -> dict[str, Any]:
         "latest": role.shape.is_latest,
         "queue": "workers" if role.shape.is_queue else None,
         "on_lagged": refuse_gap,
-        **({"copy": False} if role.shape.has_views else {}),  # earlier releases lack the option
+        "copy": not role.shape.has_views,
     }
 
 

@@ -82,13 +82,11 @@ class Library:
         module: runs a program, given its role.
         prepare: makes what the programs of a row need, such as keys or a broker.
         script: the source of a script that makes one request. Its arguments are the port and the folder.
-        python: runs the programs. It may have another release of zmqcluster.
     """
 
     module: str
     prepare: Callable[[System], None]
     script: str = ""
-    python: str = sys.executable
 
     def serve(self) -> None:
         os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads would count as CPU time
@@ -124,7 +122,7 @@ class System:
 
     def start(self, job: str, topic: str = FEED) -> Program:
         role = Role(job, topic, len(self.programs), self.shape, self.folder, self.port, self.dialled_port)
-        command = [self.library.python, "-m", self.library.module, msgspec.json.encode(role).decode()]
+        command = [sys.executable, "-m", self.library.module, msgspec.json.encode(role).decode()]
         program = subprocess.Popen(command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         self.stack.enter_context(program)
         self.stack.callback(program.kill)

@@ -10,7 +10,6 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from benchmarks.harness.former_names import former_module, present_row
 from benchmarks.plan import KINDS, RATE
 
 RELEASES = Path(__file__).parents[1] / "releases.json"
@@ -18,19 +17,17 @@ DESCRIBE = "import benchmarks.plan as p, zmqcluster as zc; print(zc.__version__,
 
 
 def describe(checkout: Path) -> tuple[str, list[str]]:
-    """Return the version of a built checkout, and the requests of its benchmarks by their present names."""
+    """Return the version of a built checkout, and the requests of its benchmarks."""
     command = [str(checkout.absolute() / ".venv/bin/python"), "-c", DESCRIBE]
     version, *requests = subprocess.check_output(command, cwd=checkout, text=True).split()
-    return version, [present_row(request) for request in requests]
+    return version, requests
 
 
 def command_in(checkout: Path, module: str) -> list[str] | None:
     """Return the command that runs one of our modules in another checkout, or None if that lacks the module."""
-    flat_name = f"benchmarks.{module.rpartition('.')[2]}"  # up to 0.3.0 the benchmarks had no folders
-    for name in (module, former_module(module), flat_name):
-        if (checkout / f"{name.replace('.', '/')}.py").exists():
-            return [str(checkout.absolute() / ".venv/bin/python"), "-m", name]
-    return None
+    if not (checkout / f"{module.replace('.', '/')}.py").exists():
+        return None
+    return [str(checkout.absolute() / ".venv/bin/python"), "-m", module]
 
 
 def record_costs(version: str, rows: list[dict[str, Any]], path: Path = RELEASES) -> None:

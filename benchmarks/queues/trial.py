@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -23,7 +23,6 @@ BUSY_QUEUE = "busy"
 IDLE_QUEUE = "idle"
 CONSUMERS_COUNT = 3
 WAIT_S_MAX = 120.0
-RUNNER = (sys.executable, "-m")  # the command that runs a module
 SETTLE_S = 0.1 if os.environ.get("BENCH_QUICK") == "1" else 2.0  # for new programs to connect
 
 
@@ -58,9 +57,9 @@ class Consumers:
 class Trial:
     """It creates both queues. ``module`` has the programs, which find their store or server at ``address``."""
 
-    def __init__(self, module: str, address: str, runner: Sequence[str] = RUNNER) -> None:
+    def __init__(self, module: str, address: str) -> None:
         self.address = address
-        self._program = [*runner, module]
+        self._program = [sys.executable, "-m", module]
         for queue in (BUSY_QUEUE, IDLE_QUEUE):
             self._run("declare", queue)
 
@@ -110,12 +109,12 @@ class Trial:
         return [*self._program, job, self.address, queue]
 
 
-def serve_trials(new_trial: Callable[[str], AbstractContextManager[Trial]], bulk_job: str = "enqueue_many") -> None:
+def serve_trials(new_trial: Callable[[str], AbstractContextManager[Trial]]) -> None:
     """Be a contender. ``new_trial`` gets the name of our store, which a peer ignores."""
     loads: dict[str, Callable[[Trial], Figures]] = {  # by the end of the request
         "": Trial.figures,
         "_drain_10": lambda trial: {"drain_10": trial.concurrent_drain_rate()},
-        "_enqueue_many": lambda trial: {"enqueue_many": trial.printed_figure(bulk_job)},
+        "_enqueue_many": lambda trial: {"enqueue_many": trial.printed_figure("enqueue_many")},
         "_many_memory": lambda trial: {"many_memory": trial.printed_figure("many_memory")},
     }
 

@@ -28,15 +28,15 @@ def copy(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def release(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A checkout that says it is 0.3.0 with three rows, and has no folders in its benchmarks."""
+    """A checkout that says it is 0.3.0, and has three rows and two modules."""
     folder = tmp_path_factory.mktemp("release")
     program = folder / ".venv/bin/python"
     program.parent.mkdir(parents=True)
     program.write_text("#!/bin/sh\necho 0.3.0 local.call detect.kill9_ms jobs.repair\n")
     program.chmod(0o755)
-    (folder / "benchmarks").mkdir()
+    (folder / "benchmarks/node").mkdir(parents=True)
     for name in ("local_ours", "local_queue"):
-        (folder / f"benchmarks/{name}.py").touch()
+        (folder / f"benchmarks/node/{name}.py").touch()
     return str(folder)
 
 
@@ -256,51 +256,12 @@ for name in (run.OURS, "asyncio_queue", "bare_loop"):
 """
 
 
-def test_release_without_folders_runs_the_modules_that_it_has(copy: Path, release: str) -> None:
+def test_release_runs_the_modules_that_it_has(copy: Path, release: str) -> None:
     ended = python(copy, "-c", COMMANDS, release)
     assert ended.stdout.splitlines() == [
         "benchmarks.node.local_ours False",
-        "benchmarks.local_ours True",
-        "benchmarks.local_ours True",
-        "benchmarks.local_queue True",
+        "benchmarks.node.local_ours True",
+        "benchmarks.node.local_ours True",
+        "benchmarks.node.local_queue True",
         "benchmarks.node.local_bare False",
-    ], ended.stderr
-
-
-PYTHON_OF_0_6 = """#!/bin/sh
-[ "$1" = -c ] && exec echo 0.6.0 bus.broadcast bus.pick bus.codec_array_us shapes.flood
-while read request; do
-    case "$2 $request" in
-        "benchmarks.bus.ours bus."*) echo "$request 1" ;;
-        "benchmarks.shapes.shapes_ours shapes.flood") echo "shapes.flood_rate 2" ;;
-        *) exit 1 ;;
-    esac
-done
-"""
-FORMER_NAMES = """
-import argparse, pathlib, sys
-from benchmarks import run
-
-release = pathlib.Path(sys.argv[1])
-_, requests = run.releases.describe(release)
-against = run.Baselines(pathlib.Path(), other=release, missing=(), timeout_s=60, subject=None)
-for measure in run.chosen_measures(argparse.ArgumentParser(), sys.argv[2:], requests):
-    with run.Contenders(measure.request.partition(".")[0], against) as contenders:
-        contenders.start([run.OTHER])
-        print(contenders.ask(measure, run.OTHER))
-"""
-
-
-def test_release_with_the_former_names_of_rows_and_modules_is_compared(copy: Path, release: str) -> None:
-    Path(release, ".venv/bin/python").write_text(PYTHON_OF_0_6)
-    for name in ("bus/ours.py", "shapes/shapes_ours.py"):
-        module = Path(release, "benchmarks", name)
-        module.parent.mkdir()
-        module.touch()
-    ended = python(copy, "-c", FORMER_NAMES, release, "bus.broadcast", "genserver", "codec", "shapes", "main_shapes")
-    assert ended.stdout.splitlines() == [
-        "{'pubsub.broadcast': 1.0}",
-        "{'genserver.pick': 1.0}",
-        "{'codec.array_us': 1.0}",
-        "{'bus.flood_rate': 2.0}",
     ], ended.stderr
