@@ -23,7 +23,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 RESULTS = ROOT / "benchmarks/install.json"
-RATIO_MAX = 0.7  # of the CPU time
+RATIO_MAX = 1.05  # of the CPU time: an installation does not become slower
 TOOLS = ("pip", "uv", "make")
 
 

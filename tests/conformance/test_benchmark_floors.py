@@ -201,8 +201,8 @@ def test_floors_from_the_history_count_each_run_of_the_range_once(copy: Path) ->
 
     def record(ratios: dict[str, float]) -> None:
         rows = [{**row, "baseline_name": baseline, "ratio": ratio} for baseline, ratio in ratios.items()]
-        renamed = {**row, "name": "shapes.flood_rate", "baseline_name": "pyzmq", "ratio": 4}
-        latest.write_text(json.dumps([*rows, renamed]))
+        unplanned = {**row, "baseline_name": "a deleted baseline", "ratio": 4}
+        latest.write_text(json.dumps([*rows, unplanned]))
         git("add", str(latest))
         git("commit", "-m", "Record a run")
 
@@ -220,7 +220,6 @@ def test_floors_from_the_history_count_each_run_of_the_range_once(copy: Path) ->
     assert [each for each in after if each not in before] == [
         {"name": "local.call", "baseline": "asyncio_queue", "floor": 30, "ratios": [40]},
         {"name": "local.call", "baseline": "beam", "floor": 6, "ratios": [8, 12]},
-        {"name": "bus.flood_rate", "baseline": "pyzmq", "floor": 3, "ratios": [4]},
     ]
 
     ended = python(copy, "-m", "benchmarks.floors", "--history", "absent", "HEAD")

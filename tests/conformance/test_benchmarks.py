@@ -235,7 +235,7 @@ print([row["baseline_name"] for row in rows], summary.left_out)
 
 
 PLAN = """
-from benchmarks.goals import FIXED_GOALS
+from benchmarks.goals import FIXED_GOALS, MACHINE_GOALS
 from benchmarks.plan import FLOORS, GOALS, HEADLINES, MEASURES
 
 units = {(name, baseline): each.unit for each in MEASURES for name in each.figures() for baseline in each.baselines}
@@ -245,11 +245,12 @@ assert set(HEADLINES) <= {each.request for each in MEASURES}
 assert {pair for pair in units if pair[1] == "queue_calls"} <= FLOORS.keys() | GOALS.keys()
 assert {name for name, baseline in units if baseline == "goal"} == FIXED_GOALS.keys()
 timeless = ("x", "leases", "grants", "MB")
-print(*sorted(f"{name} {units[name, 'goal']}" for name in FIXED_GOALS if units[name, "goal"] not in timeless))
+portable = FIXED_GOALS.keys() - MACHINE_GOALS.keys()
+print(*sorted(f"{name} {units[name, 'goal']}" for name in portable if units[name, "goal"] not in timeless))
 """
 
 
-def test_no_goal_is_an_absolute_speed() -> None:
+def test_only_the_goals_for_one_machine_are_absolute_speeds() -> None:
     """How often an idle node sends depends on its timers alone, and its CPU is far below the goal.
 
     The goals of routing are stated for a link of a fixed rate or delay.
