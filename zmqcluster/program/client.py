@@ -98,11 +98,11 @@ class Client(Background):
         Without a lifespan, uvicorn exits without shutting the client down gracefully.
 
         Args:
-            application: The ASGI application. It receives no lifespan events, unless it is the result of ``bus.wrap``.
+            application: The ASGI application. Its own lifespan, if it has one, runs while the client is running.
         Returns:
             The ASGI application to pass to the web server.
         """
-        return with_lifespan(application, self._during_lifespan, is_of_bus=False)
+        return with_lifespan(application, self._during_lifespan)
 
     async def __aenter__(self) -> Self:
         if self._block is not None or self._lease is not None:

@@ -3,7 +3,7 @@
 Neither tells a response that the server shuts down, and WSGI reports a closed connection only at a write. This module
 reads both from uvicorn and gunicorn, and changes nothing in them. It is the one place for their private names:
 
-    uvicorn     ``should_exit`` of the object that handles SIGTERM; ``config`` of the object that runs the lifespan
+    uvicorn     ``should_exit`` of the object that handles SIGTERM
     gunicorn    ``alive`` of the object that handles SIGTERM; the frames of ``Arbiter.setup`` and of a worker's
                 ``handle_request``, with its variables ``respiter`` and ``environ``
 
@@ -34,7 +34,6 @@ __all__ = [
     "is_asgi_view",
     "is_gunicorn",
     "is_hypercorn_wsgi",
-    "is_lifespan_optional",
     "is_preloading",
     "is_uvicorn",
 ]
@@ -90,14 +89,6 @@ class ServerShutdown:
 
 def is_uvicorn() -> bool:
     return _signal_owner("uvicorn.") is not None
-
-
-def is_lifespan_optional(send: object) -> bool:
-    """Return whether ``send`` is that of a uvicorn which continues after an exception of the lifespan."""
-    owner = getattr(send, "__self__", None)
-    if not type(owner).__module__.startswith("uvicorn.lifespan."):
-        return False
-    return bool(private_attribute("uvicorn", owner, "config").lifespan == "auto")
 
 
 def is_gunicorn() -> bool:

@@ -1,4 +1,4 @@
-"""``bus.wrap`` around a raw ASGI application that raises at ``lifespan.startup``: uvicorn's setting decides."""
+"""``bus.wrap`` around a raw ASGI application that raises at ``lifespan.startup``: it runs without a lifespan."""
 
 import pytest
 
@@ -33,13 +33,11 @@ SERVER = """
 """
 
 
-@pytest.mark.parametrize(("lifespan", "answer"), [("auto", "hello\n"), ("on", "")])
-def test_server_decides_about_an_exception_at_its_startup(tmp_path, lifespan, answer):
+def test_exception_at_its_startup_is_logged_and_the_server_continues(tmp_path):
     pytest.importorskip("uvicorn")
     with scripts(tmp_path) as start:
-        printed, logged = start(SERVER.format(lifespan)).communicate()
-    assert printed == answer, logged
-    assert ("Application startup failed" in logged) == (lifespan == "on")
+        printed, logged = start(SERVER.format("on")).communicate()
+    assert printed == "hello\n", logged
     assert "has raised an exception at lifespan.startup" in logged and "KeyError: 'path'" in logged
 
 

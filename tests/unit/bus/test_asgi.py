@@ -41,11 +41,7 @@ async def reads_a_body(scope, receive, send):
     (await receive())["body"].decode()
 
 
-async def parses_a_body(scope, receive, send):
-    int((await receive()).get("body", b""))
-
-
-@pytest.mark.parametrize("application", [raises, returns, takes_it_for_http, reads_a_body, parses_a_body])
+@pytest.mark.parametrize("application", [raises, returns, takes_it_for_http, reads_a_body])
 async def test_wrapped_buses_are_closed_before_the_server_may_exit(node, application) -> None:
     blocking, asynchronous, observer = zc.Bus("f"), zc.AsyncBus("f"), zc.AsyncBus("f")
     counts = {}
@@ -93,30 +89,18 @@ async def test_sync_consumer_may_wait_for_the_loop_of_the_test(node) -> None:
     assert to_browser.get_nowait() == "hello"
 
 
-@pytest.mark.parametrize("has_bus", [False, True])
-async def test_client_passes_the_lifespan_on_only_to_a_bus(node, has_bus) -> None:
-    """A program of 0.6.0 may wrap an application that would hang in a lifespan, or take it for a request."""
-    scopes = []
+async def test_client_runs_the_lifespan_of_the_application(node) -> None:
+    events = []
     replies = []
 
     async def application(scope, receive, send):
-        scopes.append(scope["type"])
+        for _ in COMPLETE:
+            events.append((await receive())["type"])
+            await send({"type": f"{events[-1]}.complete"})
 
     async def on_reply(reply):
         replies.append(reply)
 
-    inner = zc.AsyncBus("f").wrap(application) if has_bus else application
-    await run_lifespan(zc.client(zc.PubSub("news")).wrap(inner), on_reply)
-    assert scopes == (["lifespan"] if has_bus else [])
-    assert replies == COMPLETE
-
-
-async def test_client_may_be_the_lifespan_of_the_application_that_it_wraps(node) -> None:
-    client = zc.client(zc.PubSub("news"))
-    replies = []
-
-    async def on_reply(reply):
-        replies.append(reply)
-
-    await run_lifespan(client.wrap(client.wrap(raises)), on_reply)
+    await run_lifespan(zc.client(zc.PubSub("news")).wrap(application), on_reply)
+    assert events == ["lifespan.startup", "lifespan.shutdown"]
     assert replies == COMPLETE
