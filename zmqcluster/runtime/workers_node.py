@@ -6,23 +6,12 @@ finds its node in a context variable, so ``Background.run`` has to set that for 
 
 from __future__ import annotations
 
-from typing import Protocol
-from weakref import WeakSet
-
 from zmqcluster.core import Scheduler, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
-from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.support.forks import reset_in_child
-from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["CALL_WATCHERS", "WORKERS_NODES", "enter_node", "list_workers_node"]
+__all__ = ["WORKERS_NODES", "enter_node", "list_workers_node"]
 
-
-class CallWatcher(Protocol):
-    def on_call_to_other_node(self) -> None: ...
-
-
-CALL_WATCHERS: NodeKey[WeakSet[CallWatcher]] = NodeKey("runtime.call_watchers")  # told in the context of the caller
 WORKERS_NODES: dict[str, Scheduler] = {}  # by kind
 reset_in_child(WORKERS_NODES.clear)
 
@@ -42,9 +31,5 @@ def list_workers_node(kind: str) -> None:
 
 def enter_node(scheduler: Scheduler) -> None:
     """Make this the node of the current context, whose other variables stay as they are."""
-    for node in nodes_on(scheduler.loop):
-        if node.scheduler is not scheduler:
-            for watcher in node.scheduler.node_local.get(CALL_WATCHERS, ()):
-                watcher.on_call_to_other_node()
     variable = next(variable for variable, value in scheduler.context.items() if value is scheduler)
     variable.set(scheduler)

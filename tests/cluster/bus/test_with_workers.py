@@ -249,27 +249,3 @@ REFUSED = {  # each advice is a row of the tables above
 def test_impossible_arrangement_is_refused_with_advice(start, case):
     source, advice = REFUSED[case]
     assert advice in start(HEAD + source).communicate()[1]
-
-
-def test_terminate_hears_another_program_through_a_handler_that_needs_no_workers(start):
-    """A handler that has called the workers hears nothing more, because it would start their node again."""
-    start('bus = zc.Bus("f"); bus.on("ask", lambda _: bus.publish("answer", 1)); print("ready"); bus.wait()')
-    source = """
-        answers, results = queue.Queue(), queue.Queue()
-        def ask():
-            bus.publish("ask", 1)
-            print("answer", answers.get().value)
-        class Last(zc.GenServer):
-            def init(self):
-                zc.trap_exits()
-            async def terminate(self, reason):
-                await asyncio.to_thread(ask)
-        bus = zc.Bus("f")
-        bus.on("answer", answers.put)
-        bus.on("answer", lambda _: results.put(cluster.run(get)))
-        cluster = zc.Background([meters, zc.ChildSpec("last", Last, shutdown_s=30)], **NODE)
-        bus.subscribers("ask", min_count=1, timeout_s=30)
-        ask()
-        print("result", results.get())
-    """
-    assert output(start(HEAD + dedent(source))).splitlines() == ["answer 1", "result 7", "answer 1"]

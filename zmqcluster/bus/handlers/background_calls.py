@@ -37,7 +37,7 @@ class BackgroundCalls(ABC):
         server: the server that has registered its own method, if any. A shutdown drains such a handler later.
     """
 
-    MAY_OUTLAST = False  # whether it may keep taking work while a Background stops its workers
+    MAY_OUTLAST = False  # whether it may keep taking work while the servers of its node stop
 
     def __init__(
         self,

@@ -22,7 +22,7 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["CRASHES_MAX", "BadMessages", "MessageKey", "bad_messages", "key_of"]
 
-CRASHES_MAX = 4  # as many instances as the default restart limit allows, on which programs of 0.8 rely
+CRASHES_MAX = 4  # as many instances as the default restart limit allows
 MESSAGES_MAX = 10_000  # for each node. A message that was forgotten gets its three crashes again
 STREAK_MAX = 20  # crashes, before the pauses begin
 STREAK_GAP_S = 0.025  # between two crashes of a streak, without the pause

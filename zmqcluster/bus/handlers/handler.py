@@ -8,8 +8,8 @@ finish. They then stop with the functions, because they may need those functions
 ``main``. The exception is a server that moves to another node and shares its work with nobody, because its next
 instance would have missed messages. Its handler only catches up, and continues until the turn of its server: see
 runtime/lifecycle/server_drains.py. Such a handler may pass its results on with ``wait=True``, so the other handlers
-keep taking those messages of their own node. They take no others, because programs of 0.8 rely on it that no handler
-runs during the cleanup of ``main``.
+keep taking those messages of their own node. They take no others, because the cleanup of ``main`` may be closing
+the resources that they use.
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from concurrent.futures import Future
 from functools import partial
 from math import inf
 from typing import Any
-from weakref import WeakSet
 
 from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
@@ -33,7 +32,6 @@ from zmqcluster.otp.server.late_failures import LATE_SUBSCRIPTIONS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
-from zmqcluster.runtime.workers_node import CALL_WATCHERS
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
 
@@ -59,12 +57,6 @@ class Handlers:
         self._published = published
         self._has_drained = False
         self._running: dict[BackgroundCalls, None] = {}
-        self._using_workers: WeakSet[BackgroundCalls] = WeakSet()
-        current_scheduler().node_local.setdefault(CALL_WATCHERS, WeakSet()).add(self)
-
-    def on_call_to_other_node(self) -> None:
-        """Note the handler that is calling ``run`` of a Background or a client, if any."""
-        self._using_workers.update(each for each in self._running if each.is_calling())
 
     async def start(self, calls: BackgroundCalls, origin: Origin | None) -> None:
         self._running[calls] = None
@@ -97,13 +89,11 @@ class Handlers:
     async def stop(self, limit_s: float, *, keeps_own: bool = False, spares_servers: bool = False) -> None:
         """Stop the handlers, or with ``keeps_own`` only let them finish before the workers of another node stop.
 
-        In that case they go on handling the messages of their own node, unless their time is over. A handler that has
-        never called those workers also keeps hearing other programs, because a server's ``terminate`` may need that.
+        In that case they go on handling the messages of their own node, unless their time is over.
         ``spares_servers`` is for the shutdown of the node.
         """
         loop = asyncio.get_running_loop()
         until_s = loop.time() + limit_s
-        hearing = {each for each in self._running if keeps_own and each.MAY_OUTLAST and each not in self._using_workers}
 
         def is_spared(each: BackgroundCalls) -> bool:
             return spares_servers and _lasts_until_its_turn(each)
@@ -112,7 +102,7 @@ class Handlers:
             for each in handlers:
                 each.on_bus_closing()
             left_s = max(0.0, until_s - loop.time())
-            await asyncio.gather(*[each.refuse_other_nodes(left_s) for each in handlers if each not in hearing])
+            await asyncio.gather(*[each.refuse_other_nodes(left_s) for each in handlers])
 
         functions = [each for each in self._running if not (spares_servers and each.is_of_server)]
         has_servers = len(functions) < len(self._running)
@@ -124,7 +114,7 @@ class Handlers:
         arrived = await self._finish_chains(until_s, is_spared)
         self._has_drained = spares_servers
         ending = [each for each in self._running if not is_spared(each)]
-        if endless := [each.name for each in ending if each in arrived and each not in hearing]:
+        if endless := [each.name for each in ending if each in arrived]:
             log.warning(ENDLESS, self._scope, ", ".join(endless))
         if keeps_own and loop.time() < until_s:
             return

@@ -51,7 +51,7 @@ FULL = (InboxFull, MailboxFull, RemoteBusy, TooManyCallbacks, TooManyJobs)
 OF_STORE = (EnqueueError, IndexNotReady, StateUnreachable, StoreTimeout)
 OUTAGES = (*UNREACHABLE, *INTERRUPTED, *FULL, *OF_STORE)
 
-# Users' alerts match the log texts of stored queues, so those keep the released words "try" and "member".
+# Users' alerts match the log texts of stored queues, so keep their wording, including "try" and "member".
 RETRIED = "%s: try %d of the message %r has failed, and the next begins in %g s"
 DEAD_LETTER = "%s: try %d of the message %r has failed, and was its last. `%s` shows it, and can retry it"
 BAD_RETRY_ON = "%s: its retry_on function has raised an exception, so the message is retried\n%s"
