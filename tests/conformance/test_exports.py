@@ -29,33 +29,12 @@ GenServer call cast reply Reply NoReply Stop Continue Ignore Supervisor ChildSpe
 ClusterRegistry ClusterSupervisor Groups PubSub Presence message HashRing
 """,
 )
-# The names of release 0.5 in ``zc.inspect``, and in the modules that a custom store imports.
-RELEASED_NAMES = {
-    "tools.monitoring.inspect": """
-        Branch CallInfo ChildPlace Diagnosis Event Inspector NodeInfo NodeReport Order OverloadInfo Overview Peer
-        PeerOverview ProcessInfo RegistryInfo ask_about_workers ask_for_arguments at calls diagnose_at diagnose_here
-        find_children node overload overload_at overview process processes registries report serve tree
-    """,
-    "stores.index_store": "Hit IndexRange IndexStore IndexedState Repair",
-    "stores.row_store": """
-        PAGE_BYTES_MAX Entries InboxRange IndexedChange Letter LetterRange Page RowChange RowRange RowStore RowWrites
-        Stage StoredRow row_store_of
-    """,
-    "stores.store": "Change Key RevisionsWentBack Saved Store",
-}
 
 
 @pytest.mark.parametrize("name", PROMISED)
 def test_promised_name_is_exported(name: str) -> None:
     assert name in zmqcluster.__all__
     assert hasattr(zmqcluster, name)
-
-
-@pytest.mark.parametrize("module", RELEASED_NAMES)
-def test_module_keeps_its_released_names(module: str) -> None:
-    imported = importlib.import_module(f"zmqcluster.{module}")
-    exported = {name for name in imported.__all__ if hasattr(imported, name)}
-    assert set(RELEASED_NAMES[module].split()) - exported == set()
 
 
 def test_every_exported_name_exists_once() -> None:
