@@ -1,17 +1,17 @@
 """``Bus`` and ``AsyncBus``: publish, subscribe, request and serve, from any Python program.
 
     blocking.py       ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
-    checks.py         errors for bad arguments; awaits.py has those for a missing or surplus ``await``
+    checks.py         errors for bad arguments; awaits.py has the errors for a missing or surplus ``await``
     shared_docstrings.py  completes the docstrings of ``AsyncBus`` from those of ``Bus``
 
     lifecycle/        when a Bus starts and closes, and which node it uses
     portal.py         connects callers in any thread with the node's loop, through outbox.py
-    endpoint.py       one open Bus, as its node sees it; scope.py has all Buses of one scope there
+    endpoint.py       one open Bus, as its node sees it; scope.py has all Buses of one scope on that node
 
-    publisher.py      the caller of ``publish``; headers.py checks and encodes its headers
+    publisher.py      the caller of ``publish``; headers.py checks and encodes a message's headers
     waiting_calls.py  the calls of ``publish(wait=True)`` that have to wait
     retained.py       the retained values of a publisher
-    payloads.py       decodes a value without a type, and values.py one with a type
+    payloads.py       decodes a value without a type; values.py decodes a value with a type
 
     subscriptions/    ``subscribe`` and ``subscribers``
     handlers/         ``on`` and ``watch_programs``

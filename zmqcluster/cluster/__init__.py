@@ -7,7 +7,7 @@ public class, ``server.py`` its process, and ``protocol/`` its protocol cores.
     pubsub/             publish and subscribe by topic, also for a Bus
     groups/             process groups, and presence
     registry/           names that every node knows, and that stay available during a partition
-    strong_registry/    names and locks that a majority leases, so that each has one holder
+    strong_registry/    names and locks that a majority leases, so that each name has one holder
     supervisor/         processes that run once in the cluster, and restart elsewhere when their node is lost
     keyring.py          rotates the cookie of a running cluster
 

@@ -1,10 +1,10 @@
 """The demo of ``python -m zmqcluster demo``: a cluster that processes donations, and loses a node meanwhile.
 
     finance.py  the application, as a program of yours would have it
-    node.py     a node with this application in an OS process
+    node.py     a node that runs the demo's application in an OS process
     nodes.py    the OS processes, as the parent starts and kills them
     run.py      one run: which donation goes where, the kill, and what is counted
-    reader.py   files of donations; donations.csv is the sample
+    reader.py   reads files of donations; donations.csv is the sample
     report.py   progress and result as text
     page.py     the dashboard of the nodes
     program.py  the program that ``python -m zmqcluster demo`` runs

@@ -6,7 +6,7 @@
 The worker's key is the id of the result.
 
     backend.py       ``TaskBackend``, the class that ``TASKS`` names
-    options.py       its settings, and the workers and limits that follow from them
+    options.py       the backend's settings, and the workers and limits that follow from the settings
     framework.py     imports ``django.tasks``, or its backport
     records.py       the stored format of a task
     submission.py    a new task on its way to the store
@@ -15,12 +15,12 @@ The worker's key is the id of the result.
     execution.py     one try of a task, with its signals
 
     admin.py         the pages of the admin
-    templates/       their templates
-    operations.py    lists, retries and cancels tasks for them
+    templates/       the templates of the admin's pages
+    operations.py    lists, retries and cancels tasks for the admin's pages
     models.py        the model under which the admin knows tasks
-    apps.py          the configuration of the application
-    management/      the two commands
-    command_line.py  their options
+    apps.py          the configuration of the Django application
+    management/      the management commands ``runnode`` and ``zmqcluster``
+    command_line.py  the options of the management commands
     unhosted.py      warns of workers and limits that no node runs
 
 What any node does for Django's ORM and caches is in integrations/django.

@@ -16,11 +16,11 @@ Each folder imports only those above it in this list:
     mail/       letters: stored messages between workers
     jobs/       long work in saved steps, beside the mailbox
     indexes/    finds servers by their attributes
-    cleanup/    deletes what is no longer needed
+    cleanup/    deletes stored rows and states that are no longer needed
     server/     the start and the end of a durable server
     workers/    finds, starts and wakes workers in a cluster
     limits/     concurrency and rate limits for jobs
-    assembly/   puts these parts together, for a class and for a node
+    assembly/   puts the features of durable servers together, for a class and for a node
 
 The layers below import this package only at the definition of a class that says ``durable=``.
 """

@@ -1,14 +1,14 @@
 """The behaviours of Erlang's OTP and of Elixir: servers, supervisors and tasks. They need no cluster.
 
     gen_server.py              ``GenServer``: a process with state that answers requests, one at a time
-    server/                    its start, callbacks and crash report, and its interface to durability
+    server/                    a GenServer's start, callbacks and crash report, and its interface to durability
     streams/                   methods that reply with a stream
     requests.py                requests to many servers at once
     sys.py                     inspects, suspends and traces a running server
     agent.py                   ``Agent``: a server that keeps one value
     state_machine.py           ``StateMachine``: a server whose states are methods
-    state_machine_events.py    its events, actions and timers
-    postponed_events.py        the events that it has postponed
+    state_machine_events.py    the events, actions and timers of a state machine
+    postponed_events.py        the events that a state machine has postponed
 
     supervisor.py              ``Supervisor``: starts its children in order, and restarts them
     dynamic_supervisor.py      ``DynamicSupervisor``: children that are started on request
@@ -22,12 +22,12 @@
     task.py                    ``Task``: one function in a process of its own
     task_supervisor.py         ``TaskSupervisor``: a supervisor of tasks
     task_stream.py             applies a function to many items in parallel
-    task_stream_server.py      owns the tasks of such a stream
+    task_stream_server.py      owns the tasks of a task stream
     erpc.py                    runs a function on another node
 
     registry.py                ``Registry``: keys for the processes of this node
-    registry_table.py          its table
-    registry_tree.py           its processes
+    registry_table.py          the table of a ``Registry``
+    registry_tree.py           the processes of a ``Registry``
     key_lock.py                a mutex for each key
     shared.py                  ``@shared``: a resource that exists once on each node
 """

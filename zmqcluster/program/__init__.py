@@ -3,12 +3,12 @@
     run.py             ``zc.run`` and ``zc.running``: a node on the program's event loop
     background.py      ``zc.Background``: a node in a thread, for code without an event loop
     client.py          ``zc.client``: a node that calls workers and runs none
-    host/              owns the nodes of these two and of a Bus: their thread, forks and the exit
+    host/              owns the nodes of a ``Background``, a client and a Bus: their thread, forks and the exit
     load.py            imports the application that the command line names
 
     node_arguments.py  the arguments that the program gives, and what a test may override
-    settings.py        those that come from the environment or a file
-    settings_file.py   reads that file
+    settings.py        the arguments of a node that come from the environment or a settings file
+    settings_file.py   reads the settings file
     typed_options.py   converts the values of settings
     client_options.py  the options of a client's node
 

@@ -14,31 +14,31 @@ The modules are imported at their first use, because pytest imports the plugin i
     node_mixin.py                 ``NodeMixin``
 
     simulation.py                 ``Simulation``: complete nodes in virtual time
-    virtual_loop.py               its event loop
-    callback_queue.pyx            that loop's callbacks, timers and clock
-    simulated_network.py          its network
-    seeded_faults.py              the random latencies and faults of that network
-    simulated_store.py            its database
-    queue_tables.py               reads the stored queues in that database
-    trace.py                      the events of a run
+    virtual_loop.py               the event loop of a simulation
+    callback_queue.pyx            the callbacks, timers and clock of the virtual loop
+    simulated_network.py          the network of a simulation
+    seeded_faults.py              the random latencies and faults of the simulated network
+    simulated_store.py            the database of a simulation
+    queue_tables.py               reads the stored queues in the simulated database
+    trace.py                      the events of a simulation's run
     checkers.py                   the safety and liveness properties of a cluster
 
     fault_check.py                ``check_faults``
-    fault_run.py                  one of its runs
+    fault_run.py                  one run of ``check_faults``
     fault_plan.py                 draws the faults of a seed
-    fault_injector.py             causes and undoes them
+    fault_injector.py             causes and undoes the faults of a run
     job_check.py                  ``check_jobs``
-    job_run.py                    one of its runs
-    job_boundaries.py             the points at which it kills a node
-    scenario_run.py               what the runs of both checks share
+    job_run.py                    one run of ``check_jobs``
+    job_boundaries.py             the points at which ``check_jobs`` kills a node
+    scenario_run.py               what the runs of ``check_faults`` and ``check_jobs`` share
     stored_work.py                the work in the store that a run waits for
 
     store_contract.py             the tests of a store
-    row_store_contract.py         of one with rows and mail
-    index_store_contract.py       of one with indexes
-    server_store_contract.py      of one that talks to a server
-    server_row_store_contract.py  of one with rows and mail that does
-    fault_proxy.py                the proxy that causes the faults of the last two
+    row_store_contract.py         the tests of a store with rows and mail
+    index_store_contract.py       the tests of a store with indexes
+    server_store_contract.py      the tests of a store that talks to a server
+    server_row_store_contract.py  the tests of a store that has rows and mail, and talks to a server
+    fault_proxy.py                the proxy that causes faults between a store and its server
 """
 
 from zmqcluster.support.lazy_imports import import_name

@@ -2,8 +2,8 @@
 
     lifetime.py      when a Bus starts and closes; signals.py ends ``bus.wait()``
     attachment.py    one Bus on its node, from the start to the end; closing.py has the steps of a close
-    node_choice.py   chooses that node; callers.py finds the node of a caller, and tells whether it is a server
+    node_choice.py   chooses the node of a Bus; callers.py finds a caller's node, and whether the caller is a server
     supervised.py    an AsyncBus as the child of a supervisor
-    shared_node.py   runs a node that Buses have started; own_node.py makes it
+    shared_node.py   runs the node that Buses have started; own_node.py creates that node
     service_loop.py  stops an async service whose event loop ends before its node
 """

@@ -1,7 +1,7 @@
 """Publish and subscribe by topic.
 
     handle.py            ``PubSub``, the public class
-    server.py            its processes on one node
+    server.py            the processes of a ``PubSub`` on one node
     subscription.py      the record of a subscription, and the checks of topics
     subscriber_index.py  the subscribed processes of one node
     topics.py            the route of each topic

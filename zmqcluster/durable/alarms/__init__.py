@@ -3,7 +3,7 @@
 An *alarm* is a named timer that a handler sets. A *timeout* is a timer of a durable state machine. The commit of a
 handler stores such a timer, and the commit of the handler that it triggers removes it.
 
-    alarms.py         setting and cancelling alarms, running those that are due, and retrying them
+    alarms.py         sets and cancels alarms, runs due alarms, and retries failed alarms
     schedule.py       the times at which a repeating alarm fires
     saved_timers.py   saves the timeouts of a state machine, and starts them again
 """

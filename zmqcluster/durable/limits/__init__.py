@@ -10,13 +10,13 @@ the request's turn, the limit moves it from its backlog to its holders. After th
 worker, until it knows that the try has begun. The commit that ends the try, or the job, has the letter that releases
 the permit. The limit itself frees the slots of workers that are forgotten or cannot start.
 
-    limit.py         the public class
+    limit.py         ``Limit``, the public class
     settings.py      a limit's key in the store, its settings, and its status
     protocol.py      the phases of a permit, the messages, and the rate window; no I/O
-    permits.py       the side of the job and its worker: asking, taking a grant, releasing
-    server.py        the limit's own worker, and its holders
-    backlog.py       the requests that wait, and the former holders that keep their turn
-    delivery.py      the calls that bring a grant to its job, and the revocation of one that cannot arrive
+    permits.py       the side of a job and its worker: asks for a permit, takes the grant, and releases the permit
+    server.py        the limit's own worker, and the holders of its permits
+    backlog.py       the requests that wait for a permit, and the former holders that keep their turn
+    delivery.py      the calls that bring a grant to its job, and the revocation of a grant that cannot arrive
     recovery.py      the audit of holders, the warning of deadlocks, and limits that a deploy has removed
 
 No other feature of durable workers imports this folder. They reach it through ``NodeLimits``, which the node's state

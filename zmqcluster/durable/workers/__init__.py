@@ -5,7 +5,7 @@ way in which they are placed: each by itself, or in groups that are called *shar
 a *hint* tells a worker to read its letters.
 
     api.py              the public class ``Workers``
-    supervisor.py       the processes of one kind on one node, and their graceful shutdown
+    supervisor.py       the processes of one kind of workers on one node, and their graceful shutdown
 
     call.py             the handle of a worker, and the tries of a call
     send_queue.py       the messages that wait for their workers, and the casts that are not confirmed yet
@@ -13,17 +13,17 @@ a *hint* tells a worker to read its letters.
     enqueue.py          sends a letter from outside a durable server
     follow/             reads the Log of a worker from any node, as it grows
 
-    directory.py        the layout that is in force on a node
-    starter.py          a worker as a destination, its start by a layout, and the layout without shards
+    directory.py        the layout of workers, with or without shards, that is in force on a node
+    starter.py          a worker as a destination, the start of a worker by a layout, and the layout without shards
     start_queue.py      refuses a call whose worker would start too late
     shards/             the layout with shards
     switch/             changes the number of shards in a running cluster
 
     waker.py            starts sleeping workers for their alarms, letters and jobs, and passes on hints
-    waker_server.py     its process, which takes the hints of other nodes
+    waker_server.py     the waker's process, which takes the hints of other nodes
     due_scan.py         the periodic search of the store for due work
     inbox_scan.py       finds the inboxes that have due letters, or are full
-    revival.py          starts a worker again whose ``init`` registers handlers on a Bus
-    stuck_handlers.py   warns of a handler that keeps such work waiting
+    revival.py          restarts a worker whose ``init`` registers handlers on a Bus
+    stuck_handlers.py   warns of a handler that keeps alarms, letters or jobs waiting
     other_clusters.py   notices nodes that use the same store, but are not connected
 """

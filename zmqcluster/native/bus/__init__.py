@@ -16,7 +16,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
 
     deliveries.pxi        a message, with its number and its time
     headers.pxi           the headers of a message, which precede the value in its payload
-    gaps.pxi              what stands for lost messages, with its cause
+    gaps.pxi              a gap: the record that stands for lost messages, with their cause
     lock.pxi              the lock of an outbox or a backlog
     await_checks.pxi      finds out whether a caller awaits its result
     quick_coroutine.pxi   a coroutine that costs little unless it has to wait

@@ -5,16 +5,16 @@ happened, and returns *effects*, which its *driver* performs. The cores of a fea
 
     session/           the handshake, and the life of the connection to one peer
     failure_detector/  decides that a peer is down
-    replication/       a map that all nodes have, and in which each writes its own entries
+    replication/       a map that all nodes have, and in which each node writes its own entries
     node_events.py     ``NodeUp``, ``NodeDown`` and ``Gossip``
-    patience.py        when a slow node stops slowing down those who write to it
+    patience.py        decides when a slow node stops slowing down the nodes that write to it
     timing.py          ``Timing``: the intervals and timeouts of a node
     restart_policy.py  when a supervised child in the cluster is restarted
 
-    effects.py         the effects, and the interface of a core
-    core_driver.py     the base class of drivers
+    effects.py         the effects and the interface of a protocol core
+    core_driver.py     the base class of the drivers of protocol cores
     backlog.py         splits long work into steps, between which the event loop runs
-    transfer.py        a long series of messages for one peer
-    transfer_pacer.py  sends it as fast as the connection takes it
+    transfer.py        a transfer: a long series of messages for one peer
+    transfer_pacer.py  sends a transfer as fast as the connection allows
     aligned_timers.py  makes periodic timers fire together
 """

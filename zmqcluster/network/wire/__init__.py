@@ -2,6 +2,6 @@
 
     frames.py            the kinds of frames, and the layout of gossip
     control_messages.py  the frames of sessions and of the failure detector
-    msgpack_codec.py     their codec
+    msgpack_codec.py     the codec of control messages
     udp_probe.py         the datagrams that probe a suspected peer
 """

@@ -4,10 +4,10 @@
     client ──────┼──> Lease ────┤
     Bus ─────────┘              └── or a loop of the program, such as that of an AsyncBus
 
-    node_host.py      ``HOST``: counts the leases, ends them at the exit, and forgets them after a fork
-    lease.py          one node on a loop, from its start until it is released
-    host_thread.py    the thread and its event loop
-    log_relay.py      keeps the program's logging handlers out of that thread
+    node_host.py      ``HOST``: counts the leases, ends the leases at the exit, and forgets the leases after a fork
+    lease.py          one node on a loop, from the node's start until its release
+    host_thread.py    the nodes' thread and its event loop
+    log_relay.py      keeps the program's logging handlers out of the nodes' thread
     blocked_loop.py   a wait for a stop, which gives up on a loop that is blocked
     child_exit.py     the end of a child process, which runs no handlers of ``atexit``
     futures.py        the future that a caller shares with the loop

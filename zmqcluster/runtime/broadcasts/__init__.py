@@ -2,29 +2,30 @@
 
     routes.py                     who gets the broadcasts to a topic or group, on this node and elsewhere
     publishing.py                 the links of a node, and back pressure on its publishers
-    link.py                       the broadcasts that one session sends, and those that do not fit
+    link.py                       the broadcasts that one session sends, and the broadcasts that do not fit into it
     conflating_link.py            sends what a link has held for a peer that wants only the latest
     marks.py                      round trips that tell when a peer has read what was sent before
     retained_questions.py         asks one peer for its retained values
     greeting.py                   the start of a session: the greeting, and the first broadcasts
     source.py                     the broadcasts that one session receives
-    driver.py                     passes sessions and notices to the ledger, and performs its effects
-    interest.py                   tells the peers what this node wants, and follows what they want
-    addressing.py                 broadcasts for one subscription: those of a queue, and retained values
+    driver.py                     passes sessions and notices to the ledger, and performs the ledger's effects
+    interest.py                   tells the peers which topics this node wants, and tracks which topics the peers want
+    addressing.py                 broadcasts for one subscription: the messages of a queue group, and retained values
     attendance.py                 asks the peers which programs and subscriptions they have
     windows.py                    the room that subscriptions have for a waiting publisher; credit.py frees it
     base64_senders.py             the peers whose texts for bytes are Base64
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   the graceful shutdown: waits for receivers, says goodbye, and reports losses
     known_peers.py                one record for each peer that a close may have to wait for or report
-    bus_close.py                  the close of a Bus: finds the peers that lack its messages, and waits for them
-    promises.py                   the broadcasts that a close waits for, as against those that are best effort
+    bus_close.py                  the close of a Bus: finds the peers that lack the Bus's messages, and waits for those
+                                  peers
+    promises.py                   the broadcasts that a close waits for, unlike best-effort broadcasts
     offer.py                      sends a message that is best effort
     protocol/verdicts.py          decides for each peer whether a close waits, is done, warns or fails
     protocol/ledger.py            decides who has missed broadcasts
     protocol/first_broadcasts.py  what a starting node keeps for the peers that it has yet to meet
-    protocol/first_sessions.py    which of those a peer gets, and the grace period of mailboxes
-    protocol/own_interest.py      the topics that this node wants, and who has confirmed them
+    protocol/first_sessions.py    which first broadcasts a peer gets, and the grace period of mailboxes
+    protocol/own_interest.py      the topics that this node wants, and the peers that have confirmed those topics
     protocol/peer_interest.py     the topics that one peer wants
     protocol/patterns.py          finds the patterns that match a topic
     protocol/topic_index.py       finds the topics that a pattern matches

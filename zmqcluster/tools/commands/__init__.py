@@ -6,8 +6,8 @@
 Commands that run something:
 
     node.py               runs a node
-    node_processes.py     its option ``--processes``
-    node_reload.py        its option ``--reload``
+    node_processes.py     the option ``--processes`` of ``node``
+    node_reload.py        the option ``--reload`` of ``node``
     gateway.py            connects plain ZeroMQ sockets with a Bus
     config.py             prints the settings of a node
     cookie.py             generates a cookie
@@ -27,13 +27,13 @@ Commands that look at a running cluster:
 Commands that send and receive:
 
     tap.py                prints broadcasts
-    tap_lines.py          the forms of its lines
-    tapped_nodes.py       keeps it connected to every node
+    tap_lines.py          the forms of the lines that ``tap`` prints
+    tapped_nodes.py       keeps ``tap`` connected to every node
     pub.py                publishes a value, or replays a recording
     recording.py          reads what ``tap`` has written
     request.py            calls a service
     command_bus.py        the Bus of ``pub`` and ``request``
-    shell_values.py       their values, as people type them
+    shell_values.py       the values of ``pub`` and ``request``, as people type them
     running_scopes.py     whether any node runs the scope that a command names
     call.py               calls a server or a worker
     spawn.py              starts a process on a node
@@ -43,28 +43,28 @@ Commands for a store:
 
     queues.py             lists and repairs stored queues
     states.py             lists, exports and imports saved states
-    state_export.py       writes an export
-    state_import.py       saves one
+    state_export.py       writes an export of saved states
+    state_import.py       saves the states of an export
     export_file.py        the format of an export, and its reader
-    export_edits.py       finds what a person has edited in it
+    export_edits.py       finds what a person has edited in an export
     backups.py            ``backup`` and ``restore``
     upgrade.py            migrates a store
     forget.py             deletes a saved state
     jobs.py               lists and repairs jobs
-    job_selection.py      finds the jobs that it is meant for
-    job_repairs.py        applies a repair to them
+    job_selection.py      finds the jobs that a ``jobs`` command selects
+    job_repairs.py        applies a repair to the selected jobs
     mail.py               lists and resolves stored messages
     repair_letters.py     commits the stored messages of a repair
     limits.py             lists and changes limits
     indexes.py            shows and rebuilds indexes
     find.py               prints the states that an index finds
-    printed_values.py     resolves those whose type is ambiguous
+    printed_values.py     finds the value of an index that a typed text stands for
 
 What the commands for a store share:
 
     chosen_store.py       opens the store that the options or the settings name
     selection.py          keeps a slip of the shell from selecting too much
     readable_jobs.py      shows jobs without the classes of the program
-    readable_letter.py    the same for a stored message
-    readable_rows.py      the same for Logs and Tables
+    readable_letter.py    shows a stored message without the classes of the program
+    readable_rows.py      shows Logs and Tables without the classes of the program
 """

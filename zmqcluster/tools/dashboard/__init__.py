@@ -7,16 +7,16 @@
 
 It is read-only, and needs the extra ``zmqcluster[dashboard]``.
 
-    application.py      the page and its endpoints
+    application.py      the dashboard's page and endpoints
     watch.py            polls the nodes for their reports
     open_work.py        asks for the jobs and the mail of each kind of workers
-    workers.py          asks for one worker
+    workers.py          asks the nodes for one worker
 
     cluster_history.py  the last two minutes of the cluster
-    bus_history.py      its topics, services and gaps
-    call_history.py     its calls
-    kind_history.py     its kinds of workers
-    merged_events.py    the events of all its nodes
+    bus_history.py      the last two minutes of topics, services and gaps
+    call_history.py     the last two minutes of calls
+    kind_history.py     the last two minutes of each kind of workers
+    merged_events.py    the events of all nodes, in one list
 
     view.py             all that the page shows at one moment
     sentences.py        says what is wrong, the worst first

@@ -3,7 +3,7 @@
 The extra ``zmqcluster[dashboard]``.
 
     server.py  the HTTP server on loopback
-    access.py  its access control: a token, then a cookie
+    access.py  the access control of the HTTP server: a token, then a cookie
     pages.py   the ASGI application of a page
     edge.py    an edge in the picture of a cluster
     shared/    the scripts and styles of all pages

@@ -14,5 +14,5 @@ followed Logs are also checked in the store every 5 s, and after the loss of a n
     reader.py      the iterator of ``follow``
     follower.py    serves all readers of one kind on a node
     publisher.py   pushes the committed items of one kind from a node
-    log_pages.py   reads a page from the store
+    log_pages.py   reads a page of a Log from the store
 """

@@ -3,6 +3,6 @@
 A *layout* is a number of shards, and a *switch* is the change from one to another. The nodes first agree on the new
 number. Each key then goes over to the new layout once its former shard, or its worker without a shard, has ended.
 
-    protocol/agreement.py   decides which number is in use; no I/O
+    protocol/agreement.py   decides which number of shards is in use; no I/O
     server.py               exchanges the nodes' reports, and ends the shards and workers of former layouts
 """

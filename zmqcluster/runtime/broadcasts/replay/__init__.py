@@ -9,9 +9,9 @@
 The publisher also sends its position when it confirms a filter. A subscription that begins in the past asks for one.
 
     sender.py                the publisher's side of one session
-    recovery.py              the holes with one publisher, and the questions that fill them
+    recovery.py              the holes in the messages of one publisher, and the questions that fill those holes
     recoveries.py            the subscriptions of a node, and which gaps they are told of
-    protocol/notices.py      what the two nodes tell each other
+    protocol/notices.py      what a publisher and a subscriber tell each other about a replay
     protocol/selection.py    the part of a history that answers a question
     protocol/clock.py        the offset of the publisher's clock, by which a hole finds its beginning
     protocol/unconfirmed.py  the subscriptions that wait for the publisher to confirm their filters
