@@ -296,7 +296,7 @@ async def test_peer_with_another_cookie_is_not_connected_and_is_reported(network
 async def test_peer_without_a_cookie_is_not_connected(network: TransportNetwork) -> None:
     # The acceptor may not report it: that depends on which side reads the other's greeting first.
     a, b = await network.open("a", cookie=None), await network.open("b", cookie="the right cookie")
-    dial = a.dial(b.frame_endpoint)
+    dial = a.dial(b.endpoints.frames[0])  # without a cookie, it dials no port
     await network.until(lambda: dial.events)
     assert set(dial.events) <= FAILED
     assert not dial.push(b"let me in")

@@ -258,7 +258,7 @@ async def test_connection_from_another_network_is_closed_before_a_byte_is_read(
 
 @pytest.mark.parametrize("listen", ["0.0.0.0", "[::]", "192.0.2.1"])
 @on_loop
-async def test_node_without_a_cookie_binds_only_loopback(
+async def test_node_without_a_cookie_binds_no_address(
     cluster: SocketCluster, listen: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -268,6 +268,7 @@ async def test_node_without_a_cookie_binds_only_loopback(
         await cluster.start("a", listen=f"{listen}:{free_port()}")
     loopback = await cluster.start("b")
     assert loopback.keyring is None
+    assert [each.partition(":")[0] for each in loopback.endpoints] == ["ipc"]
     if listen == "0.0.0.0":  # with a cookie any address is allowed, also without encryption
         for letter, encryption in (("c", "curve"), ("d", "none")):
             assert await cluster.start(letter, listen=f"{listen}:{free_port()}", cookie=COOKIE, encryption=encryption)

@@ -33,7 +33,7 @@ DIRECT = pytest.mark.parametrize("direct_ipc", [False, True])
 
 @pytest.fixture
 def network(tmp_path: Path) -> TransportNetwork:
-    return TransportNetwork("tcp", tmp_path)
+    return TransportNetwork("tcp-cookie", tmp_path)
 
 
 @on_loop
@@ -74,7 +74,7 @@ async def test_address_of_another_machine_is_a_config_error_that_names_listen(ne
 @on_loop
 async def test_all_interfaces_without_a_cookie_is_a_config_error(network: TransportNetwork) -> None:
     with pytest.raises(ConfigError, match="without a cookie: run `zmqcluster cookie gen`"):
-        await network.open("a", listen="0.0.0.0:7101")
+        await network.open("a", cookie=None, listen="0.0.0.0:7101")
 
 
 @on_loop
@@ -248,7 +248,7 @@ async def test_gossip_frame_above_the_limit_is_an_error(network: TransportNetwor
 @on_loop
 async def test_largest_gossip_frame_arrives(network: TransportNetwork, cookie: str | None) -> None:
     a, b = await network.open("a", cookie=cookie), await network.open("b", cookie=cookie)
-    a.transport.subscribe(b.gossip_endpoint)
+    a.transport.subscribe(b.endpoints.gossip[-1])
     b.transport.start_heartbeats(b"beat", 10)
     await network.until(lambda: a.gossip)
     b.transport.publish(bytes(GOSSIP_BYTES_MAX))

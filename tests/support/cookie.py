@@ -8,7 +8,15 @@ from __future__ import annotations
 
 import os
 import secrets
+from pathlib import Path
 
-__all__ = ["COOKIE"]
+__all__ = ["COOKIE", "give_cookie"]
 
 COOKIE = os.environ.setdefault("ZMQCLUSTER_TESTS_COOKIE", secrets.token_hex(16))  # child processes inherit it
+
+
+def give_cookie(home: Path) -> None:
+    """Write the cookie file of the programs with this HOME. Those with different run directories need it to meet."""
+    path = home / ".zmqcluster.cookie"
+    path.touch(mode=0o600)
+    path.write_text(COOKIE)

@@ -95,4 +95,4 @@ def make_nodes(letters: str, log_folder: Path) -> list[DemoNode]:
 
 def new_settings(nodes_count: int, store: Path) -> dict[str, Any]:
     """Return the common settings of the nodes of one run, with a cookie of its own."""
-    return {"cookie": secrets.token_hex(4), "nodes_count": nodes_count, "store": str(store)}
+    return {"cookie": secrets.token_hex(16), "nodes_count": nodes_count, "store": str(store)}

@@ -92,7 +92,7 @@ class Node:
             ``nonode@nohost``.
         cookie: the secret of the cluster: a string, a keyring of several, or the path of a file, which is created if it
             is missing. The default is the variable ZMQCLUSTER_COOKIE, or else the cookie file if there is one. Without
-            a cookie the node listens on loopback only.
+            a cookie the node uses no TCP, and meets only the programs of this user on this host.
         cluster: the name of the cluster. Nodes of another cluster are refused.
         listen: the ``host:port`` to listen on, if it differs from the address in the name.
         encryption: "curve" encrypts connections; "none" only authenticates them. "listen_none" and "listen_curve" are

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.bus.journaled_programs import WITHIN_S, Program, Programs, wait_for
+from tests.support.cookie import give_cookie
 from tests.support.node_process import free_name
 from tests.support.releases import OLD, needs_release
 
@@ -40,7 +41,9 @@ def count(program: Program, *arguments: object) -> list[str]:
 
 
 @pytest.mark.parametrize("layout", ["one_host", "two_hosts", "relay", pytest.param("release", marks=needs_release)])
-def test_a_controller_follows_the_life_of_a_driver(programs: Programs, layout: str) -> None:
+def test_a_controller_follows_the_life_of_a_driver(programs: Programs, layout: str, tmp_path: Path) -> None:
+    if layout in ("two_hosts", "relay"):
+        give_cookie(tmp_path)
     hub_name = free_name("controller" if layout == "two_hosts" else "hub")
     place: tuple[str, ...] = ()
     driver_place: tuple[str, ...] = ()
@@ -78,7 +81,11 @@ def test_a_controller_follows_the_life_of_a_driver(programs: Programs, layout: s
 
 
 @pytest.mark.parametrize("is_listening", [False, True])
-def test_the_first_call_of_a_script_finds_all_subscribers(programs: Programs, is_listening: bool) -> None:
+def test_the_first_call_of_a_script_finds_all_subscribers(
+    programs: Programs, is_listening: bool, tmp_path: Path
+) -> None:
+    if is_listening:
+        give_cookie(tmp_path)
     name = free_name("script")
     place = ("dials", name) if is_listening else ()
     workers = [programs.start(label, *place) for label in ("jobs", "packer")]

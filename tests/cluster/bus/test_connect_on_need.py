@@ -7,6 +7,7 @@ import time
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.cookie import give_cookie
 from tests.support.node_process import free_port
 
 pytestmark = pytest.mark.cluster
@@ -41,7 +42,8 @@ def test_program_that_has_long_been_suspended_delays_no_script(start):
     assert output(script) == "2"
 
 
-def test_script_without_topologies_is_a_gap_for_the_subscribers_of_other_hosts(start):
+def test_script_without_topologies_is_a_gap_for_the_subscribers_of_other_hosts(start, tmp_path):
+    give_cookie(tmp_path)
     hub = f"hub@127.0.0.1:{free_port()}"
     subscriber = start(
         f"""

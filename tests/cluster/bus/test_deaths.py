@@ -5,6 +5,7 @@ import signal
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.cookie import give_cookie
 from tests.support.node_process import free_port
 
 pytestmark = pytest.mark.cluster
@@ -29,7 +30,9 @@ SUBSCRIBER = """
 
 
 @pytest.mark.parametrize("layout", ["one host", "publisher listens", "subscriber listens", "relay", "local relay"])
-def test_killed_publisher_is_reported_as_crashed(start, layout):
+def test_killed_publisher_is_reported_as_crashed(start, layout, tmp_path):
+    if layout != "one host":
+        give_cookie(tmp_path)
     address = f"127.0.0.1:{free_port()}"
 
     def dialling(name, listener):

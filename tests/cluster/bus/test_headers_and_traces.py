@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.cookie import give_cookie
 from tests.support.node_process import free_port
 from tests.support.releases import NEW, OLD, needs_release
 
@@ -123,7 +124,8 @@ def test_subscriber_of_the_same_host(start, publishing, subscribing):
 
 
 @pytest.mark.parametrize("relay", [new, old])
-def test_subscriber_behind_a_relay(start, relay):
+def test_subscriber_behind_a_relay(start, relay, tmp_path):
+    give_cookie(tmp_path)
     hub = f"hub@127.0.0.1:{free_port()}"
     options = f"topologies=[zc.Static([{hub!r}])]"
     start(f'with zc.Bus("lab", name={hub!r}) as bus: print("ready"); bus.wait()', host="hub", python=relay)

@@ -18,6 +18,7 @@ from math import inf
 import pytest
 
 from tests.support.bus.journaled_programs import Program, Programs, wait_for
+from tests.support.cookie import give_cookie
 from tests.support.node_process import free_name
 from tests.support.platforms import needs_proc
 from tests.support.process_usage import wakeups_count
@@ -64,7 +65,9 @@ class World:
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
-    with Programs("quiet_program", tmp_path_factory.mktemp("quiet")) as programs:
+    folder = tmp_path_factory.mktemp("quiet")
+    give_cookie(folder)  # for the visitor from another host
+    with Programs("quiet_program", folder) as programs:
         yield World(programs)
 
 

@@ -5,6 +5,7 @@ import signal
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.cookie import give_cookie
 from tests.support.node_process import free_port
 from tests.support.releases import NEW, OLD, needs_release
 
@@ -75,7 +76,8 @@ def test_the_end_of_the_reader_closes_the_generator(start, kind, end):
     stopped(server)
 
 
-def test_the_death_of_the_server_is_an_error_also_behind_a_relay(start):
+def test_the_death_of_the_server_is_an_error_also_behind_a_relay(start, tmp_path):
+    give_cookie(tmp_path)
     hub = f"hub@127.0.0.1:{free_port()}"
     options = f"topologies=[zc.Static([{hub!r}])]"
     start(f'with zc.Bus("lab", name={hub!r}) as bus: print("ready"); bus.wait()', host="hub")

@@ -21,7 +21,7 @@ from tests.support.nodes.socket_cluster import cluster as cluster
 from tests.support.platforms import needs_proc
 from tests.support.transport.tampering_proxy import Change, TamperingProxy
 from tests.support.transport.target_node import Counter, TargetNode
-from tests.support.transport.zmtp import ZmtpConnection, frame, greeting, ready
+from tests.support.transport.zmtp import ZmtpConnection, greeting, ready
 from zmqcluster.core import encode
 from zmqcluster.network.protocol.session.handshake import Hello, NodeDescription
 from zmqcluster.network.transport.security.auth_mechanisms import Encryption, server_credentials
@@ -167,31 +167,29 @@ def data_frame(epoch: int, sequence: int, envelope: bytes) -> bytes:
 
 @on_loop
 async def test_forged_reply_from_another_connection_is_dropped(cluster: SocketCluster) -> None:
-    """Without a cookie a stranger of this host can send frames, and here it even knows the epoch."""
-    caller = await cluster.start("c")
+    """The forger has the cookie, and even knows the epoch."""
+    caller = await cluster.start("c", cookie=COOKIE)
     answer: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
     async def call(target: TargetNode) -> None:
         answer.set_result(await Counter.at(("counter", target.name)).echo("the truth"))
 
-    with TargetNode() as target:
+    with TargetNode(cookie=COOKIE) as target, zmq.Context() as context, context.socket(zmq.DEALER) as attacker:
         assert await caller.connect(target.name)
         connection = caller.scheduler.connection_to(target.name)
         assert connection is not None
-        assert caller.endpoints[1].startswith("tcp://127.0.0.1:")
-        address = ("127.0.0.1", int(caller.endpoints[1].rpartition(":")[2]))
+        attacker.linger = 0
+        authenticate_client(attacker, server_credentials("curve", derive_key(COOKIE)), FRAMES_DOMAIN)
+        attacker.connect(caller.endpoints[1])
         os.kill(target.pid, signal.SIGSTOP)  # the true answer must come later
         caller.scheduler.spawn(call(target))
-        attacker = await asyncio.to_thread(ZmtpConnection, address)
-        await asyncio.to_thread(attacker.finish_null_handshake, b"DEALER")
         for number, sequence in itertools.product(range(1, 20), range(1, 5)):
             reply = bytes((6, number)) + encode("a lie")
-            attacker.send(frame(data_frame(connection.epoch, sequence, reply)))
+            attacker.send(data_frame(connection.epoch, sequence, reply))
         await eventually(lambda: caller.scheduler.foreign_frames >= 19 * 4)
         assert not answer.done()
         os.kill(target.pid, signal.SIGCONT)
         assert await answer == "the truth"
-        attacker.close()
 
 
 @each_encryption

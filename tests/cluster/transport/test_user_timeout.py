@@ -59,7 +59,7 @@ def user_timeouts_ms() -> list[int]:
 async def connected_timeouts_ms(run_dir: Path) -> list[int]:
     a, b = (
         ZmqTransport(
-            NodeName(free_name(name)), cookie=None, run_dirs=RunDirectories(run_dir), unacked_ms_max=UNACKED_MS_MAX
+            NodeName(free_name(name)), cookie="x", run_dirs=RunDirectories(run_dir), unacked_ms_max=UNACKED_MS_MAX
         )
         for name in ("a", "b")
     )

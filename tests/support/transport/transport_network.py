@@ -25,7 +25,6 @@ COOKIE = "a cookie for tests"
 # kind -> which of a node's endpoints is dialled, and the options of all nodes. The first node is the one that dials.
 ZMQ_KINDS: dict[str, tuple[int, dict[str, Any]]] = {
     "ipc": (0, {}),
-    "tcp": (1, {}),
     "ipc-cookie": (0, {"cookie": COOKIE}),
     "tcp-cookie": (1, {"cookie": COOKIE}),
     "ipc-direct": (0, {}),

@@ -77,15 +77,6 @@ class ZmtpConnection:
             return True
         return True
 
-    def finish_null_handshake(self, socket_type: bytes) -> None:
-        """Do the handshake of the NULL mechanism."""
-        self.send(greeting() + ready(socket_type))
-        received = b""
-        while b"READY" not in received:  # a frame that is sent earlier would be taken for a part of the handshake
-            part = self.socket.recv(4_096)
-            assert part, "the peer closed the connection"
-            received += part
-
     def close(self) -> None:
         self.socket.close()
 

@@ -49,8 +49,8 @@ class DialSlots:
 
 
 class Local(Discovery):
-    """Discovers the nodes that the same user runs on this host, through files in a run directory. A node without a port
-    in its name listens on any free port.
+    """Discovers the nodes that the same user runs on this host, through files in a run directory. A node with a cookie
+    and no port in its name listens on any free port.
 
     Example::
 

@@ -102,6 +102,11 @@ class Transport(Protocol):
         """
         ...
 
+    @property
+    def is_private(self) -> bool:
+        """Whether it connects only to the programs of this user on this host, because it has no cookie."""
+        ...
+
     def usable_endpoint(self, endpoints: tuple[str, ...]) -> str | None:
         """Return the first of a peer's endpoints that this node can connect to."""
         ...

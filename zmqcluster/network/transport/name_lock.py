@@ -3,7 +3,7 @@
     4c1f…9a.lock    bytes 0 to 7: when the loop last turned, u64 of ``time.monotonic_ns``; 0: unknown
                     then text: process id, "open" or "cookie", endpoints
 
-Invariant: at most one process of this host holds a node's name. libzmq removes a socket file that is in its way, so
+Invariant: at most one process of this host holds a node's name. A node removes a socket file that is in its way, so
 without the lock a second node of the same name would silently take over the sockets of the first.
 A blocked loop cannot answer, so other processes read its lag from the file.
 """

@@ -316,8 +316,8 @@ class Stopping:
         sought = self._awaited_nodes() if is_starting else []
         sought += [node for node in connections.problems if not connections.has_had_session(node)]
         # With a fixed port, others may know this node's address without its knowing them.
-        port = NodeName.parse(connections.own.name).port or DEFAULT_PORT
-        has_fixed_port = any(endpoint.endswith(f":{port}") for endpoint in connections.own.endpoints)
+        has_default_port = any(endpoint.endswith(f":{DEFAULT_PORT}") for endpoint in connections.own.endpoints)
+        has_fixed_port = has_default_port or NodeName.parse(connections.own.name).port is not None
         return sought or ([ANY_NODE] if self._is_searching() or (is_starting and has_fixed_port) else [])
 
     def _latest_s(self) -> float:

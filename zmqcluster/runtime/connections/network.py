@@ -25,7 +25,7 @@ from random import Random
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
-from zmqcluster.ids import NodeName
+from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.failure_detector.probes import Probe
 from zmqcluster.network.protocol.node_events import NodeDown, NodeType, NodeUp
@@ -56,7 +56,7 @@ from zmqcluster.runtime.connections.gossip_reader import GossipReader
 from zmqcluster.runtime.connections.lost_peers import LostPeers
 from zmqcluster.runtime.connections.node_monitors import NodeMonitors, deliver
 from zmqcluster.runtime.connections.node_subscriptions import NodeSubscriptions
-from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.runtime.connections.peer_connections import PeerConnections, Resolve
 from zmqcluster.runtime.connections.ticker import Ticker
 from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.loop_watchdog import Watchdog
@@ -142,7 +142,7 @@ class Network:
             timing=self._timing,
             random=self._random,
             is_everywhere=endpoints.is_everywhere,
-            resolve=partial(dial_endpoints, name, self._run_dirs),
+            resolve=self._resolver(name),
             observer=self,
             counters=self._counters,
         )
@@ -185,6 +185,11 @@ class Network:
             self._watchdog = Watchdog(name, self._timing.stalled_ms, self._transport.answer_udp_probes, paths)
         self.on_gossip.open(self.detector, self.gossip)
         self._start_ticks()
+
+    def _resolver(self, name: NodeName) -> Resolve:
+        if self._run_dirs is not None and self._transport.is_private:
+            return partial(private_endpoints, self._run_dirs)
+        return partial(dial_endpoints, name, self._run_dirs)
 
     async def close(self) -> None:
         """End all sessions gracefully, and close the transport. Idempotent, also after an ``open`` that failed."""
@@ -364,6 +369,18 @@ class Network:
 
     def on_probe(self, peer: str, probe: Probe) -> None:
         self.detector.on_probe(peer, probe, self.connections.now_ms())
+
+
+async def private_endpoints(run_dirs: RunDirectories, node: NodeName) -> tuple[str, ...]:
+    """Return the ipc endpoints at which a node without a cookie dials ``node``.
+
+    A node whose name differs only by the default port is dialled too, as over tcp: its refusal tells its name.
+    """
+    names = [NodeName(name) for name in (node, other_spelling(node)) if name]
+    found = tuple(filter(None, (local_endpoint(name, run_dirs.paths, name.host) for name in names)))
+    if found or is_client_name(node):
+        return found
+    return (f"ipc://{socket_path(run_dirs.paths[0], node)}",)  # the dial fails, and is logged like one to a closed port
 
 
 async def dial_endpoints(own: NodeName, run_dirs: RunDirectories | None, node: NodeName) -> tuple[str, ...]:

@@ -50,7 +50,13 @@ from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.driver import RelayDriver
 from zmqcluster.runtime.connections.relay.outbox import RELAY
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE
-from zmqcluster.runtime.connections.session_driver import DIAL_SOURCE, PROBLEMS, SessionDriver, SessionObserver
+from zmqcluster.runtime.connections.session_driver import (
+    DIAL_SOURCE,
+    NEEDS_COOKIE,
+    PROBLEMS,
+    SessionDriver,
+    SessionObserver,
+)
 from zmqcluster.support.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.system import processes
@@ -177,7 +183,7 @@ class PeerConnections:
 
     def is_port_closed(self, node: str) -> bool:
         """Return whether nobody has listened at the address of ``node`` in the last attempt."""
-        return self.problems.get(node) == PROBLEMS[DialEvent.REFUSED]
+        return self.problems.get(node) in (PROBLEMS[DialEvent.REFUSED], NEEDS_COOKIE)
 
     # --- connect and disconnect
 

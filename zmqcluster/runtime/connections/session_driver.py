@@ -25,6 +25,7 @@ from zmqcluster import telemetry
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.ids import other_spelling
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.failure_detector.probes import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons, session_events
 from zmqcluster.network.protocol.session.handshake import (
@@ -41,6 +42,7 @@ from zmqcluster.network.protocol.session.session_events import DialConnected, Di
 from zmqcluster.network.transport.addresses import published_ports_advice
 from zmqcluster.network.transport.interface import Dial, DialEvent, Transport
 from zmqcluster.network.transport.security.authenticated_dial import AuthenticatedDial
+from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.network.transport.shared_memory.sharing import Sharing
 from zmqcluster.network.wire.control_messages import decode_control, encode_control
 from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from
@@ -49,7 +51,7 @@ from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.support.constants import ACCEPTED
 from zmqcluster.support.node_log import RateLimit, log_fields
 
-__all__ = ["DIAL_SOURCE", "PROBLEMS", "SessionDriver", "SessionObserver"]
+__all__ = ["DIAL_SOURCE", "NEEDS_COOKIE", "PROBLEMS", "SessionDriver", "SessionObserver"]
 
 # Begins the source of the frames that come back on a dial of this node. It is secret because such frames count as
 # authenticated, and whoever connects to the ROUTER may choose its own source.
@@ -69,6 +71,10 @@ PROBLEMS = {
     DialEvent.AUTH_FAILED: "it does not share our cookie",
     DialEvent.HANDSHAKE_FAILED: "its handshake did not finish: it does not share our cookie, or is stopped",
 }
+NEEDS_COOKIE = (
+    f"{PROBLEMS[DialEvent.REFUSED]} in this user's run directory, and a node of another user, container or host "
+    f"needs a cookie: {GENERATE_ADVICE}"
+)
 DIAL_BACK_ADVICE = (
     "name this node by an address that its peer can reach, or make it a client, which needs no open port: "
     "zc.client, or a Bus without an address in its name"
@@ -248,10 +254,19 @@ class SessionDriver:
     # --- actions: connections and frames
 
     def _dial(self, peer: PeerRecord, dial: session_events.OpenDial) -> None:
+        if self._is_out_of_reach(dial.endpoint):
+            self.handle(peer, DialLost(PROBLEMS[DialEvent.REFUSED]))
+            return
         try:
             peer.open_dial(partial(self._open_dial, peer, dial.endpoint))
         except (OSError, ClusterError) as error:
             self.handle(peer, DialLost(f"{dial.endpoint}: {error}"))
+
+    def _is_out_of_reach(self, endpoint: str) -> bool:
+        """Whether this node has no cookie, and ``endpoint`` is an address but no socket in its run directories."""
+        if not self._transport.is_private or endpoint in (ACCEPTED, handshake.RELAYED):
+            return False
+        return self._transport.usable_endpoint((endpoint,)) is None
 
     def _open_dial(self, peer: PeerRecord, endpoint: str, number: int) -> Dial:
         on_event = partial(self._on_dial_event, peer, number)
@@ -364,6 +379,8 @@ class SessionDriver:
     def _failed(self, peer: PeerRecord, failed: session_events.ConnectFailed) -> None:
         refusal = peer.take_refusal()
         problem, is_logged = refusal or failed.problem, refusal is not None
+        if problem == PROBLEMS[DialEvent.REFUSED] and self._may_need_cookie(peer):
+            problem = NEEDS_COOKIE
         since_ms = self._failing_ms.get(peer.name, self.now_ms())
         self.forget_problem(peer.name)
         self.problems[peer.name], self._failing_ms[peer.name] = problem, since_ms
@@ -372,6 +389,10 @@ class SessionDriver:
         if not is_logged and not self.has_just_left(peer):
             self._log_unreachable(peer.name, problem, self.now_ms() - since_ms)
         self.fail_attempt(peer, problem)
+
+    def _may_need_cookie(self, peer: PeerRecord) -> bool:
+        """A client cannot be dialled by its name with a cookie either, and a former peer has needed none."""
+        return self._transport.is_private and not peer.left_ms and not is_client_name(peer.name)
 
     def forget_problem(self, peer: str) -> None:
         self.problems.pop(peer, None)

@@ -98,7 +98,8 @@ async def _members(target: str) -> list[str] | None:
     try:
         await connect_to(target)
     except ConnectionFailed:
-        if node().last_problem(target) == "nobody listens there":
+        links = node().links
+        if links is not None and links.is_port_closed(target):
             return None
         raise
     try:

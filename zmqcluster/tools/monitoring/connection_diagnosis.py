@@ -28,6 +28,7 @@ from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.session import handshake
 from zmqcluster.network.transport.addresses import is_loopback, resolve, tcp_address
 from zmqcluster.network.transport.run_directory import RunDirectories, is_of_this_host
+from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.runtime.connections.network import dial_endpoints
 from zmqcluster.runtime.current_node import connect, node
 from zmqcluster.support.constants import DEFAULT_PORT
@@ -224,6 +225,8 @@ async def _check_listener(name: NodeName, findings: list[str]) -> None:
         with closing(writer):
             await _check_greeting(endpoint, reader, writer)
         findings.append(f"a node listens at {endpoint}")
+        if tcp_address(endpoint) and node().keyring is None:
+            raise CheckFailed(COOKIE, f"TCP needs a cookie, and this program has none: {GENERATE_ADVICE}")
         return
     raise failures[0]
 
@@ -256,7 +259,8 @@ def _same_name_here(name: NodeName) -> str:
         if called := [f"{entry.name} at {' '.join(entry.endpoints)}" for entry in entries if entry.is_alive]:
             return f"; on this host there is {', '.join(called)}"
         if is_of_this_host(name, node().name.host):
-            return f", and no running node {name.name} has an entry in {run_dirs}"
+            absent = f", and no running node {name.name} has an entry in {run_dirs}"
+            return f"{absent}; a node of another user opens its port only with a cookie: {GENERATE_ADVICE}"
     return ""
 
 

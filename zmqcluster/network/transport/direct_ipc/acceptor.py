@@ -22,7 +22,7 @@ from zmqcluster.network.transport.direct_ipc.handshake_thread import HandshakeTh
 from zmqcluster.network.transport.direct_ipc.zmtp_handshake import Handshake
 from zmqcluster.network.transport.listener.connection_guard import handshakes_max
 from zmqcluster.network.transport.listener.refusal_reports import RefusalReports
-from zmqcluster.network.transport.listener.tcp_port import BACKLOG
+from zmqcluster.network.transport.listener.unix_socket import listen_privately
 from zmqcluster.network.transport.zeromq.connection_fds import LOCAL_HOST
 
 __all__ = ["DirectAcceptor"]
@@ -70,12 +70,7 @@ class DirectAcceptor:
         path = Path(endpoint.removeprefix("ipc://"))
         if path in self._bound and path.exists():
             return
-        with contextlib.ExitStack() as undo:
-            listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-            path.unlink(missing_ok=True)  # left by a process that was killed: the node holds its name
-            listener.bind(str(path))
-            listener.listen(BACKLOG)
-            undo.pop_all()
+        listener = listen_privately(path)
         self._bound.add(path)
         self._thread.listen(listener)
 

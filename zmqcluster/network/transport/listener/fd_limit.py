@@ -4,7 +4,7 @@ Forked children get the old limit back. A program that is started by exec keeps 
 between fork and exec.
 
 libzmq 4.3.5 aborts the process if it has no descriptor left to accept an ipc connection; for tcp it only reports the
-error. While few are free, the ipc sockets are hidden and the nodes of this host connect over tcp.
+error. While few are free, the ipc sockets are hidden, so the nodes of this host connect over tcp, or retry.
 Source: libzmq, ipc_listener.cpp, accept(): EMFILE is not among the errors it expects.
 """
 

@@ -3,7 +3,7 @@
     SocketListener ──> TcpPort ────────its listening socket──> libzmq       tcp
         └────────────> run directories ──a path in each──────> libzmq       ipc
 
-A client or a command has no tcp port.
+A client, a command and a node without a cookie have no tcp port.
 
 ``renew`` binds all again, because a new key of the socket applies only to endpoints that are bound after it is set.
 ``keep`` binds a path again that a cleanup job removed. libzmq keeps the old descriptor for its open connections.
@@ -28,14 +28,14 @@ from zmqcluster.support.frozen import frozen
 __all__ = ["Bindable", "ListenAddress", "SocketListener"]
 
 HIDDEN_SUFFIX = ".hidden"
-REBOUND_MAX = 100  # paths that are bound again; each costs a descriptor. After that, peers connect over tcp
+REBOUND_MAX = 100  # paths that are bound again; each costs a descriptor. After that, only a tcp port is left
 
 
 class Bindable(Protocol):
     """A socket that can be bound to endpoints."""
 
     def bind(self, endpoint: str, fd: int) -> None:
-        """Listen at ``endpoint``, with the listening socket ``fd`` unless it is -1. Raises OSError."""
+        """Listen at ``endpoint``, with the listening socket ``fd``, which is -1 for ipc. Raises OSError."""
 
 
 @frozen
@@ -112,12 +112,8 @@ class SocketListener:
         if self._tcp_port is not None:
             self._bind(self._tcp_endpoint, os.dup(self._tcp_port.socket.fileno()))
         for path in self._paths:
-            self._bind_path(path)
+            self._bind(f"ipc://{path}", -1)
         self._is_hidden = False
-
-    def _bind_path(self, path: Path) -> None:
-        self._bind(f"ipc://{path}", -1)
-        path.chmod(0o600)  # else the umask decides who may connect, if others may enter the directory
 
     @property
     def has_path(self) -> bool:
@@ -133,8 +129,8 @@ class SocketListener:
         for path in self._paths:
             if path not in bound and self._rebound_count < REBOUND_MAX:
                 self._rebound_count += 1
-                with contextlib.suppress(ConfigError, OSError):  # peers that do not find the path connect over tcp
-                    self._bind_path(path)
+                with contextlib.suppress(ConfigError):  # the next check tries again
+                    self._bind(f"ipc://{path}", -1)
 
     def _bind(self, endpoint: str, fd: int) -> None:
         try:
@@ -151,7 +147,7 @@ class SocketListener:
         return ConfigError(problem)
 
     def hide(self, is_hidden: bool) -> None:
-        """Hide the ipc paths or show them again. Peers that do not find one connect over tcp; connections stay open."""
+        """Hide the ipc paths or show them again. Meanwhile peers connect over tcp, or retry; connections stay open."""
         if is_hidden == self._is_hidden:
             return
         self._is_hidden = is_hidden

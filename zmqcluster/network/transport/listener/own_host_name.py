@@ -5,7 +5,7 @@
     it advertises to a peer   the address from which it dials that peer; see ``advertised_endpoints``
 
 Rules: this applies only to a host's own name. Another name with a loopback address, as ``127.0.0.1 orders.local`` for
-tests, is meant to be one. Without a cookie a node listens at loopback addresses only. If other hosts cannot reach the
+tests, is meant to be one. Without a cookie a node listens at no address. If other hosts cannot reach the
 node, a warning at its start says why.
 Source: hostname(1) of Debian; 127.0.1.1 stands for a host without a permanent address.
 """
@@ -18,6 +18,7 @@ import socket
 from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.addresses import is_loopback
 from zmqcluster.network.transport.listener.tcp_port import TcpPort
+from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 
 __all__ = ["ALL_ADDRESSES", "listen_address"]
 
@@ -39,7 +40,7 @@ def listen_address(name: NodeName, address: str, port: int | None, *, has_cookie
         return address
     everywhere = ALL_ADDRESSES[":" in address]
     if not has_cookie:
-        problem = "without a cookie it listens nowhere else"
+        problem = f"without a cookie it opens no port: {GENERATE_ADVICE}"
     elif address != DEBIAN_ADDRESS and not _is_own_name(name.host):
         problem = "name it by an address or, if the name is right elsewhere, use listen='0.0.0.0'"
     elif port is not None and not _is_free(everywhere, port):

@@ -265,6 +265,10 @@ class MemoryTransport:
         self._is_open = True
         return Endpoints(frames=(self.endpoint,), gossip=(self.gossip,))
 
+    @property
+    def is_private(self) -> bool:
+        return False
+
     def usable_endpoint(self, endpoints: tuple[str, ...]) -> str | None:
         return endpoints[0] if endpoints else None
 

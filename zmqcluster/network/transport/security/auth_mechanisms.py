@@ -8,7 +8,7 @@
 
 A session needs a connection in each direction, and nodes of adjacent steps have both. A cluster that changes one step
 at a time, node by node, stays connected. On the two steps in the middle an attacker on the network can keep
-connections from being encrypted: do not stay there. Without a cookie there is no mechanism, and only this host can
+connections from being encrypted: do not stay there. Without a cookie there is no mechanism, and only this user can
 reach the node. Source: memberlist's GossipVerifyIncoming and GossipVerifyOutgoing, which are rolled out like this.
 
 Nodes of one user on one host connect over ipc sockets in the run directory, which the kernel closes to all other users.

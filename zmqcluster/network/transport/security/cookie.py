@@ -1,6 +1,6 @@
 """Cookie sources: the program, the environment, or a file that only its owner can read.
 
-    cookie="..."  >  $ZMQCLUSTER_COOKIE  >  the cookie file, if there is one  >  none: loopback only
+    cookie="..."  >  $ZMQCLUSTER_COOKIE  >  the cookie file, if there is one  >  none: no TCP at all
 
 The cookie file is $ZMQCLUSTER_COOKIE_FILE, else ~/.zmqcluster.cookie. It has one cookie per line; the first is used,
 all are accepted. Copy it to the other machines. ``cookie=Path(...)`` names another file, and creates it if it is

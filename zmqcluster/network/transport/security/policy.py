@@ -35,7 +35,7 @@ class SecurityPolicy:
 
     Args:
         own: the identity of this node.
-        keyring: None: there is no cookie, and only this host can reach the node.
+        keyring: None: there is no cookie, and only this user can reach the node.
         encryption: see ``auth_mechanisms``.
         allow: the networks that may connect; empty: all.
     Raises:

@@ -103,7 +103,7 @@ class TransportParts:
 
 
 def remove_sockets(names: NameLocks, node: str) -> None:
-    """Remove the socket files, which libzmq creates and does not remove, where the node holds its name."""
+    """Remove the socket files where the node holds its name."""
     for run_dir in names.held:
         for suffix in (FRAMES_SUFFIX, GOSSIP_SUFFIX):
             with contextlib.suppress(OSError):

@@ -18,6 +18,7 @@ import os
 import struct
 import sys
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 import zmq
 import zmq.backend
@@ -27,6 +28,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.frame_io import load_library
 from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX
 from zmqcluster.network.transport.listener.tcp_port import BACKLOG
+from zmqcluster.network.transport.listener.unix_socket import listen_privately
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
 from zmqcluster.network.transport.security.key_derivation import CookieKey
 from zmqcluster.network.transport.security.plain_login import make_login
@@ -362,19 +364,20 @@ class ServerSocket:
         self._exclusive = paused
 
     def bind(self, endpoint: str, fd: int) -> None:
-        """Bind ``endpoint``. ``fd`` is a listening socket for libzmq, which closes it, or -1."""
+        """Bind ``endpoint``. ``fd`` is a listening socket for libzmq, which closes it, or -1 for ipc."""
         with self._exclusive():
             self._bind(endpoint, fd)
 
     def _bind(self, endpoint: str, fd: int) -> None:
         authenticate_server(self._socket, self._credentials.for_endpoint(endpoint), self._domain)
         self._socket.set(zmq.IPV6, int("[" in endpoint))
+        if fd < 0:
+            fd = listen_privately(Path(endpoint.removeprefix("ipc://"))).detach()
         self._socket.set(zmq.USE_FD, fd)
         try:
             self._socket.bind(endpoint)
         except zmq.ZMQError as error:
-            if fd >= 0:
-                os.close(fd)
+            os.close(fd)
             raise OSError(error.errno, error.strerror) from error
         finally:
             self._socket.set(zmq.USE_FD, -1)

@@ -8,6 +8,8 @@
 With ``direct_ipc`` the event loop reads and writes the frames to nodes of this host itself: ``DirectDial`` and
 ``DirectAcceptor`` take the places of DEALER and ROUTER there. Each end may do so alone, because the bytes are the same.
 
+Without a cookie the transport is *private*: it listens and dials only in the user's run directories.
+
 ``sockets`` holds the socket options, ``builder`` opens the parts.
 """
 
@@ -92,7 +94,7 @@ class ZmqTransport:
 
     Args:
         name: the name of the node; others dial its host and port.
-        cookie: the secret that all nodes of the cluster share, or a keyring; None: only this host can connect.
+        cookie: the secret that all nodes of the cluster share, or a keyring; None: no port is opened or dialled.
         listen: ``host:port`` to listen at if that differs from the name, such as ``0.0.0.0:7101``.
         run_dirs: hold the ipc sockets; by default those of the user.
         any_port: if the name has no port, take a free one instead of the default.
@@ -125,9 +127,10 @@ class ZmqTransport:
         load_libzmq()
         keyring = cookie if cookie is None or isinstance(cookie, Keyring) else Keyring(cookie)
         self.name = name
-        self.has_ports = True
+        self.is_private = keyring is None
         self.raises_fd_limit = True
         self._security = SecurityPolicy(Identity(name, incarnation), keyring, encryption, allow)
+        self._only_dials = False
         self._listen = listen
         self._run_dirs = run_dirs or RunDirectories()
         self._any_port = any_port
@@ -144,12 +147,16 @@ class ZmqTransport:
         self._count_fds_s = 0.0  # when to count the free descriptors again
         self._keep_s = 0.0  # when to check the files in the run directories again
 
+    @property
+    def has_ports(self) -> bool:
+        return not (self.is_private or self._only_dials)
+
     def listen_without_ports(self, *, raises_fd_limit: bool) -> None:
         """Before ``open``: listen at no TCP or UDP port, only over ipc.
 
         Without ``raises_fd_limit``, the limit of open files rises only for many peers.
         """
-        self.has_ports = False
+        self._only_dials = True
         self.raises_fd_limit = raises_fd_limit
 
     def listen_at_free_ports(self) -> None:
@@ -169,14 +176,11 @@ class ZmqTransport:
             given = f"node name {self.name!r}" if error.node == self.name.host else f"listen={self._listen!r}"
             advice = "write an address, such as 127.0.0.1 where all nodes run on this host"
             raise ConfigError(f"{given}: {error.problem}; {advice}") from error
-        has_cookie = self._security.keyring is not None
         port = port or self.name.port or (None if self._any_port else DEFAULT_PORT)
         if self._listen is None:
-            bound = listen_address(self.name, bound, port, has_cookie=has_cookie)
-        if not has_cookie and not is_loopback(bound):
-            advice = f"{GENERATE_ADVICE}. Or give one with cookie= or ZMQCLUSTER_COOKIE, or use 127.0.0.1"
-            action = "listen at" if self.has_ports else "connect from"
-            raise ConfigError(f"{self.name} would {action} {bound} without a cookie: {advice}")
+            bound = listen_address(self.name, bound, port, has_cookie=not self.is_private)
+        if self.is_private:
+            self._refuse_network(bound)
         with contextlib.ExitStack() as resources:
             resources.callback(self._release_fd_limit)
             if self.raises_fd_limit:
@@ -191,6 +195,15 @@ class ZmqTransport:
             ports = free_ports(self.name, "links") if port is None else (port,)
             self._parts, endpoints = self._build(builder, ports if self.has_ports else None)
         return endpoints
+
+    def _refuse_network(self, bound: str) -> None:
+        """Raise ConfigError if the settings of a node without a cookie show that it is meant to use TCP."""
+        advice = f"{GENERATE_ADVICE}. Or give one with cookie= or ZMQCLUSTER_COOKIE"
+        if not is_loopback(bound):
+            action = "connect from" if self._only_dials else "listen at"
+            raise ConfigError(f"{self.name} would {action} {bound} without a cookie: {advice}, or use 127.0.0.1")
+        if self._listen is not None and not self._only_dials:
+            raise ConfigError(f"listen={self._listen!r} needs a cookie, because it opens a port: {advice}")
 
     def _raise_fd_limit(self) -> None:
         if not self._has_raised_fd_limit:
@@ -219,7 +232,7 @@ class ZmqTransport:
         ports_of_gossip = None if ports is None else gossip_ports(self.name, frames.listener.port)
         gossip_endpoints = gossip.listener.open(ports_of_gossip)
         endpoints = Endpoints(frame_endpoints, gossip_endpoints, builder.address.bound in ALL_ADDRESSES)
-        builder.names.write_holder(" ".join(frame_endpoints), has_cookie=self._security.keyring is not None)
+        builder.names.write_holder(" ".join(frame_endpoints), has_cookie=not self.is_private)
         gossip_sockets, acks = builder.open_gossip(gossip.socket, None if token_handler else zap_socket)
         gossip.server.share_with_thread(gossip_sockets.paused)
         router = builder.open_router(frames.socket)
@@ -289,7 +302,9 @@ class ZmqTransport:
     # --- frames
 
     def usable_endpoint(self, endpoints: tuple[str, ...]) -> str | None:
-        if not self.has_ports and not self._can_be_dialled_back():  # over tcp the peer answers on this connection
+        if self.is_private:  # any user of the host may listen at a port, and nothing would authenticate that peer
+            endpoints = tuple(filter(self.is_local, endpoints))
+        elif self._only_dials and not self._can_be_dialled_back():  # over tcp the peer answers on this connection
             endpoints = tuple(each for each in endpoints if not each.startswith("ipc://"))
         return usable_endpoint(endpoints, self._run_dirs.paths)
 
@@ -303,6 +318,8 @@ class ZmqTransport:
     def _check(self, endpoint: str) -> None:
         self._opened()
         check_endpoint(endpoint)
+        if self.is_private and not self.is_local(endpoint):
+            raise ConfigError(f"{self.name} needs a cookie to connect to {endpoint}: {GENERATE_ADVICE}")
         if endpoint.startswith("ipc://") and not is_in_run_directory(endpoint, self._run_dirs.paths):
             raise ConfigError(f"{endpoint} is not in a run directory of {self.name}: {self._run_dirs}")
 
