@@ -693,31 +693,6 @@ async def test_spawns_it(cluster):
     assert "StartFailed" in output and "Tree could not start on b" in output
 
 
-def test_a_refusal_that_saves_a_change_warns_and_fails_no_test(pytester: pytest.Pytester) -> None:
-    tests = """
-class Careless(zc.GenServer, durable="plugin.careless"):
-    tries: int = 0
-
-    @zc.call(raises=ValueError)
-    def log_in(self, count):
-        self.tries += count
-        raise ValueError(self.tries)
-
-class Deliberate(Careless, durable="plugin.deliberate"):
-    roll_back_refusals = False
-
-@pytest.mark.parametrize(("cls", "count"), [(Careless, 1), (Careless, 0), (Deliberate, 1)])
-async def test_refuses(node, cls, count):
-    server = await cls.start_link(name="x")
-    for tries in (count, 2 * count):
-        with pytest.raises(ValueError, match=str(tries)):
-            await server.log_in(count)
-"""
-    output = ran(pytester, tests, passed=3, warnings=1)
-    assert "Careless has changed its state and then refused a call with ValueError" in output
-    assert "raise ValueError(self.tries)" in output
-
-
 OWN_FIXTURES = """
 import asyncio
 import pytest

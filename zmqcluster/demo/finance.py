@@ -74,7 +74,7 @@ class DonationWorker(zc.GenServer, durable="finance.donors"):
 
     @zc.call(raises=zc.InboxFull)
     def process_and_fund(self, donation: Donation) -> int:
-        # Committed with the totals, so the fund gets it if and only if it counts here. It comes first: it may refuse.
+        # Committed with the totals, so the fund gets it if and only if it counts here.
         FUNDS[donation.fund].receive.on_commit(donation.amount, donation.currency)
         return self._add(donation)
 

@@ -125,7 +125,8 @@ class GenServer(Starter):
             deleted.
         keep_failed_jobs_s: How long a failed job is retained for a retry, in seconds. Defaults to 30 days. None
             retains it forever.
-        roll_back_refusals: If True, a call that raises one of its declared exceptions has its changes discarded.
+        roll_back_refusals: Whether a durable server discards the changes of a call that it refuses. Defaults to True.
+            Other servers have no rollback.
     """
 
     __slots__ = ("__dict__",)
@@ -137,7 +138,7 @@ class GenServer(Starter):
     forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
     keep_failed_jobs_s: ClassVar[float | None] = KEEP_FAILED_JOBS_S  # for a retry; None keeps them for ever
     if TYPE_CHECKING:  # at run time they would hide those of a mixin, and forbid typed methods of these names
-        roll_back_refusals: ClassVar[bool | None] = None  # True discards what a call has changed before it refuses
+        roll_back_refusals: ClassVar[bool] = True  # False saves what a call has changed before it refuses
         # A subclass may also use these names for attributes and methods. Each checker allows that in another form.
         if False:  # only mypy reads this
 

@@ -34,10 +34,6 @@ class CurrentTest(Protocol):
         """Whether one of these functions is the test or one of its fixtures."""
         ...
 
-    def warn(self, text: str, file: str, line: int) -> None:
-        """Add a warning to the summary of pytest. It is never raised, whatever the warning filters say."""
-        ...
-
     def is_on_loop(self) -> bool:
         """Whether the caller runs on the event loop of the test's node."""
         ...

@@ -27,7 +27,6 @@ from functools import partial, wraps
 from pathlib import Path
 from types import MethodType
 from typing import TYPE_CHECKING, Any, TypeVar
-from warnings import WarningMessage
 
 import pytest
 
@@ -145,14 +144,6 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
         if isolation := item.config.stash.get(ISOLATION, None):
             del item.config.stash[ISOLATION]
             isolation.close()
-            for text, file, line in sorted(isolation.warnings):
-                _report_warning(item, WarningMessage(UserWarning(text), UserWarning, file, line))
-
-
-def _report_warning(item: pytest.Item, warning: WarningMessage) -> None:
-    """``warnings.warn`` would fail the tests of a correct program that treats warnings as errors."""
-    details = {"warning_message": warning, "nodeid": item.nodeid, "when": "runtest", "location": None}
-    item.ihook.pytest_warning_recorded.call_historic(kwargs=details)
 
 
 def _environment_of(item: pytest.Function) -> tuple[Environment, float]:

@@ -17,7 +17,6 @@ class CommitCallbacks(Replies):
         life, row = self.life, self
 
         class Worker(life.Owner, durable=self.kind):
-            roll_back_refusals = True
 
             if release is not Release.LACKING:
                 items: list[str] = []

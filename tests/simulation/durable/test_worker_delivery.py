@@ -42,6 +42,7 @@ class Receipts(zc.GenServer, durable="test receipts"):
 
 
 class Ledger(zc.GenServer, durable=KIND):
+    roll_back_refusals = False
     entries: list[Any] = []
 
     @zc.cast

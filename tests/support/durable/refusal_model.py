@@ -18,7 +18,6 @@ permits = zc.Limit("refusal_model", running=500, rate=(50, 1.0))
 
 
 class Till(zc.GenServer, durable="refusal model.tills"):
-    roll_back_refusals = True
     total: int = 0
     accepted: list[int] = []
     received: list[int] = []

@@ -392,10 +392,10 @@ class Alarms(DurableTimers):
     def _put(self, name: str, wake_ms: int | None, schedule: Schedule | None) -> None:
         """Set an alarm, or remove it if ``wake_ms`` is None, and adjust the agenda's timer."""
         state = self._state
-        if state.undo_log is not None:
+        if state.fields.roll_back_refusals:
             is_postponed = name in (self._postponed or ())
             is_marked = (self._overdue or {}).get(name)
-            state.undo_log.append(partial(self._undo_put, name, self._size_bytes, is_postponed, is_marked))
+            state.on_rollback(partial(self._undo_put, name, self._size_bytes, is_postponed, is_marked))
         if self._postponed:
             self._postponed.discard(name)
         is_ringing = name == self._ringing

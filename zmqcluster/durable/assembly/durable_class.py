@@ -10,7 +10,7 @@ This is the only durable module that lower layers import, so it also passes on `
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, ClassVar, get_origin
@@ -36,7 +36,6 @@ from zmqcluster.durable.server.server_state import (
     load_state,
     restore_state,
     wait_until_saved,
-    with_savepoint,
 )
 from zmqcluster.durable.server.settled_state import SettledState
 from zmqcluster.durable.state.fields import DurableFields, claim_kind, warn_of_annotations_in_init
@@ -169,13 +168,9 @@ class DurableClass(DurableFields):
             warn_of_unusable_handler(cls, base)
         warn_of_annotations_in_init(cls, self.names_set)
 
-    def wrap_handlers(self, handlers: DurableHandlers, read_only: Collection[str]) -> DurableHandlers:
+    def wrap_handlers(self, handlers: DurableHandlers) -> DurableHandlers:
         calls: dict[str, Callable[..., Any]] = {**handlers.calls, "@once": partial(call_once, handlers.calls)}
-        handle_call = handlers.handle_call
-        if self.roll_back_refusals:
-            calls |= {name: with_savepoint(function) for name, function in calls.items() if name not in read_only}
-            handle_call = with_savepoint(handle_call)
-        return DurableHandlers(calls, handle_call, handle_info, on_exit=wait_until_saved)
+        return DurableHandlers(calls, handlers.handle_call, handle_info, on_exit=wait_until_saved)
 
     def is_own_call(self, name: str) -> bool:
         return is_repair(name)

@@ -5,7 +5,8 @@ has returned, and the state is encoded for the next commit.
 
     server_state.py    loads the state before ``init``, takes the answer to each commit, and ends the server
     lost_starts.py     backoff for a worker whose ``init`` may be what kills its nodes
-    task_changes.py    what other tasks change while a handler awaits, which a rollback reports
+    rollback.py        undoes the changes of a call that is refused
+    task_changes.py    keeps that rollback from undoing what other tasks have changed while the call awaited
     settled_state.py   the last settled state, for a stream that runs beside the mailbox
     store_upgrade.py   migrates an older store before the node's first load
     other_stores.py    notices connected nodes that use different stores

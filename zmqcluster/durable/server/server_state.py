@@ -16,16 +16,13 @@ Rules:
 - Loading takes no lock. Conflicts are detected at the write (optimistic concurrency): if another instance has committed
   a later change, the store refuses this one, this instance stops, and its held calls fail with NotSaved.
 - A handler that raises leaves the last settled state.
-- A call that changes the state and then refuses has its change saved, unless the class has ``roll_back_refusals``.
+- So does a call that is refused, unless the class sets ``roll_back_refusals`` to False: see rollback.py.
 """
 
 from __future__ import annotations
 
 import logging
-import traceback
-from collections.abc import Callable
-from functools import wraps
-from types import CoroutineType, SimpleNamespace
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from zmqcluster.core import (
@@ -35,7 +32,6 @@ from zmqcluster.core import (
     Exit,
     Stop,
     current_scheduler,
-    encode,
     exit_first,
     new_pair,
     put_first,
@@ -53,7 +49,8 @@ from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
 from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
-from zmqcluster.durable.server.task_changes import note_task_changes
+from zmqcluster.durable.server.rollback import roll_back
+from zmqcluster.durable.server.task_changes import keep_task_changes
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
 from zmqcluster.durable.state.lost_casts import report_lost_casts
@@ -75,7 +72,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.current_test import CURRENT, current_test
 from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -91,7 +87,6 @@ __all__ = [
     "load_state",
     "restore_state",
     "wait_until_saved",
-    "with_savepoint",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
@@ -112,19 +107,10 @@ RESERVED_METHODS = ("@", "$")
 DUPLICATE = Shutdown("duplicate")
 NO_QUORUM = Shutdown("no quorum")
 
-REFUSAL_IS_SAVED = (
-    "{0} has changed its state and then refused a call with {1}, so the change is saved. Check before you change, or "
-    "set `roll_back_refusals = True` in the class; False keeps the change without this warning"
-)
-TASK_CHANGE_DROPPED = (
-    "%s %r: a refused call was rolled back, and with it what another task had changed while the call awaited: %s. "
-    "A task that is no part of the call must change the state by a call or cast. This is not logged again for a minute"
-)
 TASK_LEFT_BEHIND = (
     "%s %r restarts to roll back a stored message that it has refused. What its task has changed since the last commit "
     "is dropped too: let the task change the state by a call or cast. This is not logged again for a minute"
 )
-REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
 
 # A state that was loaded before its server has a process. The last item is the time at which the load began.
 LoadedState = tuple[StateWriter, Key, Saved, float]
@@ -166,10 +152,7 @@ def restore_state(server: Any, loaded: LoadedState, register: Callable[[Pid], No
 
 
 def _state_class(fields: DurableFields) -> type[ServerState]:
-    """Return the class for the state of a server. Settings have subclasses, so that other servers do not pay."""
-    is_in_test = CURRENT  # a test warns of a refusal that has changed the state, unless the class has the setting
-    if fields.roll_back_refusals or (is_in_test and fields.roll_back_refusals is None):
-        return RefusalState if fields.forget_after_s is None else ExpiringRefusalState
+    """Return the class for the state of a server. Only a server that expires pays for that."""
     return ServerState if fields.forget_after_s is None else ExpiringState
 
 
@@ -320,6 +303,17 @@ class ServerState(IndexingState):
             return message.pid == self.writer.pid
         return isinstance(message, RESERVED_MESSAGES)
 
+    # --- a call that is refused; the core calls these methods
+
+    def on_refusal(self, server: Any, refusal: Refusal) -> None:
+        was_raised = refusal.__traceback__ is not None  # else the handler has failed some other call, which waited
+        if was_raised and self.fields.roll_back_refusals and not self.has_crashed:
+            roll_back(self, server)
+
+    def watch_call(self, server: Any, handler: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+        """Return the coroutine to run in place of an async handler, beside which a task may change the state."""
+        return keep_task_changes(handler, server)
+
     # --- the store's answers
 
     def on_answer(self, answer: bool | Exception | None, *, is_unsure: bool = False) -> None:
@@ -418,120 +412,6 @@ class ExpiringState(ServerState):
 
     def next_wake_ms(self) -> int | None:
         return next_wake_ms(self.extra_fields)
-
-
-# --- a call that changes the state and then refuses
-
-
-class RefusalState(ServerState):
-    """The state of a class with ``roll_back_refusals``, or of one whose refusals a test warns of.
-
-    The rollback is made in place, because a restart would reorder the waiting calls, and end streams and deferred
-    replies. Fields and extra fields return to the last settled state, and the handler's rows and letters are dropped.
-    A feature that changes something only in memory adds a function that undoes it to the ``undo_log``.
-
-    Attributes:
-        task_changes: what other tasks have changed while the running call awaited; None unless that call is async.
-    """
-
-    __slots__ = ("task_changes", "undo_log")
-
-    def __init__(self, fields: DurableFields, key: Key, writer: StateWriter) -> None:
-        super().__init__(fields, key, writer)
-        self.undo_log = [] if fields.roll_back_refusals else None
-        self.task_changes: set[str] | None = None
-
-    def take_state(self, server: Any) -> None:
-        super().take_state(server)
-        if self.undo_log:
-            self.undo_log.clear()
-        if self.task_changes:
-            self.task_changes.clear()
-
-    def settle(self, server: Any, call: Call | None, reply: Any) -> bool:
-        if type(reply) is Refusal:
-            self._on_refusal(server, reply)
-        return CommitTracker.settle(self, server, call, reply)
-
-    def _on_refusal(self, server: Any, refusal: Refusal) -> None:
-        was_raised = refusal.__traceback__ is not None  # else the handler has failed some other call, which waited
-        if not was_raised or self.has_crashed or not self.has_changed(server):
-            return
-        if server._durable.roll_back_refusals:
-            self._roll_back(server)
-        else:
-            _warn_of_saved_refusal(server, refusal)
-
-    def _roll_back(self, server: Any) -> None:
-        if self.task_changes:
-            names = ", ".join(sorted(self.task_changes))
-            if self.writer.may_log((self.store_key.kind, TASK_CHANGE_DROPPED, names)):
-                log.warning(TASK_CHANGE_DROPPED, *self.store_key, names)
-        settled = SimpleNamespace()
-        # The extra fields are a new dict, by which expiry notices that its plan is void.
-        self.extra_fields = server._durable.load(settled, self.encoded)
-        attributes = vars(server)
-        for name, value in vars(settled).items():
-            if encode(value) != encode(attributes[name]):  # the others keep their identity
-                attributes[name] = value
-        if self.rows is not None:
-            self.rows.discard()
-        while self.undo_log:
-            undo = self.undo_log.pop()
-            undo()
-        jobs = self.find(ServerJobs)
-        if jobs is not None:
-            _drop_new_attempts(jobs)
-        self.agenda.plan()
-        self.fail_withheld(UsageError(REPLY_WITHDRAWN))
-
-
-class ExpiringRefusalState(RefusalState, ExpiringState):
-    __slots__ = ()
-
-
-def _drop_new_attempts(jobs: ServerJobs) -> None:
-    """Stop the attempts of the jobs that the refused call has started."""
-    for job_id, attempt in list(jobs.attempts.items()):
-        if not attempt.is_launched and not jobs.is_current(job_id, attempt.number):
-            jobs.attempts.pop(job_id).stop()
-
-
-def _warn_of_saved_refusal(server: Any, refusal: Refusal) -> None:
-    """Give the running test a warning, at the first line of the program in the traceback of the refusal."""
-    test = current_test()
-    if test is None:
-        return
-    trace = refusal.error.__traceback__ if refusal.is_declared else refusal.__traceback__
-    for frame, line in traceback.walk_tb(trace):
-        if not frame.f_globals.get("__name__", "").startswith("zmqcluster."):
-            text = REFUSAL_IS_SAVED.format(type(server).__qualname__, type(refusal.error).__name__)
-            test.warn(text, frame.f_code.co_filename, line)
-            return
-
-
-def with_savepoint(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a handler that first settles what a task has changed meanwhile, so that a refusal does not undo that."""
-
-    @wraps(function)
-    def handler(server: Any, /, *arguments: Any, **keywords: Any) -> Any:
-        state: RefusalState = server._saved
-        state.settle(server, None, None)
-        state.task_changes = None
-        try:
-            result = function(server, *arguments, **keywords)
-        except TypeError as error:
-            # Without a frame of ``function``, the arguments did not fit. That is the caller's fault, and no crash.
-            has_begun = error.__traceback__ is None or error.__traceback__.tb_next is not None
-            if has_begun:
-                raise
-            raise Refusal(error.with_traceback(None)) from None
-        if isinstance(result, CoroutineType):
-            state.task_changes = set()
-            return note_task_changes(result, server, state.task_changes)
-        return result
-
-    return handler
 
 
 # --- around the handlers of the class

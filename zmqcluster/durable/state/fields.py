@@ -335,12 +335,12 @@ def _forget_after_s(cls: type[Any], names: tuple[str, ...]) -> float | None:
     return period_s
 
 
-def _roll_back_refusals(cls: type[Any], names: tuple[str, ...]) -> bool | None:
+def _roll_back_refusals(cls: type[Any], names: tuple[str, ...]) -> bool:
     setting: object = getattr(cls, "roll_back_refusals", None)
     if "roll_back_refusals" in names or not (setting is None or isinstance(setting, bool)):
         advice = "write `roll_back_refusals = True` or False, without an annotation or with ClassVar"
         raise ConfigError(f"{cls.__qualname__}.roll_back_refusals is a setting of the class: {advice}")
-    return setting
+    return setting is not False
 
 
 # --- defaults

@@ -64,7 +64,6 @@ class SavedState(CommitTracker):
     rows: PendingRows | None
     _agenda: Agenda | None  # None until the server has a feature
     _end_error: ServerExited | None  # for calls after a refused change: replies may show that change
-    undo_log: list[Callable[[], object]] | None = None  # undoes the running handler, with ``roll_back_refusals``
 
     # --- its features
 
@@ -133,6 +132,19 @@ class SavedState(CommitTracker):
             entries[name] = value
         if not entries:
             del self.extra_fields[table]
+
+    def on_rollback(self, undo: Callable[[], object]) -> None:
+        """Have ``undo`` called if the running handler is a call that is refused and rolled back."""
+        if self.undo_log is None:
+            self.undo_log = []
+        self.undo_log.append(undo)
+
+    def replace_extra_fields(self, entries: dict[str, Any]) -> None:
+        self.extra_fields = entries
+
+    def set_savepoint(self, savepoint: object) -> None:
+        """Set what a rollback restores until the state is next settled: see server/rollback.py."""
+        self.savepoint = savepoint
 
     def take_settled(self, settled: object, entries: dict[str, Any]) -> None:
         """Queue the last settled attributes with these entries, and leave out what a running handler has changed since.

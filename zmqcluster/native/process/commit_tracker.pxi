@@ -34,6 +34,8 @@ cdef class CommitTracker(UseEntry):
     cdef public dict indexed            # the attributes from which its index entries were made; None without an index
     cdef public dict entries            # of indexes, for the next commit: see durable/indexes/server_entries.py
     cdef readonly bytes encoded         # the last settled state
+    cdef public object savepoint        # None, or a later state for a rollback: see durable/server/rollback.py
+    cdef public list undo_log           # None, or functions that the rollback calls
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
     cdef uint64_t sent_number
@@ -44,6 +46,7 @@ cdef class CommitTracker(UseEntry):
     cdef UseOrder order                 # None until its ``init`` has returned
     cdef readonly Flag is_awake         # it is in that order
     cdef Flag is_sealed                 # see select_unsealed
+    cdef Flag is_exclusive              # only its handlers can change the state: see ``prepare_rollback``
     cdef public Flag has_begun          # its ``init`` has returned
     cdef readonly Flag has_crashed      # its attributes may be half changed: the last settled state stays
     cdef readonly Flag is_in_once       # a ``once`` call is running: nothing is settled until it has its reply
@@ -104,8 +107,11 @@ cdef class CommitTracker(UseEntry):
         """
         self.mark_used()
         self.fields = server._durable              # of another class after ``sys.change_code``
+        if type(reply) is Refusal:
+            self.on_refusal(server, reply)
         if not (self.has_crashed or self.is_in_once):
             self.take_state(server)
+            self.savepoint = self.undo_log = None
             if self.withheld is not None:
                 self.release_withheld()
         return call is not None and self.hold(call, reply)
@@ -272,6 +278,10 @@ cdef class CommitTracker(UseEntry):
         for call, _ in withheld or ():
             call.is_held = 0
             call.fail_with(error)
+
+    def encode_now(self, server):
+        """Return the present state, without settling it."""
+        return self.encode_fields(server.__dict__)
 
     cdef bytes encode_fields(self, dict attributes):
         cdef dict state = self.extra_fields.copy()

@@ -39,6 +39,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
     """Save what the handler of ``message`` has changed. Returns whether nothing is left to do for its result."""
     cdef Call call = None
     cdef CommitTracker state = state_of(process.server)
+    cdef bint is_settled = True
     cdef bint has_reply = type(message) is Call and (
         is_scalar(value) or not (isinstance(value, ServerAction) or is_action_class(value)))
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
@@ -47,6 +48,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
         if state.rows is not None and state.rows.reads is not None:
             state.rows.reads.check(value)       # see durable/rows/collection.py
         if call is not None and PySet_Contains(process.behaviour.read_only, call.method):
+            is_settled = state.is_exclusive
             is_held = settle_read(process, state, call, value)
         else:
             is_held = state.settle(process.server, call, value)
@@ -61,9 +63,49 @@ cdef bint settle_result(Process process, object message, object value) except -1
         return 1
     if call is not None:
         call.is_held = is_held
+    state.is_exclusive = is_settled and has_exclusive_state(process, state)
     if holds_too_much(state):
         pause_until_saved(process, state)
     return has_reply and (<Call>message).is_held
+
+
+cdef bint has_exclusive_state(Process process, CommitTracker state) except -1:
+    """Whether no task or callback has the server, a Log or Table of it, or the list, dict or set in a field."""
+    cdef PyObject* value
+    if Py_REFCNT(<PyObject*>process.server) != 1:
+        return False
+    if state.rows is not None:
+        source = state.rows.reads               # each Log and Table refers to it
+        if source is not None and Py_REFCNT(<PyObject*>source) > 2:
+            return False
+    attributes = state.hidden_attributes or process.server.__dict__
+    for name in <tuple>state.fields.names:
+        value = PyDict_GetItemWithError(<PyObject*>attributes, <PyObject*>name)
+        if value != NULL and Py_REFCNT(value) > 1 and isinstance(<object>value, (list, dict, set)):
+            return False
+    return True
+
+
+cdef inline bint may_roll_back(Process process, CommitTracker state, Call call) except -1:
+    return state.fields.roll_back_refusals and not PySet_Contains(process.behaviour.read_only, call.method)
+
+
+cdef int prepare_rollback(Process process, CommitTracker state) except -1:
+    """Before a call, settle what a task has changed since the last message, so that a refusal does not undo that.
+
+    This is a second encoding for the call, which a server avoids if its state was exclusive after its last message.
+    """
+    state.settle(process.server, None, None)
+    state.is_exclusive = has_exclusive_state(process, state)
+    return 0
+
+
+cdef object watched_if_shared(Process process, Call call, object handler):
+    """Return the coroutine to run for the async ``handler`` of a call: see durable/server/task_changes.py."""
+    cdef CommitTracker state = state_of(process.server)
+    if state.is_exclusive or not may_roll_back(process, state, call):
+        return handler
+    return state.watch_call(process.server, handler)
 
 
 cdef bint settle_read(Process process, CommitTracker state, Call call, object value) except -1:

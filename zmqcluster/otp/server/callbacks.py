@@ -58,7 +58,7 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
     declared = list(calls.values())  # the calls that run code of the program
     durable: Durability | None = cls._durable
     if durable is not None:
-        handlers = durable.wrap_handlers(handlers, read_only)
+        handlers = durable.wrap_handlers(handlers)
         declared = [function for name, function in calls.items() if not durable.is_own_call(name)]
     return Behaviour(
         cls.__qualname__,

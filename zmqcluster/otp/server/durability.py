@@ -10,7 +10,7 @@ it. So a program that has no durable class, and never uses its store, never impo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -104,7 +104,7 @@ class Durability(Protocol):
 
     kind: str
     names: tuple[str, ...]
-    roll_back_refusals: bool | None
+    roll_back_refusals: bool
 
     # --- the class
 
@@ -116,7 +116,7 @@ class Durability(Protocol):
     def check_class(self, base: type[Any]) -> None:
         """Before the first start, raise ConfigError for an invalid setting, and log likely mistakes."""
 
-    def wrap_handlers(self, handlers: DurableHandlers, read_only: Collection[str]) -> DurableHandlers:
+    def wrap_handlers(self, handlers: DurableHandlers) -> DurableHandlers:
         """Return the handlers that the core runs in place of those of the class."""
         ...
 

@@ -51,7 +51,6 @@ class IsolatedTest:
     ) -> None:
         _stop_backgrounds()  # an import or an earlier test has started them with the real settings
         self.loop: VirtualLoop | None = None
-        self.warnings: set[tuple[str, str, int]] = set()
         self._codes = [getattr(inspect.unwrap(each), "__code__", None) for each in functions]
         self._environment = environment
         self._application: IsolatedApplication | None = None
@@ -102,9 +101,6 @@ class IsolatedTest:
 
     def is_among(self, callers: Callers) -> bool:
         return any(each in self._codes for each in callers)
-
-    def warn(self, text: str, file: str, line: int) -> None:
-        self.warnings.add((text, file, line))
 
     def is_on_loop(self) -> bool:
         return self.loop is not None and asyncio._get_running_loop() is self.loop

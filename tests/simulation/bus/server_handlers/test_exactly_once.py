@@ -39,8 +39,8 @@ class Ledger(zc.GenServer, durable="exactly_once.ledgers"):
         return self.total
 
 
-class CarefulLedger(Ledger, durable="exactly_once.careful"):
-    roll_back_refusals = True
+class CountingLedger(Ledger, durable="exactly_once.counting"):
+    roll_back_refusals = False
 
 
 ledgers = zc.Workers(Ledger)
@@ -131,15 +131,13 @@ def test_read_only_method_and_explicit_key_keep_their_meaning(world):
     assert world.run("b", ledgers["main"].read) == 1
 
 
-@pytest.mark.filterwarnings("ignore:.*has changed its state and then refused")
-@pytest.mark.parametrize(("server", "total"), [(Ledger, 2), (CarefulLedger, 1)])
-def test_change_before_a_declared_exception_is_rolled_back_or_warned_of(world, caplog, server, total):
+@pytest.mark.parametrize(("server", "total"), [(Ledger, 1), (CountingLedger, 2)])
+def test_change_before_a_declared_exception_is_rolled_back_by_default(world, server, total):
     ledger = world.run("b", lambda: server.start(name="main"))
     consume(world, ledger.book)
     world.enqueue("refuse")
     world.pass_s(5)
     assert world.run("b", ledger.read) == total
-    assert ("every retry of the message repeats it" in caplog.text) == (total == 2)
 
 
 def test_message_that_always_ends_its_worker_becomes_a_dead_letter(world):

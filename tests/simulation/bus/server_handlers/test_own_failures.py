@@ -262,8 +262,8 @@ class Shop(zc.GenServer, durable="own_failures.shops"):
         await zc.sleep("transport", 100)
 
 
-class CarefulShop(Shop, durable="own_failures.careful"):
-    roll_back_refusals = True
+class CountingShop(Shop, durable="own_failures.counting"):
+    roll_back_refusals = False
 
 
 @pytest.fixture
@@ -277,9 +277,10 @@ def two_jobs(monkeypatch):
     ("server", "method", "restarts"),
     [
         (Shop, "start_first", False),
-        (Shop, "change_first", True),
-        (Shop, "declared", True),
-        (CarefulShop, "declared", False),
+        (Shop, "change_first", False),
+        (CountingShop, "change_first", True),
+        (Shop, "declared", False),
+        (CountingShop, "declared", True),
     ],
 )
 def test_message_waits_for_room_and_its_change_is_undone(world, caplog, node, server, method, restarts):

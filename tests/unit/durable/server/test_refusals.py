@@ -1,8 +1,9 @@
-"""``roll_back_refusals``: a refused call leaves nothing behind, and harms no other call."""
+"""A refused call leaves nothing behind, and harms no other call."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 import pytest
 
@@ -10,6 +11,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.durable.rows import garbage, log
 from zmqcluster.durable.rows.collection import rows_of
+from zmqcluster.durable.server.server_state import ServerState
 from zmqcluster.otp.state_machine import Called, Keep, Next, Postpone, Received, Told
 from zmqcluster.testing import SimulatedStore, Simulation
 
@@ -17,7 +19,6 @@ pytestmark = both_layouts
 
 
 class Purse(zc.GenServer, durable="refusals.purses"):
-    roll_back_refusals = True
     cents: int = 0
     entries: zc.Log[int]
 
@@ -188,7 +189,6 @@ def test_refusals_from_another_node_with_a_slow_store(is_stopping):
 
 async def test_a_state_machine_rolls_back_too(node):
     class Gate(zc.StateMachine, durable="refusals.gates"):
-        roll_back_refusals = True
         count: int = 0
 
         def initial(self):
@@ -209,7 +209,6 @@ async def test_a_state_machine_rolls_back_too(node):
 
 async def test_a_postponed_refusal_keeps_the_events_before_it(node):
     class Door(zc.StateMachine, durable="refusals.doors"):
-        roll_back_refusals = True
         seen: list[str] = []
 
         def initial(self):
@@ -244,7 +243,6 @@ async def test_a_server_without_a_supervisor_keeps_running(node):
 
 
 class Desk(zc.GenServer, durable="refusals.desks"):
-    roll_back_refusals = True
     sleep_after_s = 100
     rings: int = 0
     notes: zc.Log[int]
@@ -354,7 +352,6 @@ async def test_no_reply_shows_the_change_of_a_refused_key(desk):
 
 
 class Gauge(zc.GenServer, durable="refusals.gauges"):
-    roll_back_refusals = True
     level: int = 0
     peaks: list[int] = []
     readings: zc.Log[int]
@@ -406,7 +403,7 @@ async def test_a_rollback_logs_what_it_takes_from_another_task(gauge, key, what,
         await (gauge.calibrate.once(key) if key else gauge.calibrate)(True)
     assert await gauge.read() == (0, 0)
     (message,) = caplog.messages
-    assert message.startswith("refusals.gauges 'x': a refused call") and f"awaited: {name}. " in message
+    assert message.startswith("refusals.gauges 'x': a refused call") and f"own change: {name}. " in message
 
 
 async def test_a_change_of_another_task_that_is_kept_is_not_logged(gauge, caplog):
@@ -426,3 +423,151 @@ async def test_a_refused_letter_logs_what_it_takes_from_a_task(gauge, has_task, 
     await asyncio.sleep(4)
     assert await gauge.read() == (0, 0)
     assert ("refusals.gauges 'x' restarts to roll back a stored message" in caplog.text) == has_task
+
+
+class Stall(zc.GenServer, durable="refusals.stalls"):
+    """Sells at a price that a background task keeps up to date."""
+
+    price: int = 0
+    prices: list[int] = []
+    quotes: zc.Log[int]
+    sold: int = 0
+
+    @zc.call
+    def follow(self, holding: str) -> None:
+        async def later(change) -> None:
+            await asyncio.sleep(0.5)
+            change(7)
+
+        self._task = asyncio.create_task(later(CHANGES[holding](self)))
+
+    def set_price(self, price: int) -> None:
+        self.price = price
+
+    async def count_sale(self) -> None:
+        await asyncio.sleep(0.1)
+        self.sold += 1
+
+    def count_now(self) -> None:
+        self.sold += 1
+
+    @zc.call(raises=ValueError)
+    def sell_now(self, count: int) -> None:
+        self.sold += count
+        raise ValueError("no")
+
+    @zc.call(raises=ValueError)
+    async def sell(self, how: str) -> None:
+        await SALES[how](self)
+        raise ValueError("no")
+
+    @zc.call(raises=ValueError)
+    def spoil(self) -> None:
+        self.price = object()
+        del self.sold
+        raise ValueError("no")
+
+    @zc.call(read_only=True)
+    def read(self) -> tuple[int, int]:
+        return self.price + sum(self.prices) + 7 * len(self.quotes), self.sold
+
+
+async def check_then_count(stall: Stall) -> None:
+    await asyncio.sleep(1)
+    await stall.count_sale()
+
+
+async def count_in_group(stall: Stall) -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(check_then_count(stall))
+
+
+async def count_in_thread(stall: Stall) -> None:
+    await asyncio.sleep(1)
+    await asyncio.to_thread(stall.count_now)
+
+
+CHANGES = {
+    "self": lambda stall: stall.set_price,
+    "a list": lambda stall: stall.prices.append,
+    "a Log": lambda stall: stall.quotes.append,
+}
+SALES = {
+    "only waits": lambda _: asyncio.sleep(1),
+    "only waits for a task": lambda _: asyncio.gather(asyncio.sleep(1)),
+    "changes last": check_then_count,
+    "changes in gather": lambda stall: asyncio.gather(check_then_count(stall), check_then_count(stall)),
+    "changes in a group": count_in_group,
+    "changes in a thread": count_in_thread,
+}
+stalls = zc.Workers(Stall)
+
+
+@pytest.fixture
+async def stall(node, shards):
+    await zc.Supervisor.start_link([stalls])
+    return stalls["x"]
+
+
+@pytest.mark.parametrize("key", [None, "key"])
+@pytest.mark.parametrize("how", SALES)
+@pytest.mark.parametrize("holding", CHANGES)
+async def test_a_rollback_keeps_what_a_task_has_changed_before_the_call_did(stall, holding, how, key, caplog):
+    factory = asyncio.get_running_loop().get_task_factory()
+    await stall.follow(holding)
+    with pytest.raises(ValueError, match="no"):
+        await (stall.sell.once(key) if key else stall.sell)(how)
+    assert await stall.read() == (7, 0)
+    assert not caplog.messages
+    assert asyncio.get_running_loop().get_task_factory() == factory
+
+
+@pytest.mark.parametrize("count", [0, 1])
+@pytest.mark.parametrize("holding", CHANGES)
+async def test_a_rollback_keeps_the_change_of_a_task_that_has_ended(stall, holding, count):
+    await stall.follow(holding)
+    await stall.read()
+    await asyncio.sleep(0.6)
+    with pytest.raises(ValueError, match="no"):
+        await stall.sell_now(count)
+    assert await stall.read() == (7, 0)
+
+
+@pytest.mark.parametrize("how", SALES)
+async def test_the_tasks_of_a_call_are_rolled_back_with_it(stall, how):
+    with pytest.raises(ValueError, match="no"):
+        await stall.sell(how)
+    assert await stall.read() == (0, 0)
+
+
+async def test_a_refusal_rolls_back_a_state_that_cannot_be_saved(stall):
+    with pytest.raises(ValueError, match="no"):
+        await stall.spoil()
+    assert await stall.read() == (0, 0)
+
+
+async def test_a_class_may_save_the_changes_of_its_refusals(node):
+    class Login(Stall, durable="refusals.logins"):
+        roll_back_refusals = False
+
+    server = await Login.start_link(name="x")
+    with pytest.raises(ValueError, match="no"):
+        await server.sell_now(1)
+    assert [state["sold"] async for _, state in zc.states("refusals.logins")] == [1]
+
+
+async def test_a_call_encodes_the_state_once(desk, monkeypatch):
+    """Rows, alarms, jobs and earlier refusals must not look like a task that has the server."""
+    for action in ("write", "set alarm", "start"):
+        await desk.run(action)
+    await desk.read()
+    with contextlib.suppress(ValueError):
+        await desk.run("write", True)
+    await desk.run("trim")
+    encodings = []
+    take_state = ServerState.take_state
+    monkeypatch.setattr(ServerState, "take_state", lambda *each: encodings.append(take_state(*each)))
+    monkeypatch.setattr(ServerState, "watch_call", None)
+    for _ in range(10):
+        await desk.run("write")
+    assert len(encodings) == 10
