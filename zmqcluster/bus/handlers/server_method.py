@@ -6,9 +6,8 @@
 
 For ``consume``, two further outcomes cost the message no attempt: HandlerStopped and HandlerLacksRoom.
 
-The server's side is in otp/server/handler_calls.py. Release 0.8 lacks the hidden call for a request, so a server
-on such a node gets an ordinary call instead.
-For ``on`` and ``serve``, native/bus/call_chain.pxi sends most calls, and passes only those that fail to this module.
+The server's side is in otp/server/handler_calls.py. For ``on`` and ``serve``, native/bus/call_chain.pxi sends most
+calls, and passes only those that fail to this module.
 """
 
 from __future__ import annotations
@@ -78,7 +77,6 @@ from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
 
-OLD_RELEASE_S = 60.0  # for so long, requests are ordinary calls after a server has lacked their hidden call
 CRASH_PAUSE_S = 2.0  # after a crash that counts: a supervisor allows three restarts in 5 s by default
 CALL_ERRORS = (ClusterError, CallNotSent)
 NOT_SENT = (NoProcessError, NoConnectionError, LinkBusy, MailboxFull, Overloaded, UsageError)
@@ -164,7 +162,6 @@ class ServerMethod:
         self._direct_call = self._plain_call
         if is_for_messages and self.kind == "call" and call.once_key is None:
             self._direct_call = call._with(dest, self._direct_name, timeout_s, None)
-        self._request_call = self._direct_call
         self.has_wrong_node = _is_of_bus(scheduler) and not isinstance(dest, Pid | tuple)
         is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
         if is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
@@ -228,34 +225,24 @@ class ServerMethod:
 
     def chained(self) -> tuple[BoundCall[..., Any], bool] | None:
         """Return the arguments of a RequestChain. A worker has none, because a call may first have to start it."""
-        return None if self.is_worker else (self._request_call, self._has_own_timeout)
+        return None if self.is_worker else (self._direct_call, self._has_own_timeout)
 
     async def answer(self, request: QueuedRequest, arguments: tuple[Any, ...]) -> Any:
         """Call the method for a service's request, within the time that the request has left."""
-        call = self._request_call if self._has_own_timeout else self._request_call.within(request.time_left_s)
+        call = self._direct_call if self._has_own_timeout else self._direct_call.within(request.time_left_s)
         try:
             sent = self._send(call, arguments)
         except CALL_ERRORS as error:
             raise self.explained(error, None)  # noqa: B904 - the result has its cause
-        return await self.reply_of(request, sent, arguments)
+        return await self.reply_of(request, sent)
 
-    async def reply_of(self, request: QueuedRequest, sent: Any, arguments: tuple[Any, ...] | None = None) -> Any:
-        """``arguments`` is None if a chain has sent the call."""
+    async def reply_of(self, request: QueuedRequest, sent: Any) -> Any:
         try:
             return await sent
         except CALL_ERRORS as error:
-            if isinstance(error, NoSuchMethod) and error.method == self._direct_name:
-                self._use_ordinary_calls()
-                return await self.answer(request, sent.request if arguments is None else arguments)
             if type(error) is CallTimeout and not self._has_own_timeout and error.timeout_s == request.time_left_s:
                 raise RequestExpired from error
             raise self.explained(error, sent)  # noqa: B904 - the result has its cause
-
-    def _use_ordinary_calls(self) -> None:
-        """The server's node runs release 0.8. It may be upgraded later."""
-        if self._request_call is self._direct_call:
-            self._request_call = self._call
-            current_scheduler().loop.call_later(OLD_RELEASE_S, setattr, self, "_request_call", self._direct_call)
 
     async def items(self, *arguments: Any) -> AsyncIterator[Any]:
         """Yield the items of a ``@stream`` method."""
@@ -299,7 +286,7 @@ class ServerMethod:
                 answer = await withdraw_call(server, timed.ticket)
             else:
                 answer = await erpc.call(node, withdraw_call, server, timed.ticket, timeout_s=WITHDRAWAL_S_MAX)
-        except ClusterError:  # that node does not answer, or runs release 0.8
+        except ClusterError:  # that node does not answer
             return StartedCall()
         return None if answer is None else StartedCall(*answer)
 
@@ -343,7 +330,7 @@ class ServerMethod:
         if isinstance(error, NoProcessError):
             return type(sent) is Call and error.dest in (self.dest, sent.destination())
         if isinstance(error, NoSuchMethod):  # during a deploy, the server's node may still run another version
-            return error.method in (self._call.name, self._hidden_name)
+            return error.method in (self._call.name, self._hidden_name, self._direct_name)
         return isinstance(error, NOT_TAKEN) and not isinstance(error, self.raises)
 
     def _advice(self, cause: object) -> str:
@@ -351,7 +338,7 @@ class ServerMethod:
         if self.has_wrong_node or (_is_of_bus(scheduler) and isinstance(cause, NoConnectionError)):
             return f". {OWN_NODE.format(scheduler.node)}"
         if isinstance(cause, NoSuchMethod):
-            return ". The server's program must have this method, and zmqcluster 0.8 or later"
+            return ". The server's program must have this method"
         return ""
 
 

@@ -16,7 +16,7 @@ __all__ = ["may_take_effect", "storable", "traceback_of"]
 
 ERROR_LENGTH_MAX = 8_000
 CAUSED = "\n\nThe above exception, in another process, was the direct cause of the following exception:\n\n"
-# The attempt has outlasted ``timeout_s``, or a call that it has made is without a reply. Release 0.8 writes these too.
+# The attempt has outlasted ``timeout_s``, or a call that it has made is without a reply.
 UNANSWERED = re.compile(
     r"^(TimeoutError: .* has not returned within |\S*CallTimeout: |\S*ServerFailure: \S+ has not replied)", re.MULTILINE
 )
