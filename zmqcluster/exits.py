@@ -6,7 +6,7 @@ is no crash report, and a transient child is not restarted. Source: OTP "Process
 
 from __future__ import annotations
 
-from dataclasses import field
+from dataclasses import field, replace
 from typing import Any
 
 from zmqcluster.support.frozen import frozen
@@ -27,6 +27,9 @@ __all__ = [
     "TimedOut",
     "is_expected",
 ]
+
+# Release 0.9 cannot decode a further field of ``Crashed``, so ``bus_handler`` travels as the second line of the trace.
+HANDLER_LINE = "  A message of a Bus has crashed "
 
 
 class ExitReason:
@@ -173,12 +176,24 @@ class Crashed(ExitReason):
         text: The exception's message.
         trace: The formatted traceback.
         exception: The exception itself. None on other nodes, because it is not sent to them.
+        bus_handler: The server's method, such as ``"Ledger.book"``, if a message of a Bus has caused the crash and the
+            restart counts towards no limit. Otherwise None.
     """
 
     kind: str
     text: str
     trace: str = field(default="", repr=False)
     exception: BaseException | None = field(default=None, compare=False, repr=False)
+    bus_handler: str | None = field(default=None, compare=False, repr=False)
+
+    def _in_bus_handler(self, method: str) -> Crashed:
+        first_line, _, rest = self.trace.partition("\n")
+        return replace(self, trace=f"{first_line}\n{HANDLER_LINE}{method}:\n{rest}", bus_handler=method)
+
+    @classmethod
+    def _from_wire(cls, kind: str, text: str, trace: str) -> Crashed:
+        line = str(trace).partition("\n")[2].partition(":\n")[0]
+        return cls(kind, text, trace, None, line.removeprefix(HANDLER_LINE) if line.startswith(HANDLER_LINE) else None)
 
 
 _EXPECTED = (Normal, Shutdown, NameConflict)

@@ -75,6 +75,8 @@ ERRORS = {
     "zmqcluster.etcd.transactions:EtcdUnanswered",
     "zmqcluster.etcd.transactions:WatchEnded",
     "zmqcluster.native.error_copies:RefusedCopy",
+    "zmqcluster.native.handler_refusals:CallWithdrawn",
+    "zmqcluster.native.handler_refusals:NoRoom",
     "zmqcluster.program.lifespan:NoLifespan",
     "zmqcluster.stores.sql_store:MayNotMigrate",
     "zmqcluster.stores.sql_store:NotMigrated",

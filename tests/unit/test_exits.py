@@ -9,6 +9,8 @@ import pytest
 
 from zmqcluster import exits
 from zmqcluster.core import decode, encode
+from zmqcluster.network.protocol.restart_policy import counts_towards_limit
+from zmqcluster.runtime.scheduler_hooks import reason_of
 
 REASONS: list[Any] = [
     exits.Normal(),
@@ -62,6 +64,17 @@ def test_crashed_compares_and_is_sent_without_its_exception() -> None:
     assert repr(reason) == "Crashed(kind='ValueError', text='boom')"
     arrived: Any = decode(encode(reason))
     assert arrived.exception is None
+
+
+def test_bus_handler_arrives_on_another_node() -> None:
+    crash = exits.Crashed("ValueError", "boom", "Traceback (most recent call last):\n  File 'till.py':\nValueError\n")
+    arrived: Any = [decode(encode(each)) for each in (crash, crash._in_bus_handler("Till.take"))]
+    assert [each.bus_handler for each in arrived] == [None, "Till.take"]
+
+
+def test_text_of_an_exception_does_not_exempt_a_crash_from_the_limit() -> None:
+    reason = reason_of(ValueError(f"boom\n{exits.HANDLER_LINE}Till.take:"))
+    assert counts_towards_limit(reason, max_restarts=3)
 
 
 def test_a_bad_return_can_be_logged_as_a_crash() -> None:

@@ -64,6 +64,7 @@ class MessageType:
     is_declared: bool = False  # by an annotation alone
     is_of_field: bool = False  # it may be a field class of newer_types.py
     has_entries: bool = False  # see ``with_entries``
+    constructor: Callable[..., object] | None = None  # with ``by_keyword``: it is called in place of the class
 
     @property
     def is_newer(self) -> bool:
@@ -80,7 +81,7 @@ class MessageType:
         if self.shape is not None:
             return self.shape.by_position(values)
         if self.by_keyword and self.field_names is not None:
-            return self.cls(**dict(zip(self.field_names, values, strict=True)))
+            return (self.constructor or self.cls)(**dict(zip(self.field_names, values, strict=True)))
         return self.cls(*values)
 
     def build_problem(self, error: Exception) -> str:
@@ -403,3 +404,4 @@ for _reason in (
     exits.Crashed,
 ):
     register_message(_reason, f"exit.{_reason.__name__}")
+_enter(replace(MESSAGE_TYPES[exits.Crashed], by_keyword=True, constructor=exits.Crashed._from_wire))

@@ -1,5 +1,6 @@
-"""A service whose server runs the other release, and the shutdown of real programs whose servers have handlers."""
+"""Handlers whose server runs the other release, and the shutdown of real programs whose servers have handlers."""
 
+import os
 import signal
 
 import pytest
@@ -72,6 +73,62 @@ def test_service_calls_a_server_of_the_other_release(start, of_server, of_servic
         with pytest.raises(zc.RemoteError, match="ZeroDivisionError"):
             bus.request("divide", 1, 0, timeout_s=30)
         assert bus.request("divide", 12, 4, timeout_s=30) == 3
+
+
+REFUSING = """
+class Desk(zc.GenServer, durable="desks"):
+    total: int = 0
+    roll_back_refusals = False
+
+    @zc.call
+    async def take(self, message):
+        print(message.id, message.tries)
+        if message.id not in SEEN:
+            SEEN.add(message.id)
+            self.total += message.id == "changed"
+            if message.id == "slow":
+                await asyncio.to_thread(os.open, message.value, os.O_RDONLY)
+            elif message.id != "behind":
+                raise zc.RemoteBusy("elsewhere", 1)
+
+SEEN = set()
+desk = Desk.at(("desk", "server@127.0.0.1"))
+
+async def consume():
+    await zc.Supervisor.start_link([bus])
+    await bus.consume("t", desk.take, queue="q", retries=0, **OPTIONS)
+    print("ready")
+    await zc.forever()
+"""
+SERVER = REFUSING + "run('server', [zc.ChildSpec('desk', Desk, name='desk')])"
+CONSUMER = REFUSING + "zc.run(consume, name='consumer@127.0.0.1', topologies=[zc.Local()], store=STORE)"
+both_directions = pytest.mark.parametrize(
+    ("of_server", "of_consumer"), [(OLD, NEW), (NEW, OLD)], ids=["old server", "old consumer"]
+)
+
+
+@both_directions
+def test_message_without_room_loses_no_attempt(start, tmp_path, of_server, of_consumer):
+    server = start(of_server, SERVER)
+    start(of_consumer, "OPTIONS = {}" + CONSUMER)
+    with zc.Bus("bank", store=str(tmp_path / "bank.db")) as bus:
+        for message_id in ("unchanged", "changed"):
+            bus.enqueue("t", None, id=message_id)
+            assert [next_line(server), next_line(server)] == [f"{message_id} 1"] * 2
+
+
+@both_directions
+def test_withdrawn_message_loses_no_attempt(start, tmp_path, of_server, of_consumer):
+    os.mkfifo(tmp_path / "go")
+    server = start(of_server, SERVER)
+    consumer = start(of_consumer, "OPTIONS = dict(timeout_s=0.5, concurrency=2)" + CONSUMER)
+    with zc.Bus("bank", store=str(tmp_path / "bank.db")) as bus:
+        bus.enqueue("t", str(tmp_path / "go"), id="slow")
+        assert next_line(server) == "slow 1"
+        bus.enqueue("t", None, id="behind")
+        assert any("Desk.take has not started within 0.5 s" in line for line in consumer.stderr)
+        (tmp_path / "go").write_text("")
+        assert next_line(server) == "behind 1"
 
 
 SINGLETON = """

@@ -16,6 +16,7 @@ from starlette.exceptions import HTTPException
 
 import zmqcluster as zc
 from zmqcluster._core import failure_code, failure_error
+from zmqcluster.native.handler_refusals import CallWithdrawn, NoRoom
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
 from zmqcluster.testing import Simulation
 
@@ -276,3 +277,11 @@ def test_only_builtin_exceptions_that_can_be_built_are(name: str) -> None:
 def test_error_that_arrives_as_kind_and_text_keeps_its_builtin_class() -> None:
     error = failure_error("refused", ("KeyError", "'ada'"), "bank")
     assert isinstance(error, KeyError) and isinstance(error, zc.CallRefused) and str(error) == "'ada'"
+
+
+@pytest.mark.parametrize(("cls", "label"), [(NoRoom, "no room"), (CallWithdrawn, "a withdrawn call")])
+def test_refusal_of_a_stored_message_travels_as_a_labelled_link_busy(cls, label):
+    sent = failure_code(cls("why"), True)
+    assert sent == failure_code(zc.LinkBusy(label, "why"), True)
+    arrived = failure_error(*sent, "till")
+    assert (type(arrived), str(arrived)) == (cls, "why")

@@ -34,10 +34,10 @@ from zmqcluster.bus.message import Message
 from zmqcluster.core import CallMethod, CastMethod, current_scheduler, is_in_init
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, ServerExited, UsageError
+from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.otp.server.init_origin import current_origin
-from zmqcluster.otp.server.message_crashes import is_crash_in
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["HandlerBinding", "Start"]
@@ -248,7 +248,8 @@ class HandlerBinding:
         return _named(notify, method)
 
     def _note_crash(self, method: ServerMethod, message: object, error: BaseException | None) -> None:
-        has_crashed = isinstance(error, ServerExited) and is_crash_in(method.name, error.reason)
+        reason = error.reason if isinstance(error, ServerExited) else None
+        has_crashed = isinstance(reason, Crashed) and reason.bus_handler == method.name  # and not a linked server
         if has_crashed and self.identity is not None and type(message) is Message:
             bad_messages().on_crash(self.identity, self._serial, message)
 

@@ -5,7 +5,7 @@ They are internal. The cause of each is the error of the call itself.
 
 from __future__ import annotations
 
-__all__ = ["HandlerLacksRoom", "HandlerNotStarted", "HandlerStopped", "RequestExpired", "ServerFailure"]
+__all__ = ["HandlerNotStarted", "HandlerStopped", "RequestExpired", "ServerFailure"]
 
 
 class HandlerNotStarted(Exception):
@@ -14,10 +14,6 @@ class HandlerNotStarted(Exception):
 
 class HandlerStopped(Exception):
     """The server's supervisor has stopped it during the method, which is no failure of the stored message."""
-
-
-class HandlerLacksRoom(Exception):
-    """The method of a durable server has hit a capacity limit, such as TooManyJobs. None of its changes were saved."""
 
 
 class RequestExpired(Exception):

@@ -4,7 +4,7 @@
     the method certainly did not start     ──> HandlerNotStarted
     the server exited, or was unreachable  ──> ServerFailure
 
-For ``consume``, two further outcomes cost the message no attempt: HandlerStopped and HandlerLacksRoom.
+For ``consume``, two further outcomes cost the message no attempt: HandlerStopped and NoRoom.
 
 The server's side is in otp/server/handler_calls.py. For ``on`` and ``serve``, native/bus/call_chain.pxi sends most
 calls, and passes only those that fail to this module.
@@ -21,13 +21,7 @@ from math import inf
 from typing import Any, cast
 
 from zmqcluster.bus.handlers.ownership import MOVES
-from zmqcluster.bus.handlers.server_errors import (
-    HandlerLacksRoom,
-    HandlerNotStarted,
-    HandlerStopped,
-    RequestExpired,
-    ServerFailure,
-)
+from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, HandlerStopped, RequestExpired, ServerFailure
 from zmqcluster.bus.message import Message
 from zmqcluster.core import (
     DEFAULT_TIMEOUT_S,
@@ -60,19 +54,13 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, NameConflict, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
+from zmqcluster.native.handler_refusals import REFUSAL_LABELS, CallWithdrawn, NoRoom
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
-from zmqcluster.otp.server.handler_calls import (
-    NO_ROOM,
-    STORED_KEY,
-    CallNotSent,
-    MethodTarget,
-    TimedCall,
-    packed_gap,
-    packed_message,
-)
+from zmqcluster.otp.server.handler_call_format import packed_gap, packed_message
+from zmqcluster.otp.server.handler_calls import STORED_KEY, CallNotSent, MethodTarget, TimedCall
 from zmqcluster.otp.server.message_crashes import USE_RAISES
-from zmqcluster.otp.server.timed_calls import WITHDRAWN, StartedCall, withdraw_call
+from zmqcluster.otp.server.timed_calls import StartedCall, withdraw_call
 from zmqcluster.runtime.subscribers import Lagged
 
 __all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
@@ -256,15 +244,15 @@ class ServerMethod:
         if self._durable is not None and call.once_key is None and not call.read_only:
             call = call.once(_idempotency_key(scope, queue, message))
         send: Callable[..., Any] = self._send
-        packed = packed_message(message)
+        arguments = (packed_message(message, None if timed is None else timed.ticket),)
         sent = None
         try:
             if timed is None:
-                sent = send(call, (packed,))
+                sent = send(call, arguments)
             elif self.is_worker:
-                sent = send(call, ((*packed, timed.ticket),), timed)
+                sent = send(call, arguments, timed)
             else:
-                sent = send(call, ((*packed, timed.ticket),))
+                sent = send(call, arguments)
                 timed.on_sent(sent)
             await sent
         except CALL_ERRORS as error:
@@ -293,13 +281,12 @@ class ServerMethod:
     # --- errors
 
     def _uncounted(self, error: Exception) -> Exception | None:
-        """Return the exception for a call of ``consume`` that a supervisor, a withdrawal or a full server has ended."""
-        if isinstance(error, LinkBusy) and error.node == WITHDRAWN:
-            return HandlerNotStarted(f"{self.name} has not started, because {error.problem}")
-        if isinstance(error, LinkBusy) and error.node == NO_ROOM:
-            return HandlerLacksRoom(error.problem)
-        if isinstance(error, ServerExited) and isinstance(error.reason, Crashed) and error.reason.kind == NO_ROOM:
-            return HandlerLacksRoom(error.reason.text)
+        """Return the exception for a call of ``consume`` that was stopped, withdrawn or undone for lack of room."""
+        if isinstance(error, CallWithdrawn):
+            return HandlerNotStarted(f"{self.name} has not started, because {error}")
+        reason = error.reason if isinstance(error, ServerExited) else None
+        if isinstance(reason, Crashed) and reason.kind == REFUSAL_LABELS[NoRoom]:  # the restart undoes its change
+            return NoRoom(reason.text)
         return HandlerStopped(f"its server was stopped during {self.name}") if _is_stop(error) else None
 
     def explained(self, error: Exception, sent: object) -> Exception:

@@ -24,7 +24,7 @@ from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWor
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.callbacks import Running
 from zmqcluster.bus.handlers.runner import HandlerRunner
-from zmqcluster.bus.handlers.server_errors import HandlerLacksRoom, HandlerNotStarted, HandlerStopped, ServerFailure
+from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, HandlerStopped, ServerFailure
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity
@@ -38,6 +38,7 @@ from zmqcluster.bus.stored_queues.reclaiming import LeaseReclaimer
 from zmqcluster.bus.stored_queues.retries import RetryPolicy
 from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FREE_STOPS_MAX
 from zmqcluster.errors import ConfigError, TooManyJobs
+from zmqcluster.native.handler_refusals import NoRoom
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
 from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, HeartbeatResult
@@ -396,7 +397,7 @@ class StoredQueueConsumer(BackgroundCalls):
         lease = attempt.lease
         if self._is_cut_off or lease not in self._planner.running:  # the latter has had its outcome at its timeout
             return TaskOutcome(lease, RELEASED)
-        if isinstance(error, HandlerLacksRoom | TooManyJobs):
+        if isinstance(error, NoRoom | TooManyJobs):
             with self._lock:  # a function may pass its other messages to other workers
                 wait_s = self._throttle.on_no_room(self._clock(), holds_back=self._handler.method is not None)
             self._warn(NO_ROOM, lease.id, wait_s, error)

@@ -54,10 +54,11 @@ from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRo
 from zmqcluster.durable.state.agenda import FULL, FullForNow, is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.errors import CallTimeout, ConfigError, LinkBusy, NoSuchMethod, ProcessExit, Refusal, UsageError
+from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, ProcessExit, Refusal, UsageError
+from zmqcluster.native.handler_refusals import REFUSAL_LABELS, NoRoom
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.otp.server.handler_calls import NO_ROOM, STORED_KEY, attach_traceback, unpacked_arguments, with_reply
+from zmqcluster.otp.server.handler_calls import STORED_KEY, attach_traceback, unpacked_arguments, with_reply
 from zmqcluster.stores.row_store import Stage
 
 __all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
@@ -273,9 +274,9 @@ def _refuse_if_full(server: Any, raised: Exception) -> None:
     if not (isinstance(error, FULL) and isinstance(state.agenda.refusal_of(raised), FullForNow)):
         return
     if state.has_changed(server) and not state.fields.roll_back_refusals:
-        raise ProcessExit(TimerFailed(NO_ROOM, str(error)))
+        raise ProcessExit(TimerFailed(REFUSAL_LABELS[NoRoom], str(error)))
     state.resume_settling()
-    raise Refusal(LinkBusy(NO_ROOM, str(error)))
+    raise Refusal(NoRoom(str(error)))
 
 
 def refuse_misfit(server: Any, function: Any, error: TypeError) -> None:

@@ -276,7 +276,7 @@ class Agenda:
         self._state.take_state(settled)
         self._state.on_crashed()
         if type(reason) is Crashed:
-            return TimerFailed(reason.kind, reason.text, reason.trace, reason.exception)
+            return TimerFailed(reason.kind, reason.text, reason.trace, reason.exception, reason.bus_handler)
         return reason
 
     # --- the mark of another instance

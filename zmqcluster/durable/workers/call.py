@@ -104,6 +104,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.native.error_copies import RefusedCopy
+from zmqcluster.native.handler_refusals import CallWithdrawn, NoRoom
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_calls import CallNotSent, MethodTarget, TimedCall
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod
@@ -257,7 +258,7 @@ BUS_INTERRUPTIONS_MAX = 3
 ENDED_PAUSE_S = 0.05
 REFUSAL_DELAY_S = 0.001  # a caller that retries without a pause must not hold the loop
 LAST_REFUSED: NodeKey[int] = NodeKey("workers.last_refused")  # the id of a task or process
-NOT_TAKEN = (LinkBusy, MailboxFull, NoSuchMethod)  # as NOT_DONE, but they are not retried
+NOT_TAKEN = (CallWithdrawn, LinkBusy, MailboxFull, NoRoom, NoSuchMethod)  # as NOT_DONE, but they are not retried
 NOT_REPEATED = "It was not retried, because the worker no longer stores replies that old: it could count twice."
 
 

@@ -2,6 +2,7 @@
 # server would raise. Values that cannot be sent are replaced by their text.
 
 from zmqcluster.native.error_copies import describe_error, rebuild_error, refusal_by_text
+from zmqcluster.native.handler_refusals import REFUSAL_LABELS
 
 cdef uint64_t REASON_BYTES_MAX = constants.MESSAGE_BYTES_MAX // 2   # the rest is for the other fields of the envelope
 cdef Py_ssize_t REASON_TEXT_MAX = 10_000
@@ -23,6 +24,8 @@ cpdef tuple failure_code(object error, bint is_refusal=False, bint is_declared=F
         return "exited", error.reason
     if type(error) is NoProcessError and not is_refusal:
         return "noproc", None
+    if type(error) in REFUSAL_LABELS:
+        return "error", ("LinkBusy", (REFUSAL_LABELS[type(error)], text_of(str, error)))
     if is_own_error(error):
         fields = tuple([portable(field) for field in error.args])
         if len(encode(fields)) <= REASON_BYTES_MAX:
@@ -108,6 +111,9 @@ cpdef object failure_error(str code, object detail, object server):
         return rebuild_error(detail, server)
     if code == "error" and type(detail) is tuple:
         name, fields = detail
+        for cls, label in REFUSAL_LABELS.items():
+            if name == "LinkBusy" and len(fields) == 2 and fields[0] == label:
+                return cls(fields[1])
         cls = getattr(errors, name, None)
         try:
             if issubclass(cls, ClusterError):

@@ -20,7 +20,6 @@ from zmqcluster.exits import Crashed, Shutdown, Superseded, is_expected
 from zmqcluster.native.timer_failed import TimerFailed
 
 __all__ = [
-    "BY_MESSAGE",
     "GAVE_UP",
     "IGNORED",
     "PERMANENT",
@@ -28,7 +27,6 @@ __all__ = [
     "TEMPORARY",
     "TRANSIENT",
     "counts_towards_limit",
-    "has_mark",
     "is_crash_by_message",
     "pause_ms",
     "restarts",
@@ -36,11 +34,6 @@ __all__ = [
 ]
 
 GAVE_UP = Shutdown("reached_max_restart_intensity")  # the exit reason of a supervisor after too many restarts
-
-# Marks the trace of a crash that is the fault of one message: see otp/server/message_crashes.py. The trace has this
-# mark because it reaches other nodes, and because the exit reason remains an ordinary ``Crashed`` for every release.
-# It begins the second line, because programs rely on the first and the last line of a traceback.
-BY_MESSAGE = "  A message of a Bus has crashed "
 
 PERMANENT = "permanent"
 TRANSIENT = "transient"
@@ -68,14 +61,7 @@ def restarts(restart: str, reason: object) -> bool:
 
 def is_crash_by_message(reason: object) -> bool:
     """Whether a message of a Bus has crashed a server, and any number of restarts after such crashes is harmless."""
-    return has_mark(reason, BY_MESSAGE)
-
-
-def has_mark(reason: object, mark: str) -> bool:
-    """Whether ``reason`` is a crash, and the second line of its trace begins with ``mark``."""
-    if not isinstance(reason, Crashed) or not isinstance(reason.trace, str):
-        return False
-    return reason.trace.partition("\n")[2].startswith(mark)
+    return isinstance(reason, Crashed) and reason.bus_handler is not None
 
 
 def counts_towards_limit(reason: object, max_restarts: int) -> bool:

@@ -5,8 +5,8 @@ hidden call fails with NoProcessError if the server exits before the method has 
 
 - The *direct* call of a ``@call`` is the method itself. It takes a request, or a ``Message`` from the same node.
   On its arrival, the core replaces the prefix by the flag ``_was_direct``, so the server sees an ordinary call.
-- The other call exists for every ``@call`` and ``@cast``. It also takes a ``Message`` or a ``Lagged`` as a tuple of its
-  attributes, because neither can be encoded. It replies None, so that the Bus knows when to send the next message.
+- The other call exists for every ``@call`` and ``@cast``. It also takes a ``Message`` or a ``Lagged`` in the form of
+  handler_call_format.py. It replies None, so that the Bus knows when to send the next message.
 """
 
 from __future__ import annotations
@@ -16,39 +16,22 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from types import CoroutineType
 from typing import Any, NamedTuple
 
-from zmqcluster.bus.message import Message
-from zmqcluster.core import (
-    HANDLER_PREFIX,
-    BoundCall,
-    Call,
-    Continue,
-    Gap,
-    NoReply,
-    Reply,
-    ServerAction,
-    Stop,
-    caller,
-)
+from zmqcluster.core import HANDLER_PREFIX, BoundCall, Call, Continue, NoReply, Reply, ServerAction, Stop, caller
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ProcessExit, Refusal, ServerExited
 from zmqcluster.exits import Shutdown
-from zmqcluster.otp.server.timed_calls import TIMED_LENGTH, Ticket, begin_timed_call
-from zmqcluster.runtime.subscribers import Lagged, lagged_of
+from zmqcluster.otp.server.handler_call_format import Ticket, unpacked
+from zmqcluster.otp.server.timed_calls import begin_timed_call
 
 __all__ = [
-    "NO_ROOM",
     "OWNS_HANDLERS",
     "STORED_KEY",
     "TRACE_ATTRIBUTE",
     "CallNotSent",
-    "HandledMessage",
     "MethodTarget",
     "TimedCall",
     "attach_traceback",
-    "handled_message",
     "hidden_calls",
-    "packed_gap",
-    "packed_message",
     "report_own_exit",
     "unpacked_arguments",
     "with_reply",
@@ -56,8 +39,6 @@ __all__ = [
 
 OWNS_HANDLERS = "bus.owned_handlers"  # a server has this ``at_end`` key while it owns a registration
 STORED_KEY = "@stored "  # begins the idempotency key of a stored message
-# A method has found something full. It is the ``node`` of a LinkBusy, or the ``kind`` of the exit that undoes a change.
-NO_ROOM = "no room"
 TRACE_ATTRIBUTE = "_zmqcluster_trace"  # of a declared exception: see ``attach_traceback``
 
 Functions = Mapping[str, Callable[..., Any]]
@@ -114,52 +95,14 @@ class CallNotSent(Exception):
     """Raised by ``MethodTarget.call_worker`` if the method certainly did not run. The cause says why."""
 
 
-def packed_message(message: Message[Any]) -> tuple[Any, ...]:
-    fields = (message.topic, message.value, message.publisher, message.retained)
-    return ("message", *fields, message.number, message.time_s, message.headers, message.id, message.tries)
-
-
-def packed_gap(gap: Lagged) -> tuple[Any, ...]:
-    return ("gap", gap.scope, gap.topic, gap.count, gap.cause, gap.publisher)
-
-
 def unpacked_arguments(arguments: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return the method's arguments for those of its hidden call. Call it just before the method."""
-    packed = arguments[0]
-    if type(packed) is not tuple:
+    if type(arguments[0]) is not tuple:
         return arguments
-    if packed[0] == "gap":
-        return (lagged_of("pubsub", packed[1], packed[2], Gap(*packed[3:6])),)
-    if len(packed) == TIMED_LENGTH:
-        begin_timed_call(packed[-1])
-    message = Message(*packed[1:5])
-    message._set_stamps(*packed[5:10])
-    return (message,)
-
-
-class HandledMessage(NamedTuple):
-    """A publication, stored message or request for which a Bus has called a method. A request has no topic."""
-
-    method: str
-    topic: str | None
-    is_stored: bool = False
-
-
-def handled_message(call: Call) -> HandledMessage | None:
-    """Return None unless ``on``, ``serve`` or ``consume`` has sent ``call``. Gaps and programs are no messages."""
-    name, arguments = call.method or "", call.request
-    if call._was_direct:
-        is_message = bool(arguments) and isinstance(arguments[0], Message)
-        return HandledMessage(name, arguments[0].topic if is_message else None)
-    if name == "@once":
-        name, arguments = arguments[0], arguments[2:]
-    if name.startswith(HANDLER_PREFIX):
-        match arguments:
-            case (("message", str() as topic, _, _, _, _, _, _, message_id, *_), *_) if message_id:
-                return HandledMessage(name.removeprefix(HANDLER_PREFIX), topic, is_stored=True)
-            case (Message(topic) | ("message", str() as topic, *_), *_):
-                return HandledMessage(name.removeprefix(HANDLER_PREFIX), topic)
-    return None
+    argument, ticket = unpacked(arguments[0])
+    if ticket is not None:
+        begin_timed_call(ticket)
+    return (argument,)
 
 
 def hidden_calls(calls: Functions, casts: Functions) -> dict[str, Callable[..., Any]]:

@@ -18,7 +18,7 @@ from zmqcluster import core
 from zmqcluster.core import Call, current_scheduler
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.otp.server.handler_calls import handled_message
+from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import NodeKey
 
@@ -40,13 +40,13 @@ def survives_late_failure(server: Any, message: object, error: BaseException) ->
     of_buses = current_scheduler().node_local.get(LATE_SUBSCRIPTIONS)
     if not of_buses or server._durable is not None or not isinstance(message, Call) or core.is_exiting():
         return False
-    handled = handled_message(message)
-    if handled is None or handled.topic is None or handled.is_stored or type(reason_of(error)) is not Crashed:
+    handled = handler_call_of(message)
+    if handled is None or handled.message is None or handled.message.id or type(reason_of(error)) is not Crashed:
         return False
     had_subscriptions = [end_subscriptions(core.self()) for end_subscriptions in of_buses]
     if not any(had_subscriptions):
         return False
-    log.warning(FAILED, type(server).__qualname__, handled.method, handled.topic, exc_info=error)
+    log.warning(FAILED, type(server).__qualname__, handled.method, handled.message.topic, exc_info=error)
     if not message.done():
         message.reply(None)
     return True

@@ -12,27 +12,18 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 from zmqcluster import core
-from zmqcluster.core import Call, current_scheduler
+from zmqcluster.core import current_scheduler
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.network.protocol.restart_policy import BY_MESSAGE, has_mark
-from zmqcluster.otp.server.handler_calls import handled_message
+from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = [
-    "LASTING_REGISTRATIONS",
-    "TASK_REGISTRATIONS",
-    "USE_RAISES",
-    "blamed_on_message",
-    "is_crash_in",
-    "may_log_crash",
-]
+__all__ = ["LASTING_REGISTRATIONS", "TASK_REGISTRATIONS", "USE_RAISES", "blamed_on_message", "may_log_crash"]
 
 USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
 
@@ -46,18 +37,11 @@ TASK_REGISTRATIONS: NodeKey[dict[Pid, dict[object, Callable[[], bool]]]] = NodeK
 
 def blamed_on_message(server: Any, message: object, reason: Any) -> Any:
     """Return the exit reason of the running server, whose handler of ``message`` has raised an exception."""
-    handled = handled_message(message) if isinstance(message, Call) else None
+    handled = handler_call_of(message)
     if handled is None or type(reason) is not Crashed or _restart_repeats_registration():
         return reason
     record_origins()
-    first_line, _, rest = reason.trace.partition("\n")
-    mark = _mark_of(f"{type(server).__qualname__}.{handled.method}")
-    return replace(reason, trace=f"{first_line}\n{mark}{rest}")
-
-
-def is_crash_in(method: str, reason: object) -> bool:
-    """Return whether a message has crashed ``method`` itself, and not a process that is linked to its server."""
-    return has_mark(reason, _mark_of(method))
+    return reason._in_bus_handler(f"{type(server).__qualname__}.{handled.method}")
 
 
 def may_log_crash(server: Any, reason: Crashed) -> bool:
@@ -70,10 +54,6 @@ def may_log_crash(server: Any, reason: Crashed) -> bool:
     if name not in limits:
         limits[name] = FailureLimit(name, REPEATS_MAX, scheduler.loop, noun="crashes by messages")
     return limits[name].allows((reason.kind, *places[-1:]))
-
-
-def _mark_of(method: str) -> str:
-    return f"{BY_MESSAGE}{method}:\n"
 
 
 def _restart_repeats_registration() -> bool:

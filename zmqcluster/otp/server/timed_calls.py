@@ -13,30 +13,19 @@ A withdrawn call stays in the mailbox, and keeps its place in the consumer, so a
 from __future__ import annotations
 
 from math import inf
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from zmqcluster import core
-from zmqcluster.core import (
-    HANDLER_PREFIX,
-    STATE_WRITER,
-    Call,
-    Scheduler,
-    at_end,
-    caller,
-    current_scheduler,
-    deferred_calls,
-)
-from zmqcluster.errors import LinkBusy, Refusal, UsageError
+from zmqcluster.core import STATE_WRITER, Scheduler, at_end, caller, current_scheduler, deferred_calls
+from zmqcluster.errors import Refusal, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.native.handler_refusals import CallWithdrawn
+from zmqcluster.otp.server.handler_call_format import Ticket, handler_call_of
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["TIMED_LENGTH", "WITHDRAWN", "StartedCall", "Ticket", "begin_timed_call", "time_left_s", "withdraw_call"]
+__all__ = ["StartedCall", "begin_timed_call", "time_left_s", "withdraw_call"]
 
-Ticket: TypeAlias = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
-
-TIMED_LENGTH = 11  # of a packed message that ends with a ticket. Release 0.8 ignores that field
-WITHDRAWN = "a withdrawn call"  # ``node`` of the LinkBusy that refuses it
 END_KEY = f"{STATE_WRITER}.timed_calls"  # unlike other ``at_end`` keys, this one does not keep a worker from expiring
 
 
@@ -82,7 +71,7 @@ def begin_timed_call(ticket: Ticket) -> None:
     calls = _timed_calls_of(scheduler, core.self())
     if (calls.withdrawn and ticket in calls.withdrawn) or caller().done():
         calls.withdrawn.discard(ticket)
-        raise Refusal(LinkBusy(WITHDRAWN, f"its server was busy for more than {ticket[0]:g} s"))
+        raise Refusal(CallWithdrawn(f"its server was busy for more than {ticket[0]:g} s"))
     calls.last_start_s = scheduler.loop.time()
 
 
@@ -107,13 +96,9 @@ async def withdraw_call(server: Pid | str, ticket: Ticket) -> tuple[float, bool]
     return scheduler.loop.time() - calls.last_start_s, is_deferred
 
 
-def _ticket_of(message: Any) -> Ticket | None:
-    if type(message) is not Call or message.method is None or type(message.request) is not tuple:
-        return None
-    match (message.method, *message.request):
-        case ("@once", name, _, ("message", *_) as packed) | (name, ("message", *_) as packed):
-            return packed[-1] if name.startswith(HANDLER_PREFIX) and len(packed) == TIMED_LENGTH else None
-    return None
+def _ticket_of(message: object) -> Ticket | None:
+    call = handler_call_of(message)
+    return None if call is None else call.ticket
 
 
 def time_left_s() -> float | None:

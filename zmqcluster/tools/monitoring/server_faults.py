@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 
 from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import SUPERVISORS
-from zmqcluster.core import Call, Scheduler
+from zmqcluster.core import Scheduler
 from zmqcluster.exits import Crashed, Superseded
-from zmqcluster.otp.server.handler_calls import handled_message
+from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.runtime.thread_stack import line_among
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
@@ -96,11 +96,10 @@ class CrashHistory:
         else:
             by_second.append((int(now_s), 1))
         cause = reason.kind if isinstance(reason, Crashed) else type(reason).__name__
-        call = fields["last_message"]
-        message = handled_message(call) if isinstance(call, Call) else None
-        topic = None if message is None else _brief(message.topic)
+        call = handler_call_of(fields["last_message"])
+        topic = None if call is None or call.message is None else _brief(call.message.topic)
         child, line = _brief(fields["child"]), _brief(_line_of(reason))
-        last = ServerCrashes(server, 0, 0.0, child, encodable(cause), message is not None, topic, line)
+        last = ServerCrashes(server, 0, 0.0, child, encodable(cause), call is not None, topic, line)
         self._classes[server] = ClassCrashes(last, now_s, by_second)
         if len(self._classes) > SERVERS_MAX:
             del self._classes[min(self._classes, key=lambda each: self._classes[each].last_s)]

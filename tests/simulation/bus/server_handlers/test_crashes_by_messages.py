@@ -81,6 +81,7 @@ def test_monitor_gets_an_ordinary_crash(world):
     reason = world.run("a", watch)
     assert (type(reason), reason.kind) == (zc.Crashed, "ZeroDivisionError")
     assert reason.trace.endswith("ZeroDivisionError\n")
+    assert reason.bus_handler == "Till.note"
 
 
 def test_no_restart_is_allowed_with_a_limit_of_zero(world):
