@@ -11,6 +11,7 @@ import signal
 import sys
 import threading
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 from tqdm import tqdm
@@ -62,7 +63,8 @@ def main(source: Path, target: Path) -> int:
     target.mkdir(parents=True, exist_ok=True)
     with zc.Bus("batch", store=str(target / "batch.db")) as bus, tqdm(total=len(names), unit="file") as bar:
         bus.consume("files", handle, queue="converters", concurrency=os.cpu_count() or 1, retries=2, retry_on=OSError)
-        bus.enqueue_many("files", names, ids=ids, keep_s=MONTH_S)  # it skips the ids of earlier runs
+        with suppress(zc.KeyReused):  # a file that an operator has removed from the queue stays out
+            bus.enqueue_many("files", names, ids=ids, keep_s=MONTH_S)  # it skips the ids of earlier runs
         queue = bus.stored_queue("converters")
         failed_count = 0
         step = len(ids) // 100 + 1  # without a progress bar, one join(ids=ids) would do

@@ -1,6 +1,7 @@
 """Each store of stored queues agrees with a plain model after each step of a generated sequence.
 
-Exchanges and appends also arrive late or twice. An hour passes by moving the stored times back.
+Exchanges and appends also arrive late or twice, and ids are reused with other values.
+An hour passes by moving the stored times back.
 """
 
 import asyncio
@@ -28,7 +29,6 @@ from zmqcluster.stores.queues.records import (
     NewMessage,
     QueueDefinition,
     TaskOutcome,
-    cancelled_scope,
 )
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
@@ -74,6 +74,7 @@ class Comparison:
             self.pass_hour: 2,
             self.inspect: 4,
             self.cancel: 2,
+            self.drop: 2,
             self.retry: 2,
             self.purge: 0.5,
         }
@@ -166,8 +167,7 @@ class Comparison:
                 expected.append((each.id, each.topic))
         assert sorted(appended.new) == sorted(expected)
         dropped = {(each.id, each.topic) for each in batch.messages} - set(expected)
-        cancelled = {(id, topic) for id, topic in dropped if self.model.has(cancelled_scope(batch.scope), topic, id)}
-        assert set(appended.cancelled) - set(expected) == cancelled
+        assert appended.earlier == {(id, topic): self.model.earlier(batch.scope, topic, id) for id, topic in dropped}
 
     # --- the methods of ``bus.stored_queue``
 
@@ -194,6 +194,14 @@ class Comparison:
         queue = self.any_queue()
         numbers = [number for number, task in queue.tasks.items() if task.state in ("waiting", "paused")]
         await self.check_removal(queue, numbers, cancelling.purge(self.database, queue.definition))
+
+    async def drop(self):
+        async def dropped_count():
+            return len(await repairs.drop_failed(self.database, queue.definition, list(queue.tasks)))
+
+        queue = self.any_queue()
+        numbers = [number for number, task in queue.tasks.items() if task.state == "failed"]
+        await self.check_removal(queue, numbers, dropped_count())
 
     async def check_removal(self, queue, numbers, removal):
         assert await removal == len(numbers)

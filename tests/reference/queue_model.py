@@ -67,6 +67,12 @@ class QueueModel:
     def has(self, *key):
         return any((each.scope, each.topic, each.id) == key for each in self.messages.values())
 
+    def earlier(self, scope, topic, message_id):
+        """Return what a producer learns of the message that has an id: its time, whether it is cancelled, its value."""
+        key = (scope, topic, message_id)
+        [message] = [each for each in self.messages.values() if (each.scope, each.topic, each.id) == key]
+        return message.time_ms, self.has(cancelled_scope(scope), topic, message_id), message.value
+
     def _offer(self, queue, number):
         message = self.messages[number]
         matches = message.scope == queue.definition.scope and message.topic in queue.definition.topics

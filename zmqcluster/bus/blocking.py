@@ -397,9 +397,8 @@ class Bus(GuardedBlock):
             topic: The topic: at most 256 characters, without wildcards.
             value: The payload, at most 128 MiB when encoded.
             headers: Optional strings that consumers find in ``message.headers``, at most 16 KiB in total.
-            id: The message id, which serves as an idempotency key: a second message with the same id and topic is
-                dropped while the first is retained. That includes a message that was cancelled, for which a warning is
-                logged. By default a unique id is generated.
+            id: The message id, which serves as an idempotency key: a second message with the same id and topic, and an
+                equal value, is dropped while the first is retained. By default a unique id is generated.
             delay_s: Time before a consumer may get the message, in seconds, by the database's clock. Defaults to 0.
                 The call still returns at the commit, and subscribers get their copy then. A delayed message does not
                 block an ordered queue while it waits. For a consumer, ``message.time_s`` is the time when it was due.
@@ -417,6 +416,8 @@ class Bus(GuardedBlock):
             FrameTooLarge: The encoded value is too large. Nothing was stored.
             EnqueueError: The store did not confirm the message in time. It is safe to repeat the call with
                 ``id=error.id``.
+            KeyReused: A retained message has this id and another value, or was cancelled. Nothing was stored. It is not
+                raised for the id of the message that the caller is handling, or in a step that runs again.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.enqueue import checked_options, enqueue_in_thread  # slow to import
@@ -454,8 +455,8 @@ class Bus(GuardedBlock):
                 generator is checked chunk by chunk, and a chunk is stored only when it is full or the generator has
                 ended.
             headers: Optional strings that consumers find in ``message.headers``, the same for all the messages.
-            ids: One id for each value, as ``id`` of ``enqueue``: a message whose id is in use is dropped. Ids and
-                values are paired by position. By default unique ids are generated.
+            ids: One id for each value, as ``id`` of ``enqueue``. Ids and values are paired by position. By default
+                unique ids are generated.
             delay_s: Time before a consumer may get a message, in seconds from the commit of its chunk. Defaults to 0.
             keep_s: Minimum time to retain each message, in seconds, counted from when it is due. Defaults to one day.
             timeout_s: How long to keep retrying each chunk while the store is unreachable, in seconds. Defaults to 30.
@@ -468,6 +469,8 @@ class Bus(GuardedBlock):
             FrameTooLarge: An encoded value is too large.
             EnqueueError: The store did not confirm a chunk in time. ``error.confirmed_count`` is the number of messages
                 that it has confirmed. Any other exception has that number in a note, unless it is 0.
+            KeyReused: Some ids are in use for other values, or for cancelled messages. ``error.ids`` lists those ids.
+                All other messages are stored.
         """
         with fork_lock:
             from zmqcluster.bus.stored_queues.enqueue import checked_options

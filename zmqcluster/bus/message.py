@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["Message", "ServiceReply"]
+__all__ = ["HANDLED_MESSAGE", "Message", "ServiceReply"]
 
 T = TypeVar("T")
+
+# In a handler of a stored queue, and in the tasks that it starts.
+HANDLED_MESSAGE: ContextVar[Message[Any] | None] = ContextVar("zmqcluster.handled_message", default=None)
 
 
 class Stamped:

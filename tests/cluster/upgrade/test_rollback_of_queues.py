@@ -35,7 +35,10 @@ from zmqcluster.__main__ import main
 assert main(["backup", BACKUP, "--store", STORE]) == 0
 assert main(["restore", BACKUP, "--replace", "--store", STORE]) == 0
 with zc.Bus("docs", store=STORE) as bus:
-    bus.enqueue("t", 0, id="cancelled")
+    try:
+        bus.enqueue("t", 0, id="cancelled")
+    except zc.ClusterError as error:  # an earlier release drops the message instead
+        assert type(error).__name__ == "KeyReused"
     runs = queue.Queue()
     for name in ("plain", "ordered", "created"):
         def work(message, name=name):

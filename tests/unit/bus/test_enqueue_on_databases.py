@@ -11,8 +11,9 @@ import zmqcluster as zc
 from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
-from zmqcluster.bus.stored_queues import announcer, planner
+from zmqcluster.bus.stored_queues import announcer, planner, reused_ids
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit
+from zmqcluster.stores.queues import appending
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.sqlite.lock import LockFile, LockIsHeld
 
@@ -72,19 +73,43 @@ def test_delay_survives_a_backup_also_for_a_later_queue(bus, store, tmp_path):
             assert again.stored_queue("later").counts().delayed == 3
 
 
-def test_only_a_drop_for_a_cancelled_id_is_a_warning(bus, caplog):
-    def warnings():
-        return [each.args for each in caplog.records if "was cancelled" in each.message]
+def test_other_value_and_removed_id_are_refused(bus, store):
+    queue = bus.stored_queue("q")
+    bus.enqueue("t", 0, id="purged")
+    assert queue.purge() == 1
+    bus.enqueue_many("t", [0, {"a": 1, "b": 2}, bytes(100_000)], ids=["cancelled", "used", "long"])
+    assert queue.cancel("cancelled")
+    assert bus.enqueue("t", {"b": 2.0, "a": 1}, id="used") == "used"
+    assert bus.enqueue("other", 1, id="cancelled") == "cancelled"
+    for message_id, text in [("used", "another value"), ("cancelled", "was cancelled"), ("purged", "purged")]:
+        with pytest.raises(zc.KeyReused, match=text) as raised:
+            bus.enqueue("t", 0, id=message_id)
+        assert (raised.value.key, raised.value.ids) == (message_id, (message_id,))
+    with pytest.raises(zc.KeyReused, match="3 of its 6") as raised:
+        bus.enqueue_many("t", [1, 0, bytes(100_000), 2, 0, 3], ids=["new", "used", "long", "new", "purged", "last"])
+    assert raised.value.ids == ("used", "new", "purged")
+    assert queue.counts().waiting == 4
+    assert execute(store, "SELECT value FROM zmqcluster_messages WHERE id = 'new'") == [(zc.encode(1),)]
 
-    bus.enqueue_many("t", ["a", "b", "c"], ids=["a", "b", "c"])
-    assert bus.stored_queue("q").cancel("a") and bus.stored_queue("q").cancel("c")
-    bus.enqueue("t", 1, id="b")
-    bus.enqueue("other", 1, id="a")
-    assert warnings() == []
-    bus.enqueue("t", 1, id="c")
-    bus.enqueue_many("t", range(4), ids=["new", "b", "a", "c"])
-    assert warnings() == [("c", "t", ""), ("a", "t", " and 1 more")]
-    assert bus.stored_queue("q").counts().waiting == 2
+
+def test_far_longer_value_is_refused_without_being_read(bus, monkeypatch):
+    bus.enqueue("t", bytes(1_000), id="m")
+    monkeypatch.setattr(appending, "MESSAGE_BYTES_MAX", 100)
+    monkeypatch.setattr(reused_ids, "has_equal_value", None)
+    with pytest.raises(zc.KeyReused, match="another value"):
+        bus.enqueue("t", b"", id="m")
+
+
+@pytest.mark.parametrize("store", ["postgres"], indirect=True)
+def test_id_that_is_freed_before_the_comparison_gets_the_new_message(bus, store, monkeypatch):
+    def delete_and_read(*arguments, read=MessageBatch._earlier_on_postgres):
+        execute(store, "DELETE FROM zmqcluster_messages")
+        return read(*arguments)
+
+    bus.enqueue("other", 1, id="m")
+    monkeypatch.setattr(MessageBatch, "_earlier_on_postgres", delete_and_read)
+    bus.enqueue("other", 2, id="m")
+    assert execute(store, "SELECT value FROM zmqcluster_messages") == [(zc.encode(2),)]
 
 
 @pytest.mark.parametrize("store", ["postgres"], indirect=True)

@@ -291,4 +291,4 @@ async def test_paused_task_is_either_taken_or_dropped(race, is_swapped):
         is_swapped,
     )
     assert (len(fetched), len(dropped)) == ((0, 1) if is_swapped else (1, 0))
-    assert race.stored() == (["m"], [] if is_swapped else ["m"])
+    assert race.stored() == ((["m", "m"], []) if is_swapped else (["m"], ["m"]))  # a drop leaves a tombstone

@@ -10,6 +10,7 @@ from tests.support.postgres_server import new_database
 from zmqcluster.stores.postgres import queue_connection as postgres
 from zmqcluster.stores.postgres.migration_sql import create_store
 from zmqcluster.stores.queues import (
+    appending,
     batches,
     cancelling,
     definitions,
@@ -32,6 +33,8 @@ EXPECTED = {
     "ADD_TASKS": "messages.number",
     "SET_MATCHED": "messages.number",
     "WAITING_COUNT": "tasks.queue",
+    "SQLITE_EARLIER": Sql(sqlite="messages.id", postgres=""),
+    "POSTGRES_EARLIER": Sql(sqlite="", postgres="messages.id"),
     "LAST_NUMBER": "messages.last",
     "FAILED_PAGE": "messages.number tasks.queue",
     "STILL_FAILED": "messages.number tasks.number",
@@ -41,6 +44,7 @@ EXPECTED = {
     "LISTED_PAGE": "messages.number tasks.queue",
     "STATUSES_OF_IDS": "messages.id tasks.number",
     "RETRY": "tasks.number",
+    "BURY_FAILED": "messages.number tasks.number",
     "DROP": "tasks.number",
     "EXAMINE_AGAIN": "messages.number",
     "REMAINING": "messages.number tasks.queue",
@@ -91,7 +95,7 @@ TYPES = {
     "ids": "text[]",
     **dict.fromkeys(["holder", "state", "error", "scope", "name", "topics", "id", "topic"], "text"),
     **dict.fromkeys(["kept_state", "tombstone_scope"], "text"),
-    **dict.fromkeys(["numbers", "running", "held", "skipped", "tokens"], "bigint[]"),
+    **dict.fromkeys(["numbers", "running", "held", "skipped", "tokens", "sizes_max"], "bigint[]"),
 }
 POSTGRES_INDEXES = {  # with their first columns
     "zmqcluster_tasks_pkey": "tasks.queue",
@@ -112,6 +116,8 @@ LAST_ROW = "messages.last"
 
 def statements(database):
     own = {"sqlite": exchange_sqlite, "postgres": exchange_postgres}[database]
+    earlier = f"{database.upper()}_EARLIER"
+    yield earlier, getattr(appending, earlier)
     for module in (batches, cancelling, definitions, exchange, own, listing, progress, repairs, retention, summary):
         for name, value in vars(module).items():
             text = getattr(value, database) if isinstance(value, Sql) else value
@@ -143,7 +149,8 @@ def test_plans_of_postgres():
     def reads_of(text):
         template, names = postgres._template_of(text)
         statement = (template % {name.encode(): b"$%d" % number for number, name in enumerate(names, 1)}).decode()
-        types = [TYPES.get(name, "bigint") for name in names] or ["bigint"]
+        known = TYPES | {"topics": "text[]"} if "ids" in names else TYPES
+        types = [known.get(name, "bigint") for name in names] or ["bigint"]
         connection.execute(f"PREPARE examined({', '.join(types)}) AS {statement}")
         [([explained],)] = connection.execute(
             f"EXPLAIN (FORMAT JSON) EXECUTE examined({', '.join(['NULL'] * len(types))})"

@@ -9,6 +9,7 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     enqueue_many.py the caller of ``enqueue_many``, which commits in chunks
     iterables.py    checks the tables, columns, QuerySets and readers that programs pass as values and ids
     message_ids.py  generates and checks ids
+    reused_ids.py   decides whether a message whose id is in use is a duplicate, or raises KeyReused
     chunk.py        hands the messages of either call to the appender, and waits for their commit
     shared_timer.py one timer for the tasks that wait for a commit
     appender.py     commits the messages of concurrent callers together

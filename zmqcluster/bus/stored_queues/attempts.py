@@ -30,7 +30,7 @@ from typing import Any, NamedTuple
 
 from zmqcluster.bus.handlers.runner import HandlerRunner, finished
 from zmqcluster.bus.handlers.server_method import ServerMethod
-from zmqcluster.bus.message import Message
+from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.bus.stored_queues.options import ConsumerOptions
 from zmqcluster.core import current_tracer
 from zmqcluster.otp.server.handler_calls import TimedCall
@@ -118,6 +118,7 @@ class HandlerAttempt:
         message._set_stored(
             lease.id, lease.failed_count + 1, lease.time_ms / 1000, json.loads(headers) if headers else {}
         )
+        HANDLED_MESSAGE.set(message)
         function: Callable[..., object] = options.function
         tracer = current_tracer()
         if self._handler.method is not None and (timeout_s := self._handler.timeout_s) < inf:

@@ -8,7 +8,6 @@ while the disk hangs, or the node's loop is blocked.
 from __future__ import annotations
 
 import asyncio
-import logging
 from functools import partial
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
@@ -21,13 +20,6 @@ from zmqcluster.errors import ConfigError, EnqueueError, UsageError
 from zmqcluster.support.interrupts import run_to_end
 
 __all__ = ["store_in_task", "store_in_thread"]
-
-log = logging.getLogger("zmqcluster.bus")
-
-CANCELLED = (
-    "enqueue has dropped the message %r of the topic %r%s, because a message with that id was cancelled or purged. "
-    "That does not free an id while the message is retained: to enqueue it again, give it a new id"
-)
 
 
 def store_in_thread(lifetime: Lifetime, chunk: PendingMessages) -> str:
@@ -128,11 +120,9 @@ def _withdraw(attachment: BusAttachment, chunk: PendingMessages) -> None:
 
 
 def _first_id(attachment: BusAttachment, chunk: PendingMessages) -> str:
-    """Raise unless the messages are stored."""
+    """Raise unless the messages are stored, or ``dropped``."""
     may_be_stored = chunk.open_commits_count > 0
     if chunk.is_stored:
-        if dropped := chunk.cancelled_ids:
-            log.warning(CANCELLED, dropped[0], chunk.topic, f" and {len(dropped) - 1} more" * (len(dropped) > 1))
         return chunk.messages[0].id
     if isinstance(chunk.error, ConfigError | UsageError) and not may_be_stored:
         raise type(chunk.error)(f"{chunk.error}. The message was not stored")

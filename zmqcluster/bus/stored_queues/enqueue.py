@@ -16,6 +16,7 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.chunk import store_in_task, store_in_thread
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id
+from zmqcluster.bus.stored_queues.reused_ids import raise_for_reused_id
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, current_tracer
 from zmqcluster.errors import ConfigError, FrameTooLarge
@@ -143,8 +144,12 @@ def enqueue_in_thread(lifetime: Lifetime, options: EnqueueOptions, value: object
     """Block until the message is stored, and return its id."""
     message = (new_id() if message_id is None else checked_id(message_id), checked_value(value))
     span, options = options.start_span()
+    chunk = options.chunk([message])
     with span:
-        return store_in_thread(lifetime, options.chunk([message]))
+        stored_id = store_in_thread(lifetime, chunk)
+        if message_id is not None and chunk.dropped:
+            raise_for_reused_id(chunk)
+    return stored_id
 
 
 def enqueue_in_task(
@@ -152,12 +157,17 @@ def enqueue_in_task(
 ) -> Coroutine[Any, Any, str]:
     """``enqueue_in_thread`` on any loop. It raises for a bad argument before its result is awaited."""
     message = (new_id() if message_id is None else checked_id(message_id), checked_value(value))
-    if current_tracer() is None:
+    if message_id is None and current_tracer() is None:
         return store_in_task(lifetime, options.chunk([message]))
     span, options = options.start_span()
-    return _store_in_span(lifetime, options.chunk([message]), span)
+    return _store_in_span(lifetime, options.chunk([message]), span, has_given_id=message_id is not None)
 
 
-async def _store_in_span(lifetime: Lifetime, chunk: PendingMessages, span: AbstractContextManager[Any]) -> str:
+async def _store_in_span(
+    lifetime: Lifetime, chunk: PendingMessages, span: AbstractContextManager[Any], *, has_given_id: bool
+) -> str:
     with span:
-        return await store_in_task(lifetime, chunk)
+        stored_id = await store_in_task(lifetime, chunk)
+        if has_given_id and chunk.dropped:
+            raise_for_reused_id(chunk)
+    return stored_id

@@ -23,6 +23,7 @@ from zmqcluster.bus.stored_queues.iterables import (
     without_progress_bar,
 )
 from zmqcluster.bus.stored_queues.message_ids import checked_ids, new_ids
+from zmqcluster.bus.stored_queues.reused_ids import error_of_many, reused_ids
 from zmqcluster.errors import ConfigError, EnqueueError
 
 __all__ = ["EnqueueManyCall"]
@@ -59,16 +60,17 @@ class EnqueueManyCall:
             self._values, self._ids = tee(self._values)
         self._begun_chunks: Iterator[EncodedChunk] | None = None  # if values have been read ahead
         self._confirmed_ids: list[str] = []
+        self._reused: list[tuple[str, str]] = []
 
     def result(self) -> list[str]:
         """Block until all messages are stored, and return their ids."""
         for _ in self._check_ahead():
             pass
         span, self._options = self._options.start_span()
-        with span, self._counted_errors():
+        with span, self._reported_errors():
             for ids, chunk in self._commits():
                 store_in_thread(self._lifetime, chunk)
-                self._confirmed_ids += ids
+                self._on_committed(ids, chunk)
         return self._confirmed_ids
 
     async def outcome(self) -> list[str]:
@@ -76,10 +78,10 @@ class EnqueueManyCall:
         for _ in self._check_ahead():
             await asyncio.sleep(0)
         span, self._options = self._options.start_span()
-        with span, self._counted_errors():
+        with span, self._reported_errors():
             for ids, chunk in self._commits():
                 await store_in_task(self._lifetime, chunk)
-                self._confirmed_ids += ids
+                self._on_committed(ids, chunk)
         return self._confirmed_ids
 
     def _check_ahead(self) -> Iterator[object]:
@@ -140,8 +142,13 @@ class EnqueueManyCall:
             ids = given_ids or new_ids(len(values))
             yield ids, self._options.chunk(zip(ids, values, strict=True))
 
+    def _on_committed(self, ids: list[str], chunk: PendingMessages) -> None:
+        self._confirmed_ids += ids
+        if self._ids is not None:
+            self._reused += reused_ids(chunk)
+
     @contextmanager
-    def _counted_errors(self) -> Iterator[None]:
+    def _reported_errors(self) -> Iterator[None]:
         try:
             yield
         except EnqueueError as error:
@@ -151,6 +158,8 @@ class EnqueueManyCall:
             if self._confirmed_ids:
                 error.add_note(f"enqueue_many had confirmed the first {len(self._confirmed_ids):,} messages")
             raise
+        if self._reused:
+            raise error_of_many(self._options.topic, self._reused, len(self._confirmed_ids))
 
 
 def _chunks(values: Iterable[object], ids: Iterable[object] | None) -> Iterator[EncodedChunk]:

@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from zmqcluster.bus.stored_queues.announcer import Announcement
 from zmqcluster.core import Delivery
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
-from zmqcluster.stores.queues.appending import Appended, MessageBatch
+from zmqcluster.stores.queues.appending import Appended, EarlierMessage, MessageBatch
 from zmqcluster.stores.queues.database import SqliteConnection, Transact
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
 
 __all__ = ["GroupCommit", "PendingMessages", "QueueMatcher"]
 
 RECENT_TOPICS_MAX = 256
-NOTHING_APPENDED = Appended([], 0, [])
+NOTHING_APPENDED = Appended([], 0, {})
 
 
 @dataclass(slots=True, eq=False)
@@ -38,7 +38,7 @@ class PendingMessages:
     is_withdrawn: bool = False
     open_commits_count: int = 0  # they have had it, and their outcome is unknown
     error: Exception | None = None  # it is not retried
-    cancelled_ids: list[str] | None = None  # dropped, because a cancelled message has that id
+    dropped: list[tuple[NewMessage, EarlierMessage]] | None = None  # because their ids were in use
 
 
 class QueueMatcher:
@@ -130,7 +130,7 @@ class GroupCommit:
         """Only the new messages have copies in the announcement."""
         is_all_new = len(appended.new) == len(self._batch.messages)
         new = set(() if is_all_new else appended.new)
-        cancelled = set(appended.cancelled)
+        earlier = dict(appended.earlier)
         copies: list[Delivery] = []
         size_bytes = 0
         for pending in self.sent:
@@ -139,13 +139,17 @@ class GroupCommit:
             if is_all_new:
                 copies += pending.copies
             else:
+                pending.dropped = []
                 for message, copy in zip(pending.messages, pending.copies, strict=True):
                     key = (message.id, message.topic)
-                    if key in cancelled:
-                        pending.cancelled_ids = pending.cancelled_ids or []
-                        pending.cancelled_ids.append(message.id)
-                    elif key in new or has_lost_answer:
-                        new.discard(key)
+                    if key in new:
+                        new.remove(key)
+                        earlier[key] = EarlierMessage(0, False, message.value)  # for its repeats in this commit
+                        copies.append(copy)
+                        continue
+                    found = earlier[key]
+                    pending.dropped.append((message, found))
+                    if has_lost_answer and found.value == message.value and not found.is_cancelled:
                         copies.append(copy)
             pending.is_stored = True
         topics = self._batch.queues

@@ -5,22 +5,27 @@ later can delay it too. Its tasks are waiting, with that time as their ``due_ms`
 
 The producer has matched the topics against its own copy of the scope's queues. All queues of a scope get a new random
 version when one of them changes, and the transaction stores nothing if the copy is stale.
+
+A message whose id is in use is dropped. The result then has the earlier message, so that the producer can compare them.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Container
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zmqcluster.stores.queues.database import NOW_MS, Query, Sql, TextList, Transact, scope_lock_key
+from zmqcluster.errors import ConfigError
+from zmqcluster.stores.queues.database import NOW_MS, NotCommitted, Query, Sql, TextList, Transact, scope_lock_key
 from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
 from zmqcluster.stores.sqlite.statements import write
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 
 if TYPE_CHECKING:
     import sqlite3
 
-__all__ = ["Appended", "MessageBatch", "append_probe"]
+__all__ = ["Appended", "EarlierMessage", "MessageBatch", "append_probe"]
 
 # No number is used again while a backfill may still read it. AUTOINCREMENT would write a further page in each commit.
 SQLITE_HEAD = """
@@ -34,7 +39,15 @@ VALUES {rows} ON CONFLICT (id, topic, scope) DO NOTHING
 """
 SQLITE_ADDED = "SELECT json_group_array(number) FROM zmqcluster_messages WHERE number > ?"
 SQLITE_ADD_TASKS = "INSERT INTO zmqcluster_tasks (number, queue, due_ms) VALUES {rows}"
-SQLITE_HAS_MESSAGE = "SELECT 1 FROM zmqcluster_messages WHERE id = ? AND topic = ? AND scope = ?"
+# A tombstone may outlast its message for a moment, so the time tells whose it is.
+IS_CANCELLED = """EXISTS (
+    SELECT 1 FROM zmqcluster_messages
+    WHERE id = m.id AND topic = m.topic AND scope = :tombstone_scope AND time_ms = m.time_ms LIMIT 1 OFFSET 0
+)"""
+SQLITE_EARLIER = f"""
+SELECT time_ms, {IS_CANCELLED}, CASE WHEN length(value) <= :size_max THEN value END
+FROM zmqcluster_messages m WHERE id = :id AND topic = :topic AND scope = :scope
+"""
 
 POSTGRES_SHARE_LOCK = "SELECT pg_advisory_xact_lock_shared(:key)"
 POSTGRES_VERSION = "SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = :scope LIMIT 1), 0)"
@@ -72,14 +85,19 @@ WITH head AS (
 )
 SELECT (SELECT is_current FROM head), coalesce(min(number), 0), current_setting('synchronous_standby_names') <> '',
     CASE WHEN count(*) < cardinality(:ids) THEN (
-        SELECT json_object_agg(position - 1, (
-            SELECT true FROM zmqcluster_messages m
-            WHERE m.id = given.id AND m.topic = given.topic AND m.scope = :tombstone_scope
-        ))
+        SELECT json_agg(position - 1)
         FROM unnest(:ids, :topics) WITH ORDINALITY AS given(id, topic, position)
         WHERE (id, topic) NOT IN (SELECT id, topic FROM new)
     ) END
 FROM new
+"""
+# A transaction of its own, which takes no lock, and sees the messages that were committed during the append.
+POSTGRES_EARLIER = f"""
+SELECT position - 1, time_ms, {IS_CANCELLED}, CASE WHEN length(value) <= size_max THEN value END
+FROM unnest(:ids, :topics, :sizes_max) WITH ORDINALITY AS given(id, topic, size_max, position)
+CROSS JOIN LATERAL (
+    SELECT * FROM zmqcluster_messages WHERE id = given.id AND topic = given.topic AND scope = :scope OFFSET 0
+) AS m
 """
 # A commit waits for the synchronous standbys only if its transaction has written to the log.
 POSTGRES_WRITE_TO_LOG = "SELECT pg_logical_emit_message(true, 'zmqcluster', '')"
@@ -98,18 +116,26 @@ def append_probe(scope: str) -> Query:
     return Sql(sqlite="", postgres=POSTGRES_APPEND_NOTHING), {"key": scope_lock_key(scope)}
 
 
+class EarlierMessage(NamedTuple):
+    """The stored message that has the id of a dropped one. ``value`` is None if it is far too long to be equal."""
+
+    time_ms: int
+    is_cancelled: bool
+    value: bytes | None
+
+
 class Appended(NamedTuple):
     """The result of a commit. Each message is named by its id and its topic.
 
     Attributes:
         new: the messages that it has stored. The others were dropped, because their ids are in use.
         first_number: the lowest number of a new message; 0 if there is none.
-        cancelled: the dropped messages whose ids belong to a message that was cancelled.
+        earlier: the messages that had the other ids before this commit.
     """
 
     new: list[tuple[str, str]]
     first_number: int
-    cancelled: list[tuple[str, str]]
+    earlier: dict[tuple[str, str], EarlierMessage]
 
 
 class MessageBatch(NamedTuple):
@@ -135,23 +161,37 @@ class MessageBatch(NamedTuple):
             status = "matched" if self.queues[topic] else "unmatched"
             rows += (number, self.scope, self.publisher, now_ms + delay_ms, status)
             rows += (message_id, topic, now_ms + delay_ms + keep_ms, headers, bytearray(value))
-        cancelled = []
+        earlier = {}
         if write(connection, SQLITE_ADD_MESSAGES, "(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows) < len(new):
             [(numbers,)] = connection.execute(SQLITE_ADDED, (last_number,))
-            dropped = new
-            new = {number: dropped.pop(number) for number in json.loads(numbers)}
-            cancelled = [(each.id, each.topic) for each in dropped.values() if self._is_cancelled(connection, each)]
+            new = {number: new[number] for number in json.loads(numbers)}
+            earlier = self._earlier_on_sqlite(connection, {(each.id, each.topic) for each in new.values()})
         tasks: list[object] = []
         for number, message in new.items():
             due_ms = now_ms + message.delay_ms if message.delay_ms else 0
             for queue in self.queues[message.topic]:
                 tasks += (number, queue, due_ms)
         write(connection, SQLITE_ADD_TASKS, "(?, ?, ?)", tasks)
-        return Appended([(each.id, each.topic) for each in new.values()], min(new, default=0), cancelled)
+        return Appended([(each.id, each.topic) for each in new.values()], min(new, default=0), earlier)
 
-    def _is_cancelled(self, connection: sqlite3.Connection, message: NewMessage) -> bool:
-        tombstone = (message.id, message.topic, cancelled_scope(self.scope))
-        return bool(connection.execute(SQLITE_HAS_MESSAGE, tombstone).fetchall())
+    def _earlier_on_sqlite(
+        self, connection: sqlite3.Connection, new: Container[tuple[str, str]]
+    ) -> dict[tuple[str, str], EarlierMessage]:
+        earlier = {}
+        scopes = {"scope": self.scope, "tombstone_scope": cancelled_scope(self.scope)}
+        for (message_id, topic), size_max in self._sizes_to_read(new).items():
+            wanted = scopes | {"id": message_id, "topic": topic, "size_max": size_max}
+            [(time_ms, is_cancelled, value)] = connection.execute(SQLITE_EARLIER, wanted)
+            earlier[message_id, topic] = EarlierMessage(time_ms, bool(is_cancelled), value)
+        return earlier
+
+    def _sizes_to_read(self, new: Container[tuple[str, str]]) -> dict[tuple[str, str], int]:
+        """Return the longest value to read for each id that was in use. Short messages may meet a thousand long ones.
+
+        An equal value can be several times as long, as ``1.0`` is beside ``1``.
+        """
+        dropped = [each for each in self.messages if (each.id, each.topic) not in new]
+        return {(each.id, each.topic): 10 * len(each.value) + MESSAGE_BYTES_MAX // len(dropped) for each in dropped}
 
     def run_on_postgres(self, transact: Transact) -> Appended | None:
         lock: Query = (POSTGRES_SHARE_LOCK, {"key": scope_lock_key(self.scope)})
@@ -159,7 +199,7 @@ class MessageBatch(NamedTuple):
             [message] = self.messages
             _, rows = transact(lock, (POSTGRES_APPEND_ONE, self._parameters_of_one(message)))
             if rows:
-                return Appended([(message.id, message.topic)], rows[0][0], [])
+                return Appended([(message.id, message.topic)], rows[0][0], {})
         return self._append_all(transact, lock, (POSTGRES_APPEND, self._parameters_of_all()))
 
     def _append_all(self, transact: Transact, *queries: Query) -> Appended | None:
@@ -170,9 +210,30 @@ class MessageBatch(NamedTuple):
         if not is_current:
             return None
         keys = [(each.id, each.topic) for each in self.messages]
-        is_cancelled = {keys[int(position)]: found for position, found in json.loads(dropped or "{}").items()}
-        new = [key for key in dict.fromkeys(keys) if key not in is_cancelled]
-        return Appended(new, first_number, [key for key, found in is_cancelled.items() if found])
+        in_use = {keys[position] for position in json.loads(dropped or "[]")}
+        new = [key for key in dict.fromkeys(keys) if key not in in_use]
+        return Appended(new, first_number, self._earlier_on_postgres(transact, set(new)) if in_use else {})
+
+    def _earlier_on_postgres(
+        self, transact: Transact, new: Container[tuple[str, str]]
+    ) -> dict[tuple[str, str], EarlierMessage]:
+        """The append has been committed. So each failure is a plain OSError, after which the producer repeats it."""
+        sizes_max = self._sizes_to_read(new)
+        keys = list(sizes_max)
+        wanted = {
+            "scope": self.scope,
+            "tombstone_scope": cancelled_scope(self.scope),
+            "ids": TextList(message_id for message_id, _ in keys),
+            "topics": TextList(topic for _, topic in keys),
+            "sizes_max": list(sizes_max.values()),
+        }
+        try:
+            [rows] = transact((POSTGRES_EARLIER, wanted))
+        except (NotCommitted, ConfigError) as error:
+            raise OSError(str(error)) from None
+        if len(rows) < len(keys):
+            raise OSError("an earlier message with the same id was deleted before it could be compared")
+        return {keys[position]: EarlierMessage(*columns) for position, *columns in rows}
 
     def _parameters_of_one(self, message: NewMessage) -> dict[str, Any]:
         queues = self.queues[message.topic]
@@ -189,7 +250,6 @@ class MessageBatch(NamedTuple):
         sizes = list(map(len, values))
         return {
             "scope": self.scope,
-            "tombstone_scope": cancelled_scope(self.scope),
             "publisher": self.publisher,
             "version": self.version,
             "ids": TextList(ids),

@@ -1,7 +1,7 @@
 """Cancelling: removes messages from one stored queue, unless they are running.
 
 It deletes the message's task in that queue, and retains the message, so its id stays in use. A tombstone records the
-cancellation, so that ``enqueue`` can warn when it drops another message with that id: see ``cancelled_scope``.
+cancellation, so that ``enqueue`` can refuse another message with that id: see ``cancelled_scope``.
 
 A cancel and a fetch lock the same task, so exactly one of them gets it. On PostgreSQL a locked task is skipped and
 examined again, because waiting for the lock would delay everything else on this connection.
@@ -23,7 +23,7 @@ from zmqcluster.stores.queues.database import (
     within_step,
 )
 from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition, cancelled_scope
-from zmqcluster.stores.queues.repairs import EXAMINE_AGAIN
+from zmqcluster.stores.queues.repairs import ADD_TOMBSTONES, EXAMINE_AGAIN
 from zmqcluster.stores.queues.summary import NUMBERS_OF_ID
 
 __all__ = ["cancel", "purge"]
@@ -47,10 +47,6 @@ CANCELLABLE = Sql(
     """,
 )
 
-ADD_TOMBSTONES = """
-INSERT INTO zmqcluster_messages (scope, topic, id, publisher, time_ms, expires_ms, status, headers, value)
-SELECT :tombstone_scope, topic, id, publisher, time_ms, expires_ms, 'matched', '',
-"""
 # SQLite reuses numbers, so a cancel checks the id again. A purge has the empty id.
 SQLITE_REMOVED = f"""
 FROM zmqcluster_tasks WHERE number IN (SELECT value FROM json_each(:numbers)) AND {IS_REMOVABLE}

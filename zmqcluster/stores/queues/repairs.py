@@ -9,13 +9,23 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Callable, Iterable
 
-from zmqcluster.stores.queues.database import LAST_NUMBER, MAINTENANCE, Query, QueueDatabase, Rows, Sql, within_step
+from zmqcluster.stores.queues.database import (
+    JOIN_MESSAGE,
+    LAST_NUMBER,
+    MAINTENANCE,
+    Query,
+    QueueDatabase,
+    Rows,
+    Sql,
+    within_step,
+)
 from zmqcluster.stores.queues.definitions import change_scope
 from zmqcluster.stores.queues.listing import pages_with_status
-from zmqcluster.stores.queues.records import PAUSED, QueueDefinition
+from zmqcluster.stores.queues.records import PAUSED, QueueDefinition, cancelled_scope
 from zmqcluster.stores.queues.summary import POSTGRES_TASKS, SQLITE_TASKS, QueuedTask, tasks_with_id
 
 __all__ = [
+    "ADD_TOMBSTONES",
     "EXAMINE_AGAIN",
     "change_queue",
     "delete_queue",
@@ -64,6 +74,22 @@ STILL_PAUSED = Sql(
 END_BACKOFF = Sql(
     sqlite=f"UPDATE zmqcluster_tasks SET due_ms = 0 WHERE {SQLITE_CHOSEN} AND {IS_PAUSED}",
     postgres=f"UPDATE zmqcluster_tasks SET due_ms = 0 WHERE {POSTGRES_CHOSEN} AND {IS_PAUSED}",
+)
+# See ``cancelled_scope``. The statement continues with an empty value, and the messages.
+ADD_TOMBSTONES = """
+INSERT INTO zmqcluster_messages (scope, topic, id, publisher, time_ms, expires_ms, status, headers, value)
+SELECT :tombstone_scope, topic, id, publisher, time_ms, expires_ms, 'matched', '',
+"""
+BURY_FAILED = Sql(
+    sqlite=f"""
+    {ADD_TOMBSTONES} x'' FROM zmqcluster_messages
+    WHERE number IN (SELECT number FROM zmqcluster_tasks WHERE {SQLITE_CHOSEN} AND {IS_FAILED}) ON CONFLICT DO NOTHING
+    """,
+    postgres=f"""
+    {ADD_TOMBSTONES} ''
+    FROM (SELECT number FROM zmqcluster_tasks WHERE {POSTGRES_CHOSEN} AND {IS_FAILED} FOR UPDATE) t {JOIN_MESSAGE}
+    ON CONFLICT DO NOTHING
+    """,
 )
 DROP = Sql(
     sqlite=f"DELETE FROM zmqcluster_tasks WHERE {SQLITE_CHOSEN} AND {IS_FAILED}",
@@ -134,15 +160,15 @@ async def end_backoffs(database: QueueDatabase, queue: QueueDefinition) -> Async
 async def drop_failed(
     database: QueueDatabase, queue: QueueDefinition, numbers: list[int], *, fails_paused: bool = False
 ) -> list[QueuedTask]:
-    """Remove those that are failed from this queue, and return them."""
-    return await _change_failed(database, queue, numbers, [DROP, EXAMINE_AGAIN], fails_paused)
+    """Remove those that are failed from this queue, as a cancel does, and return them."""
+    return await _change_failed(database, queue, numbers, [BURY_FAILED, DROP, EXAMINE_AGAIN], fails_paused)
 
 
 async def _change_failed(
     database: QueueDatabase, queue: QueueDefinition, numbers: list[int], changes: list[Sql], fails_paused: bool
 ) -> list[QueuedTask]:
     """With ``fails_paused``, the transaction first fails those that wait for a retry."""
-    values = {"queue": queue.id, "numbers": numbers}
+    values = {"queue": queue.id, "numbers": numbers, "tombstone_scope": cancelled_scope(queue.scope)}
     statements = [FAIL_PAUSED, STILL_FAILED, *changes] if fails_paused else [STILL_FAILED, *changes]
     _, *answers = await database.write(MAINTENANCE, *[(text, values) for text in statements])
     return [QueuedTask(*row) for row in sorted(answers[statements.index(STILL_FAILED)])]

@@ -72,6 +72,7 @@ class QueueChecks:
         self.absences = defaultdict(list)  # by node, each with its start and end
         self.outages = defaultdict(list)  # of the whole store, likewise
         self.tasks = []
+        self.cancelled = set()  # the ids for which a cancel has returned True
         self._removals = []
         self._removed_s = {}  # from WORKERS, by id
         self._kept = set()
@@ -87,6 +88,16 @@ class QueueChecks:
         self._removals.remove(removal)
         if reported_count > removal.removed_count:
             self._problems.append(f"not removed: {removal} has returned {reported_count}")
+        if reported_count and removal.id is not None:
+            self.cancelled.add(removal.id)
+
+    def on_reuse(self, values, refused, cancelled=()):
+        """A call with used ids has ended. ``values`` are by id, and ``cancelled`` is as of the start of the call."""
+        for message_id, value in values.items():
+            if message_id not in refused and (value != message_id or message_id in cancelled):
+                self._problems.append(f"dropped silently: {value!r} under the id {message_id}")
+            if message_id in refused and value == message_id and message_id not in self._removed_s:
+                self._problems.append(f"an equal message was refused: {message_id}")
 
     def _note_removed(self, tasks):
         remaining = {(each.queue, each.id) for each in tasks}
@@ -151,6 +162,7 @@ class QueueChecks:
     def check_end(self):
         tries = defaultdict(list)
         for each in self.world.tries:
+            assert each.message.value == each.message.id, f"refused, but delivered: {each}"
             tries[each.queue, each.message.id].append(each)
         for message_id, call in self.calls.items():
             assert call.may_be_stored or message_id not in self._stored_s, f"stored after all: {message_id}"

@@ -1,6 +1,7 @@
 """Campaign of stored queues: each node enqueues, and is a member of all queues. queue_checks.py has the checkers.
 
 Some messages are delayed, enqueued in bulk, or fail for good. An operator on each node cancels, purges and retries.
+Each node also enqueues used ids again, with equal or other values.
 The seed draws the load, and one of three kinds of run:
 
     calm      graceful restarts, cuts of the Bus and wrong clocks: nothing runs twice, and no try is lost
@@ -60,6 +61,7 @@ class QueueCampaign:
             await self.join(bus, name, AUDIT, 1, ordered=True)
             for _ in range(self.publishers_count):
                 zc.spawn_link(self.keep_enqueuing, bus, name)
+            zc.spawn_link(self.keep_reusing, bus)
             zc.spawn_link(self.keep_operating, bus.stored_queue(WORKERS))
             await self.has_late_queue.wait()
             await self.join(bus, name, LATE, 2)
@@ -124,10 +126,42 @@ class QueueCampaign:
                 is_confirmed = True
             except zc.EnqueueError as error:
                 errors.append(error)
+            except zc.KeyReused as error:  # an operator has removed what an unconfirmed commit had stored
+                self.checks.on_reuse(dict(zip(ids, ids, strict=True)), error.ids)
+                is_confirmed = True
         for call in calls:
             call.is_confirmed = is_confirmed
             call.may_be_stored = is_confirmed or any(each.may_be_stored for each in errors)
             call.ended_s = self.now_s()
+
+    async def keep_reusing(self, bus):
+        choice = self.chance.choice
+        with suppress(zc.UsageError):  # its node stops
+            while self.has_load:
+                await asyncio.sleep(choice((2, 10, 30)))
+                owner = choice(NODES)
+                calls = self.checks.calls
+                kept = [each for each in calls if calls[each].is_confirmed and calls[each].keep_s == LONG_KEEP_S]
+                used = [each for each in kept if calls[each].node == owner]
+                if used:
+                    ids = self.chance.sample(used, min(choice((1, 5)), len(used)))
+                    await self.reuse(bus, f"t.{owner}", {each: choice((each, each, "other")) for each in ids})
+
+    async def reuse(self, bus, topic, values):
+        """``values`` are by id. That of the first message was its id."""
+        cancelled = set(self.checks.cancelled)
+        refused = ()
+        try:
+            if len(values) == 1:
+                [(message_id, value)] = values.items()
+                await bus.enqueue(topic, value, id=message_id, timeout_s=5)
+            else:
+                await bus.enqueue_many(topic, values.values(), ids=values.keys(), timeout_s=5)
+        except zc.EnqueueError:
+            return
+        except zc.KeyReused as error:
+            refused = error.ids
+        self.checks.on_reuse(values, refused, cancelled)
 
     async def keep_operating(self, queue):
         weights = {self.cancel: 3, self.race_a_fetch: 3, self.retry: 4, self.purge: 1}

@@ -84,7 +84,10 @@ def test_same_id_and_topic_is_dropped_while_the_first_is_kept(world):
 def test_concurrent_calls_with_one_id_store_and_publish_the_first(world):
     reader = world.subscribe(name="a")
     world.consume("b")
-    world.run("a", lambda: asyncio.gather(*[world.buses["a"].enqueue("t", each, id="m") for each in range(3)]))
+    enqueue = world.buses["a"].enqueue
+    calls = (enqueue("t", each, id="m") for each in (0, 1, 0))
+    results = world.run("a", lambda: asyncio.gather(*calls, return_exceptions=True))
+    assert list(map(type, results)) == [str, zc.KeyReused, str]
     assert reader.read() == [each.message.value for each in world.tries] == [0]
 
 
@@ -123,7 +126,7 @@ def test_call_that_may_have_stored_is_safe_to_repeat(world):
         world.run("a", world.buses["a"].enqueue, "t", 1, timeout_s=2)
     assert raised.value.may_be_stored
     world.store.away.clear()
-    world.enqueue(raised.value.id)
+    world.run("a", world.buses["a"].enqueue, "t", 1, id=raised.value.id)
     assert world.store.ids() == [raised.value.id]
 
 

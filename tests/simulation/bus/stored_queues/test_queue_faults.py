@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.bus.stored_queues.queue_faults import LONG_KEEP_S, run_seed
 from tests.simulation.planted_bugs import search_from
-from zmqcluster.bus.stored_queues import chunk, reclaiming
+from zmqcluster.bus.stored_queues import chunk, reclaiming, reused_ids
 from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
@@ -55,12 +55,14 @@ BUGS = {
     "skipped late commit": (MessageBatch, "run_on_sqlite", skips_a_late_commit, "^lost", 38),
     "stale failure": (exchange_sqlite, "END_ATTEMPT", ENDS_ANY_LEASE, "lost its lease", 28),
     "early deletion": (retention, "DELETE", DELETES_WITH_TASKS, "early", 1),
-    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 72),
+    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 160),
     "no wake-ups": (Wakeups, "wake", lambda *_: None, "waits beside a free member", 3),
     "no order": (exchange_sqlite, "BLOCKING_TASK", "SELECT ?, ? WHERE 0", "out of order", 1),
     "early delivery": (exchange_sqlite, "NEXT_TASKS", IGNORES_DUE_TIMES, "^early", 1),
     "false cancel": (cancelling, "cancel", claims_every_cancel, "^not removed", 1),
     "false certainty": (chunk, "EnqueueError", denies_each_commit, "stored after all", 2),
+    "no comparison": (reused_ids, "has_equal_value", lambda *_: True, "^dropped silently", 1),
+    "refused duplicate": (reused_ids, "has_equal_value", lambda *_: False, "^an equal message", 1),
 }
 
 

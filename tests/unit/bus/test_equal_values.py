@@ -1,0 +1,107 @@
+"""Which values under a used id count as equal to the stored one."""
+
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from math import nan
+
+import pytest
+
+from zmqcluster.bus.stored_queues.reused_ids import has_equal_value
+from zmqcluster.bus.values import encode_value
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+
+
+@dataclass
+class Parcel:
+    contents: object
+    packed_s: float = field(default=0, compare=False)
+
+
+@dataclass(eq=False)
+class Crate:
+    contents: object
+
+
+@dataclass(eq=False)
+class Chest:
+    contents: object
+    count: int = 1
+
+
+class Size(Enum):
+    SMALL = 1
+    LARGE = 2
+
+
+def are_equal(one, other):
+    answers = {has_equal_value(encode_value(a), encode_value(b)) for a, b in [(one, other), (other, one)]}
+    [answer] = answers
+    return answer
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        (10, 10.0),
+        (Decimal(10), Decimal("10.00")),
+        ({"a": 1, "b": nan}, {"b": nan, "a": 1.0}),
+        (NOON, NOON.astimezone(timezone(timedelta(hours=2)))),
+        (Parcel(1, packed_s=1), Parcel(1, packed_s=2)),
+        ([Crate({"a": Size.SMALL, "b": 2})], [Crate({"b": 2, "a": Size.SMALL})]),
+    ],
+)
+def test_equal_values(one, other):
+    assert are_equal(one, other)
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        (1, "1"),
+        (None, []),
+        ([], {}),
+        ([1, 2], [2, 1]),
+        ([1], {0: 1}),
+        ([1, nan], [1, nan, 2]),
+        (2**53 + 1, float(2**53)),
+        (Decimal("sNaN"), Decimal(1)),
+        (Size.SMALL, Size.LARGE),
+        (Parcel(1), Parcel(2)),
+        (Crate(1), Crate(2)),
+        (Parcel(1), Crate(1)),
+    ],
+)
+def test_different_values(one, other):
+    assert not are_equal(one, other)
+
+
+def test_arrays_are_compared_by_shape_and_elements():
+    np = pytest.importorskip("numpy")
+    grid = np.array([[1, 2], [3, nan]])
+    assert are_equal({"a": grid, "b": 1}, {"b": 1, "a": np.asfortranarray(grid).astype("f4")})
+    assert are_equal(Parcel(np.arange(3)), Parcel(np.arange(3.0)))
+    assert not are_equal(Parcel(grid), Parcel(grid + 1))
+    assert not are_equal(np.ones((2, 2)), np.ones(2))
+    assert not are_equal(np.ones(2), 1)
+    assert not are_equal(np.ones(0), 1)
+
+
+def test_classes_may_have_moved():
+    module = __name__.encode()
+    stored = encode_value(Crate(Size.SMALL)).replace(module, b"x" * len(module))
+    assert has_equal_value(stored, encode_value(Crate(Size.SMALL)))
+    assert not has_equal_value(stored, encode_value(Crate(Size.LARGE)))
+
+
+def test_class_may_have_gained_a_field():
+    stored = encode_value(Crate("tea")).replace(b"Crate", b"Chest")
+    assert has_equal_value(encode_value(Chest("tea", 1.0)), encode_value(Chest("tea")))
+    assert has_equal_value(stored, encode_value(Chest("tea")))
+    assert not has_equal_value(stored, encode_value(Chest("tea", 2)))
+
+
+def test_damaged_value_is_different():
+    assert not has_equal_value(b"\xc1", encode_value(1))
