@@ -35,14 +35,13 @@ def list_of_texts(value: Any, source: str) -> list[str]:
     return [each.strip() for each in values if each.strip()]
 
 
-def _number(value: str, source: str) -> Any:
-    """Parse a number. Return any other string unchanged, so that its consumer reports the error."""
+def _number(value: str, source: str) -> float:
     for kind in (int, float):
         try:
             return kind(value)
         except ValueError:
             continue
-    return value
+    raise ConfigError(f"{source} is a number, not {value!r}")
 
 
 READERS: dict[str, Callable[[Any, str], Any]] = {

@@ -154,7 +154,7 @@ def test_topologies_as_a_list_of_tables_then_each_is_used(tmp_path: Path) -> Non
             "topologies.a: Local has no option 'interval': did you mean interval_s",
         ),
         (b'name = "\xff"', "save it as UTF-8"),
-        ('timing = {hung_ms = "long"}', "shop.toml: timing: "),
+        ('timing = {hung_ms = "long"}', "shop.toml: timing: hung_ms is a number, not 'long'"),
         ('[topologies.a]\ntype = "Multicast"\nbroadcast = "maybe"', "topologies.a: broadcast is true or false"),
     ],
 )
