@@ -14,11 +14,9 @@ from __future__ import annotations
 
 import codecs
 import contextlib
-import logging
 import os
 import secrets
 import stat
-from functools import lru_cache
 from pathlib import Path
 
 from zmqcluster.errors import CookieFileError
@@ -44,8 +42,6 @@ FILE_BYTES_MAX = 4_096
 RANDOM_BYTES = 24  # of a generated cookie, which has 32 letters
 OTHERS = stat.S_IRWXG | stat.S_IRWXO
 BYTE_ORDER_MARK = "\ufeff"
-
-log = logging.getLogger("zmqcluster.transport")
 
 
 def find_keyring(cookie: CookieSource | None) -> Keyring | None:
@@ -151,37 +147,18 @@ def _is_for_our_group(found: os.stat_result) -> bool:
 def _cookies(path: Path, content: bytes) -> list[str]:
     if len(content) > FILE_BYTES_MAX:
         raise CookieFileError(str(path), f"it is longer than {FILE_BYTES_MAX} bytes")
-    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        raise CookieFileError(str(path), "it is not text in UTF-8, but in UTF-16: save it as ASCII or UTF-8")
     try:
-        cookies = [line.strip() for line in content.decode().splitlines() if line.strip()]
+        text = content.decode("utf-8-sig")
     except UnicodeDecodeError:
-        raise CookieFileError(str(path), "it is not text") from None
+        raise CookieFileError(str(path), "it is not UTF-8 text: save it as UTF-8") from None
+    if BYTE_ORDER_MARK in text:  # alone on its line, it would be a cookie that anybody can guess
+        raise CookieFileError(str(path), "it has a byte order mark after its start: remove that invisible character")
+    cookies = [line.strip() for line in text.splitlines() if line.strip()]
     if not cookies:
         raise CookieFileError(str(path), "it is empty")
-    if BYTE_ORDER_MARK in cookies:  # anybody could guess that cookie
-        raise CookieFileError(str(path), "a line has nothing but a byte order mark: save it without one")
-    return [*cookies, *_without_marks(path, cookies)]
-
-
-def _without_marks(path: Path, cookies: list[str]) -> list[str]:
-    """Return the cookies that were meant where an editor has put a byte order mark before them.
-
-    The marked ones keep their places: a port has only one key, and nodes of 0.6 with this file know no other.
-    """
-    meant = [each.lstrip(BYTE_ORDER_MARK).strip() for each in cookies if each.startswith(BYTE_ORDER_MARK)]
-    if meant:
-        _warn_of_mark(path)
-    return meant[: max(0, KEYS_MAX - len(cookies))]
-
-
-@lru_cache(maxsize=16)  # once for each file
-def _warn_of_mark(path: Path) -> None:
-    log.warning(
-        "the cookie file %s has a byte order mark, so hosts whose file has none cannot dial this one. "
-        "Save it without the mark; in a running cluster whose files all have it, rotate the cookie",
-        path,
-    )
+    if content.startswith(codecs.BOM_UTF8) and len(cookies) < KEYS_MAX:
+        cookies.append(BYTE_ORDER_MARK + cookies[0])  # a node of 0.9 with this file listens with that cookie
+    return cookies
 
 
 def make_cookie_file(path: Path | None = None, *, is_strong: bool = False) -> Path:

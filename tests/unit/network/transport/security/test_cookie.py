@@ -142,7 +142,7 @@ def test_binary_file_is_refused(home: Path) -> None:
     path = home / "binary"
     path.write_bytes(b"\xff\xfe")
     path.chmod(0o600)
-    with pytest.raises(CookieFileError, match="not text"):
+    with pytest.raises(CookieFileError, match="not UTF-8 text"):
         find_keyring(path)
 
 
@@ -211,17 +211,14 @@ def test_home_directory_that_does_not_exist_then_the_error_names_the_variable(
         make_cookie_file()
 
 
-def test_byte_order_mark_keeps_the_key_of_0_6_and_adds_the_cookie_that_was_meant(
-    home: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    path = write_file(home / "marked", "\ufeffa cookie\r\n")
-    assert found(path) == found(path) == ids("\ufeffa cookie", "a cookie")
-    assert caplog.text.count(f"{path} has a byte order mark") == 1
+def test_byte_order_mark_is_ignored_but_the_key_of_0_9_is_accepted(home: Path) -> None:
+    assert found(write_file(home / "marked", "\ufeffa cookie\r\n")) == ids("a cookie", "\ufeffa cookie")
+    assert found(write_file(home / "blank", "\ufeff\na cookie")) == ids("a cookie", "\ufeffa cookie")
 
 
 @pytest.mark.parametrize(
     ("text", "encoding", "problem"),
-    [("\na cookie", "utf-8-sig", "nothing but a byte order mark"), ("a cookie", "utf-16", "but in UTF-16")],
+    [("a cookie\n\ufeff", "utf-8", "byte order mark after its start"), ("a cookie", "utf-16", "save it as UTF-8")],
 )
 def test_file_with_an_unusable_mark_is_refused(home: Path, text: str, encoding: str, problem: str) -> None:
     path = write_file(home / "marked")
