@@ -120,11 +120,12 @@ def _commands(first_word: str | None) -> Mapping[str, Command]:
 
 
 def _parser(commands: Mapping[str, Command]) -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="zmqcluster", description="Runs and inspects nodes of zmqcluster.")
+    about = "Runs and inspects nodes of zmqcluster."
+    parser = argparse.ArgumentParser(prog="zmqcluster", description=about, allow_abbrev=False)
     parser.add_argument("--version", action="version", version=f"zmqcluster {VERSION}")
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="command")
     for name, command in commands.items():
-        options = subparsers.add_parser(name, help=command.about)
+        options = subparsers.add_parser(name, help=command.about, allow_abbrev=False)
         options.add_argument("--run-dir", type=Path, metavar="FOLDER", help="run directory, instead of the default")
         command.configure(options)
     return parser

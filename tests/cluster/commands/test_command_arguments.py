@@ -112,7 +112,7 @@ def test_arguments_are_converted_or_nothing_is_called(host: Host) -> None:
         assert code == 2 and "Product.correct was not called: price takes a number" in problem
         assert host.call(NEW, "products/-7/b", "read") == (0, CORRECTED, "")
         assert "price takes a number" in host.call(NEW, "products/8", "reprice.start", "cheap")[2]
-        code, printed, _ = host.run(NEW, "call", "--time", "60", "a/desk", "double", '{"price": 1.10}')
+        code, printed, _ = host.run(NEW, "call", "--timeout", "60", "a/desk", "double", '{"price": 1.10}')
         assert (code, printed) == (0, "Decimal('2.20')\n")
         assert host.call(NEW, "a/desk", "--request", printed.strip()) == (0, "Decimal('2.20')", "")
         assert "user is passed as int" in host.call(NEW, "products/8", "assign", "7")[2]

@@ -20,7 +20,7 @@ __all__ = ["COOKIE"]
 
 def _configure(options: argparse.ArgumentParser) -> None:
     actions = options.add_subparsers(dest="action", required=True, metavar="action")
-    generate = actions.add_parser("gen", help="write a new cookie to a file of mode 0600")
+    generate = actions.add_parser("gen", help="write a new cookie to a file of mode 0600", allow_abbrev=False)
     generate.add_argument("file", type=Path, nargs="?", metavar="FILE", help="default: the cookie file of this user")
     generate.add_argument("--force", action="store_true", help="replace an existing file")
     generate.add_argument("--strong", action="store_true", help="make key derivation 8 times as expensive")

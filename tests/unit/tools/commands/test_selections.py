@@ -118,7 +118,7 @@ def test_key_selects_one_worker_or_is_refused(shop: Terminal, capsys: pytest.Cap
         (("jobs", KIND, "--json", "--cancel", "--status", "failed"), "the key of a worker"),
         (("mail", KIND, "--json", "--drop", "all"), "the key of a worker"),
         (("jobs", KIND, "--retry", "--json"), "the key of a worker"),
-        (("jobs", KIND, "--j", "--retry"), "the key of a worker"),
+        (("jobs", KIND, "--j", "--retry"), "unrecognized arguments: --j"),
         (("find", KIND, "by_label", "--count"), "--count is an option, and a value in the index"),
         (("jobs", "--retry", KIND, "--"), "no key follows"),
         (("mail", "", "--drop", "all"), "the kind is empty"),
@@ -129,10 +129,9 @@ def test_key_selects_one_worker_or_is_refused(shop: Terminal, capsys: pytest.Cap
         assert (code, keys) == (2, []) and problem in remarks, words
 
 
-def test_harmless_forms_of_the_last_release_still_work(shop: Terminal, capsys: pytest.CaptureFixture[str]) -> None:
-    assert command(capsys, "states", "--a", KIND)[:2] == (0, sorted(KEYS))
+def test_harmless_forms_are_accepted(shop: Terminal, capsys: pytest.CaptureFixture[str]) -> None:
     assert command(capsys, "states", KIND, "007", "--")[:2] == (0, ["007"])
-    assert command(capsys, "find", KIND, "by_rank", "--lim", "1")[:2] == (0, ["--"])
+    assert command(capsys, "find", KIND, "by_rank", "--limit", "1")[:2] == (0, ["--"])
     assert command(capsys, "find", KIND, "by_label", '"--count"')[:2] == (0, sorted(KEYS))
 
 
