@@ -189,10 +189,6 @@ __all__ = [  # noqa: PLE0604  # pyright: ignore[reportUnsupportedDunderAll]  the
 
 def __getattr__(name: str) -> object:
     """Import the module that has ``name``; Python calls this for what is not in this module yet."""
-    if name not in MODULE_OF and not name.startswith("_"):
-        load_all()  # so zmqcluster.otp.registry works as if all modules had been imported here
-        if name in names_in(__name__):
-            return names_in(__name__)[name]
     try:
         return import_name(__name__, MODULE_OF, name)
     except RuntimeError as error:

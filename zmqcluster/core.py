@@ -23,8 +23,6 @@ from zmqcluster.native.hash_ring import HashRing as HashRing
 from zmqcluster.native.hash_ring import hash64 as hash64
 from zmqcluster.native.message_types import register_signal
 
-PURE = False  # released name: there is no other core than the compiled one
-
 # For Exit and Down messages that a process forwards. Exit signals themselves are envelopes, see peer_connection.pxi.
 register_signal(_core.Exit, "signal.Exit")
 register_signal(_core.Down, "signal.Down")

@@ -65,11 +65,7 @@ def test_what_a_program_does_not_use_is_not_imported() -> None:
     assert rooms == {"core", "support", "testing", *shared, *fork_hooks}
 
 
-def test_modules_can_be_reached_from_the_package() -> None:
-    program = "import zmqcluster; print(zmqcluster.otp.registry.Entry.__name__)"
-    assert (
-        subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "Entry\n"
-    )
+def test_unknown_name_is_no_attribute() -> None:
     assert not hasattr(zmqcluster, "nothing") and not hasattr(zmqcluster, "__nothing__")
 
 
