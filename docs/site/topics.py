@@ -81,7 +81,9 @@ INTERNAL = {
     "Supervisor": f"{_CALLBACKS} listed size",
     "DynamicSupervisor": f"{_CALLBACKS} listed size",
     "Node": "scheduler transport links gossip loop_lag has_suspects process_of run_directories is_wanted "
-    "connected_nodes watch_sessions monitor_sessions",
+    "connected_nodes watch_sessions monitor_sessions reasons_to_be_alone unreached_nodes nodes_without_clients",
+    "Backoff": "is_over",
+    "ChildSpec": "server_name",
     "Timing": "catch_up_ms dial_ms digest_ms resting_tick_ms limits",
     "Keyring": "keys_for find watch",
     **dict.fromkeys(("Local", "Static", "HostsFile", "DNS", "DNSSRV", "Kubernetes", "EtcdDiscovery"), _OF_DISCOVERY),
@@ -89,8 +91,9 @@ INTERNAL = {
     "Discovery": "has_searched is_joining",
     **dict.fromkeys(("Uniform", "UniformRandom", "LeastLoaded", "OnLabels", "Affinity"), "choose order labelled"),
     "ChildId": "of",
-    "inspect": "ask_about_workers ask_for_arguments",
+    "inspect": "ask_about_workers ask_for_arguments Diagnosis diagnose_at diagnose_here",
     "testing.FaultRun": "run start_node",
+    "testing.Simulation": "has_program end_programs check_starts failure_note",
     "testing.NodeMixin": "run debug",
     "testing.VirtualLoop": "create_task close_task closing_generators close run_in_executor shutdown_default_executor",
 }

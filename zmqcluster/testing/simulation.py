@@ -515,7 +515,7 @@ class Simulation:
     def spawn(self, name: str, function: Callable[..., object], *arguments: Any) -> Pid:
         """Start a process on a node, and return its pid immediately.
 
-        If a supervision tree fails to start, the test fails at its end, through ``check_starts``.
+        If a supervision tree fails to start, the test fails at its end.
 
         Args:
             name: The node's short name, such as ``"a"``, or its full name.
