@@ -21,6 +21,7 @@ import zmqcluster as zc
 from benchmarks.commits.commit_ours import KEYS, on_each_store
 from benchmarks.harness.contender import SMALL, scaled, serve
 from benchmarks.workers.durable_plain import SAVE, TABLE, VERSION, WRITER
+from tests.support.postgres_server import with_store_path
 from zmqcluster.durable.mail.letter import Body, encode_arguments, letter_id
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Change, Key
@@ -73,7 +74,7 @@ def rate(database: Any, blob: str, value: str) -> float:
 @contextmanager
 def connected(store: str) -> Iterator[Any]:
     if store.startswith("postgresql:"):
-        with psycopg.connect(store) as connection:
+        with psycopg.connect(with_store_path(store)) as connection:
             yield connection
     else:
         with closing(sqlite3.connect(store)) as database:

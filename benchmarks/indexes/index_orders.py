@@ -10,6 +10,7 @@ from typing import Any
 import psycopg
 
 import zmqcluster as zc
+from tests.support.postgres_server import with_store_path
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.stores.index_store import IndexStore
 
@@ -55,7 +56,7 @@ def is_sqlite(address: str) -> bool:
 def connect(address: str) -> Any:
     if is_sqlite(address):
         return sqlite3.connect(address, isolation_level=None)
-    return psycopg.connect(address, autocommit=True)
+    return psycopg.connect(with_store_path(address), autocommit=True)
 
 
 async def until_complete() -> None:

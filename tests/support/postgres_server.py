@@ -18,13 +18,14 @@ from typing import Any
 
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 USER = "nobody"  # PostgreSQL does not run as root
 AS_USER: dict[str, Any] = {"user": USER} if os.geteuid() == 0 else {}
 PGBOUNCER = shutil.which("pgbouncer", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 WITHIN_S = 30.0
 _numbers = count()
+_behind_poolers: dict[str, str] = {}  # the direct URL for each pooled one
 
 
 def new_database(options: str = "") -> str:
@@ -32,6 +33,11 @@ def new_database(options: str = "") -> str:
     folder, name = server(), f"test_{next(_numbers)}"
     sql(f"postgresql://test@/postgres?host={folder}", f"CREATE DATABASE {name} {options}")
     return f"postgresql://test@/{name}?host={folder}"
+
+
+def new_database_for_all_releases() -> str:
+    """Return the URL of an empty database whose store will be in ``public``, where releases up to 0.9 look for it."""
+    return f"{new_database()}&options=-csearch_path%3Dpublic"
 
 
 def new_role(url: str, attributes: str = "") -> tuple[str, str]:
@@ -53,9 +59,16 @@ def as_superuser(url: str) -> str:
     return re.sub(r"//\w+@", "//test@", url)
 
 
+def with_store_path(url: str) -> str:
+    """Return ``url`` for a connection that finds the store's tables in either default schema, if it sets no options."""
+    url = _behind_poolers.get(url, url)  # a pooler refuses options
+    return url if "options=" in url else make_conninfo(url, options="-csearch_path=zmqcluster,public")
+
+
 def sql(url: str, text: str) -> list[Any]:
-    """Run SQL on a connection of its own, and return its rows."""
-    with psycopg.connect(url, autocommit=True, client_encoding="UTF8") as connection:
+    """Run SQL on a connection of its own, and return its rows. It may name the store's tables without their schema."""
+    conninfo = with_store_path(url) if "zmqcluster_" in text else url
+    with psycopg.connect(conninfo, autocommit=True, client_encoding="UTF8") as connection:
         cursor = connection.execute(text.encode())
         return cursor.fetchall() if cursor.description else []
 
@@ -134,6 +147,7 @@ def pgbouncer(url: str, pool_size: int = 1) -> Iterator[str]:
     )
     process = subprocess.Popen([PGBOUNCER, "-q", "pgbouncer.ini"], cwd=folder, **AS_USER)
     pooled = url.replace(str(server()), str(folder))
+    _behind_poolers[pooled] = url
     try:
         deadline_s = time.monotonic() + WITHIN_S
         while psycopg.pq.PGconn.ping(pooled.encode()) != psycopg.pq.Ping.OK:

@@ -10,7 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.queue_scripts import await_value
-from tests.support.postgres_server import new_database, sql
+from tests.support.postgres_server import new_database, sql, with_store_path
 
 pytestmark = pytest.mark.cluster
 
@@ -127,7 +127,7 @@ def test_locked_task_delays_only_its_own_acknowledgement():
         bus.enqueue("t", 1, id="locked")
         bus.consume("t", handle, queue="q")
         assert begun.get(timeout=WITHIN_S) == "locked"
-        with psycopg.connect(url) as silent_client:
+        with psycopg.connect(with_store_path(url)) as silent_client:
             silent_client.execute("SELECT FROM zmqcluster_tasks FOR UPDATE")
             is_locked.set()
             for each in "abc":

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.bus.queue_scripts import DATABASES
 from tests.support.bus.scripts import Program, output, scripts
-from tests.support.postgres_server import new_database
+from tests.support.postgres_server import new_database_for_all_releases
 from tests.support.releases import NEW, OLD, PYTHON_0_7, PYTHON_0_8, needs_0_7, needs_0_8, needs_release
 
 pytestmark = pytest.mark.cluster
@@ -97,7 +97,7 @@ StartRelease = Callable[[str, str], Program]
 
 @pytest.fixture(params=DATABASES)
 def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StartRelease]:
-    store = new_database() if request.param == "postgres" else str(tmp_path / "docs.db")
+    store = new_database_for_all_releases() if request.param == "postgres" else str(tmp_path / "docs.db")
     head = f"STORE, BACKUP = {store!r}, {str(tmp_path / 'backup.db')!r}\n"
     with scripts(tmp_path) as start_script:
         yield lambda release, source: start_script(head + source, python=PYTHONS[release])

@@ -22,7 +22,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
-from tests.support.postgres_server import new_database
+from tests.support.postgres_server import new_database, new_database_for_all_releases
 from tests.support.releases import (
     NEW,
     OLD,
@@ -312,7 +312,7 @@ def test_an_upgrade_and_a_rollback_lose_and_double_nothing(site: Site) -> None:
         assert await site.schema() == MIGRATED
 
     site.run(main)
-    site.store = str(site.folder / "restored.db") if site.store.endswith(".db") else new_database()
+    site.store = str(site.folder / "restored.db") if site.store.endswith(".db") else new_database_for_all_releases()
     restored = asyncio.run(site.command("restore", backup))
     assert restored.returncode == 0, restored.stderr
     site.run(check_restored)

@@ -16,7 +16,7 @@ import pytest
 from tests.support.cookie import COOKIE
 from tests.support.durable.quick_expiry import LAST
 from tests.support.node_process import ROOT, free_name
-from tests.support.postgres_server import new_database
+from tests.support.postgres_server import new_database_for_all_releases
 from tests.support.releases import NEW, OLD, PYTHON_0_2, needs_0_2, needs_release
 
 pytestmark = pytest.mark.cluster
@@ -26,7 +26,7 @@ MANY, WITHIN_S = 5 * LAST, 60
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def start(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
-    store = new_database() if request.param == "postgres" else str(tmp_path / "state.db")
+    store = new_database_for_all_releases() if request.param == "postgres" else str(tmp_path / "state.db")
     (tmp_path / "tests").symlink_to(ROOT / "tests")  # in ROOT, an earlier release would import this one
 
     @contextmanager

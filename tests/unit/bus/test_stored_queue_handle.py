@@ -14,7 +14,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.queue_scripts import await_value
-from tests.support.postgres_server import WITHIN_S, new_database
+from tests.support.postgres_server import WITHIN_S, new_database, with_store_path
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
 from zmqcluster.stores.queues import cancelling, repairs
@@ -140,7 +140,7 @@ def test_cancel_awaits_the_outcome_of_an_open_fetch_and_blocks_nothing(
     steps: SimpleQueue[object] = SimpleQueue()
     monkeypatch.setattr(cancelling, "within_step", lambda rows: steps.put(rows) or rows)
     enqueue(bus, "a")
-    with ThreadPoolExecutor() as threads, psycopg.connect(store) as fetch:
+    with ThreadPoolExecutor() as threads, psycopg.connect(with_store_path(store)) as fetch:
         fetch.execute("UPDATE zmqcluster_tasks SET state = 'running'")
         cancel = threads.submit(bus.stored_queue("q").cancel, "a")
         for _ in range(2):

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 import psycopg
 import pytest
 
-from tests.support.postgres_server import Server, new_database, sql
+from tests.support.postgres_server import Server, new_database, sql, with_store_path
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
@@ -122,7 +122,7 @@ def test_a_database_that_becomes_read_only_delays_changes_and_can_be_read(url: s
     name = url.partition("@/")[2].partition("?")[0]
 
     def set_read_only(value: str) -> None:
-        with psycopg.connect(url, autocommit=True) as connection:
+        with psycopg.connect(with_store_path(url), autocommit=True) as connection:
             connection.execute("SET default_transaction_read_only = off")
             connection.execute(f"ALTER DATABASE {name} SET default_transaction_read_only = {value}".encode())
 
@@ -149,13 +149,13 @@ def test_a_table_that_was_dropped_is_created_again_only_when_the_loss_is_accepte
     async def main() -> None:
         store = PostgresStore(url)
         await store.save(change)
-        with psycopg.connect(url, autocommit=True) as connection:
+        with psycopg.connect(with_store_path(url), autocommit=True) as connection:
             connection.execute("DROP TABLE zmqcluster_state")
         with pytest.raises(OSError, match="does not exist"):
             await store.save(change)
         with pytest.raises(ConfigError, match="has been dropped"):
             await store.save(change)
-        with psycopg.connect(url, autocommit=True) as connection:
+        with psycopg.connect(with_store_path(url), autocommit=True) as connection:
             connection.execute("DROP FUNCTION zmqcluster_index_rows CASCADE")
         with pytest.raises(RevisionsWentBack, match="is gone"):
             await store.save(change)
@@ -231,7 +231,7 @@ def test_a_full_disk_delays_changes_until_there_is_room(url: str) -> None:
     async def main() -> None:
         store, key = PostgresStore(url), Key("donors", "omar")
         assert await store.save([Change(key, "a", 0, 1, b"1")]) == [True]
-        with psycopg.connect(url, autocommit=True) as connection:
+        with psycopg.connect(with_store_path(url), autocommit=True) as connection:
             connection.execute(DISK_IS_FULL)
             with pytest.raises(OSError, match="No space left on device"):
                 await store.save([Change(key, "a", 0, 1, b"2")])

@@ -56,13 +56,11 @@ def migrate(url: str, **options: Any) -> None:
     assert sql(url, "SELECT count(*) FROM payments") == [(0,)]
 
 
-def test_a_store_in_a_schema_of_its_own_survives() -> None:
+def test_a_store_with_default_settings_survives() -> None:
     url = new_database()
-    sql(url, from_guide("`(CREATE SCHEMA .*?)`"))
-    stores_url = url + "&" + from_guide(r"shop\?(options=\S+)")
-    replace_state(stores_url)
+    replace_state(url)
     migrate(url)
-    assert replace_state(stores_url) == b"500"
+    assert replace_state(url) == b"500"
 
 
 def test_a_store_that_is_hidden_by_name_survives() -> None:
@@ -74,14 +72,15 @@ def test_a_store_that_is_hidden_by_name_survives() -> None:
     assert replace_state(url) == b"500"
 
 
-def test_dropped_tables_are_refused_and_a_new_store_is_not(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("schema", ["public", "zmqcluster"])
+def test_dropped_tables_are_refused_and_a_new_store_is_not(schema: str, caplog: pytest.LogCaptureFixture) -> None:
     url = new_database()
-    replace_state(url)
+    replace_state(f"{url}&options=-csearch_path%3Dpublic" if schema == "public" else url)
     sql(url, "CREATE SCHEMA second")
-    replace_state(f"{url}&options=-csearch_path%3Dsecond")
+    assert replace_state(f"{url}&options=-csearch_path%3Dsecond") is None
     assert not caplog.records
-    migrate(url)
-    command = from_guide("`(DROP FUNCTION .*?)`")
+    migrate(url, include_schemas=True)
+    command = from_guide("`(DROP FUNCTION .*?)`").replace("public", schema)
     for _ in range(2):
         with pytest.raises(ConfigError, match=f"has been dropped.*{command}"):
             replace_state(url)
@@ -99,7 +98,7 @@ def test_neither_a_node_nor_the_script_of_an_upgrade_replaces_a_dropped_table(ta
         replace_state(url)
     with pytest.raises(ConfigError, match=f"{table} has been dropped"):
         asyncio.run(PostgresStore(url).migration_script())
-    sql(url, from_guide("`(DROP FUNCTION .*?)`"))
+    sql(url, from_guide("`(DROP FUNCTION .*?)`").replace("public", "zmqcluster"))
     replace_state(url)
     assert replace_state(url) == b"500"
 

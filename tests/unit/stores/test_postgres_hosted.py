@@ -15,7 +15,15 @@ from psycopg.conninfo import conninfo_to_dict
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from tests.support.postgres_server import WITHIN_S, as_superuser, new_hosted_database, new_role, postgres_program, sql
+from tests.support.postgres_server import (
+    WITHIN_S,
+    as_superuser,
+    new_hosted_database,
+    new_role,
+    postgres_program,
+    sql,
+    with_store_path,
+)
 from tests.support.running import run_real, until
 from tests.support.stores.released_schema import STATES_DDL
 from zmqcluster.__main__ import main as command
@@ -115,7 +123,7 @@ def test_a_locked_row_delays_only_its_worker_and_loses_no_cast(url, monkeypatch)
         purses = zc.Workers(Purse)
         await zc.Supervisor.start_link([purses])
         await purses["bad"].add.within(WITHIN_S)(1)
-        with psycopg.connect(url) as user:
+        with psycopg.connect(with_store_path(url)) as user:
             user.execute("SELECT FROM zmqcluster_state WHERE name = 'bad' FOR UPDATE")
             for number in range(1, 11):
                 purses["bad"].tip(1)
@@ -129,7 +137,7 @@ def test_a_locked_row_delays_only_its_worker_and_loses_no_cast(url, monkeypatch)
 def test_a_locked_table_is_an_outage_whatever_the_timeout(url: str, table: str) -> None:
     sql(url, "ALTER ROLE CURRENT_USER SET statement_timeout = 400")
     change = RowChange.of(Change(KEY, "w", 0, 1, b"2"), RowWrites(2, 1, written=[("log", b"k", b"w")]))
-    with psycopg.connect(url) as user:
+    with psycopg.connect(with_store_path(url)) as user:
         user.execute(f"LOCK zmqcluster_{table} IN SHARE MODE".encode())
         with pytest.raises(OSError, match=f"process {user.info.backend_pid} locks zmqcluster_{table}") as caught:
             ask(url, "save", [change])
@@ -214,7 +222,7 @@ def test_an_answer_that_no_socket_announces_is_read(url: str, monkeypatch: pytes
 def secured(url: str, policies: str, tables: list[str] = TABLES, rights: str = "ALL") -> str:
     """Enable row security, and return the URL for a role that it applies to."""
     role, roles_url = new_role(as_superuser(url))
-    sql(url, f"GRANT {rights} ON ALL TABLES IN SCHEMA public TO {role}")
+    sql(url, f"GRANT {rights} ON ALL TABLES IN SCHEMA zmqcluster TO {role}")
     for table in tables:
         sql(url, f"ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; {policies.format(table=table, role=role)}")
     return roles_url

@@ -10,7 +10,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.support.postgres_server import WITHIN_S, new_database, new_role, pgbouncer, sql
+from tests.support.postgres_server import WITHIN_S, new_database, new_role, pgbouncer, sql, with_store_path
 from tests.support.running import until
 from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import ask
@@ -67,7 +67,7 @@ def overlap(url: str, first: Request, second: Request, *, waits: bool = True, is
 
     async def main() -> list[Any]:
         one, other = PostgresStore(url), PostgresStore(url)
-        with psycopg.connect(url) as gate:
+        with psycopg.connect(with_store_path(url)) as gate:
             gate.execute("SELECT pg_advisory_xact_lock(1)")
             earlier = asyncio.ensure_future(first(one))
             await until(lambda: len(sql(url, WAITING)) == 1, WITHIN_S)

@@ -25,7 +25,7 @@ from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
 
 LAST = len(MIGRATIONS)
-OURS = "relnamespace = 'public'::regnamespace"
+OURS = "relnamespace = coalesce(to_regnamespace('zmqcluster'), 'public'::regnamespace)"
 SHAPE = f"""
 SELECT relname::text, attname::text FROM pg_class JOIN pg_attribute ON attrelid = oid WHERE {OURS} AND attnum > 0
 UNION SELECT relname::text, indisvalid::text FROM pg_class JOIN pg_index ON indexrelid = oid WHERE {OURS}

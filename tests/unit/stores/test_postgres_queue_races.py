@@ -9,7 +9,7 @@ from functools import wraps
 import psycopg
 import pytest
 
-from tests.support.postgres_server import WITHIN_S, new_database, sql
+from tests.support.postgres_server import WITHIN_S, new_database, sql, with_store_path
 from tests.support.running import until
 from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.stores.postgres import PostgresStore
@@ -80,7 +80,7 @@ class Race:
 
 @pytest.fixture
 def race(url):
-    with psycopg.connect(url, autocommit=True) as control:
+    with psycopg.connect(with_store_path(url), autocommit=True) as control:
         control.execute(";".join(f"DELETE FROM {table}" for table in TABLES))
         yield Race(url, control)
 

@@ -13,7 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, sql
+from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer, sql, with_store_path
 from tests.support.running import run_real, until
 from tests.support.stores.counting_proxy import CountingProxy, counting_proxy
 from zmqcluster.durable.cleanup import sweeper
@@ -200,7 +200,7 @@ def test_a_read_is_abandoned_only_if_nobody_waits_for_its_transaction(url: str) 
         return len(sql(url, "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND objid = 7 AND NOT granted"))
 
     async def cancel(store: PostgresStore) -> None:
-        with psycopg.connect(url) as holder:
+        with psycopg.connect(with_store_path(url)) as holder:
             holder.execute("SELECT pg_advisory_xact_lock(7)")
             alone = asyncio.ensure_future(store._client.reads.read(blocked))
             await until(lambda: count_blocked() == 1)

@@ -14,7 +14,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from tests.support.postgres_server import WITHIN_S, new_hosted_database, pgbouncer, sql
+from tests.support.postgres_server import WITHIN_S, new_hosted_database, pgbouncer, sql, with_store_path
 from tests.support.running import until
 from zmqcluster.stores.postgres import PostgresStore, row_queries, short_inboxes
 from zmqcluster.stores.postgres.batch import statements_for
@@ -60,7 +60,7 @@ class Nodes:
 
     @contextmanager
     def holding(self, statement: str) -> Iterator[None]:
-        with psycopg.connect(self.url) as connection:
+        with psycopg.connect(with_store_path(self.url)) as connection:
             connection.execute(statement.encode())
             yield
 

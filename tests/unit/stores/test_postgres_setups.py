@@ -21,7 +21,7 @@ from zmqcluster.stores.store import Change, Key
 PAGE = Path(__file__).parents[3] / "docs/operation/postgresql.md"
 KEY = Key("spenden", "jürgen")
 COMMIT_SETTING = """
-CREATE TABLE seen (setting text);
+CREATE TABLE public.seen (setting text);
 CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO seen VALUES (current_setting('synchronous_commit'));

@@ -35,7 +35,7 @@ def database() -> str:
 
 @pytest.fixture
 def url(database: str) -> str:
-    sql(database, "DROP SCHEMA IF EXISTS public, test CASCADE; CREATE SCHEMA public")
+    sql(database, "DROP SCHEMA IF EXISTS public, zmqcluster, test CASCADE; CREATE SCHEMA public")
     sql(database, "GRANT USAGE ON SCHEMA public TO shop")
     return database
 

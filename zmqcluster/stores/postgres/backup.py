@@ -27,7 +27,8 @@ from zmqcluster.stores.backup_queues import (
 )
 from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
 from zmqcluster.stores.migrations import MIGRATIONS
-from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_security
+from zmqcluster.stores.postgres import leftover_mail, migration_sql, own_schema, row_security
+from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.queue_restore import LOCK_QUEUES, QueueRestore
 from zmqcluster.stores.postgres.schema import ADVICE, LOCK, STAGE
 from zmqcluster.stores.postgres.statement_parts import (
@@ -250,12 +251,18 @@ def _transaction(url: PostgresUrl, isolation: str, tables: Sequence[str] = ()) -
     parameters: dict[str, Any] = {**url.parameters, "connect_timeout": url.connect_s}
     try:
         with psycopg.connect(**parameters, prepare_threshold=None, autocommit=True) as connection:
+            (located,) = connection.execute(own_schema.LOCATE.encode())
+            search_path = own_schema.search_path_for(located)
             connection.execute(_beginning(isolation, connection.info.server_version).encode())
+            if search_path is not None:
+                connection.execute(f"SET LOCAL search_path = {search_path}".encode())
             if tables:
                 connection.execute(f"LOCK TABLE {', '.join(tables)} IN ACCESS SHARE MODE".encode())
             connection.execute(row_security.ALLOW_OPEN_POLICIES.encode())
             yield connection
             connection.execute("COMMIT")
+    except Rejected as error:
+        raise ConfigError(f"{url}: {error}") from None
     except psycopg.OperationalError as error:
         raise OSError(f"{url}: {url.without_secret(str(error))}") from None
     except psycopg.errors.InsufficientPrivilege as error:

@@ -61,6 +61,7 @@ SELECT pg_postmaster_start_time(), pg_is_in_recovery(), pg_backend_pid(),
     CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
         THEN set_config('synchronous_commit', 'on', true) END
 """)
+SETTINGS_WITH_PATH = f"{SETTINGS.text}, set_config('search_path', $1, true)"
 COMMIT, ROLLBACK = Statement("COMMIT"), Statement("ROLLBACK")
 RUN_DEFERRED = Statement("SET CONSTRAINTS ALL IMMEDIATE")  # statement_timeout does not end a trigger during COMMIT
 ALLOW_OPEN_POLICIES = Statement(row_security.ALLOW_OPEN_POLICIES)
@@ -83,6 +84,7 @@ class Connection:
         self.server = 0  # start time of the server that has answered last, which distinguishes servers behind a pooler
         self._silence_s_max = math.inf
         self._needs_primary = needs_primary
+        self.search_path: str | None = None  # of each transaction, if it differs from that of the session
         self._settings = [SETTINGS]
         self._waiting: tuple[int, asyncio.Future[bool]] | None = None  # for this socket
         self._closed_because = ""
@@ -140,6 +142,11 @@ class Connection:
         """From now on, fail a small request that makes no progress for this long."""
         self._silence_s_max = silence_s_max
 
+    def use_search_path(self, search_path: str) -> None:
+        """From now on, run each transaction with this ``search_path``."""
+        self.search_path = search_path
+        self._settings[0] = Statement(SETTINGS_WITH_PATH, [search_path])
+
     async def transact(self, *statements: Statement, bytes_max: float = math.inf) -> list[list[Row]]:
         """Commit the statements together, and return the rows of each.
 
@@ -158,7 +165,7 @@ class Connection:
             if self.pq.transaction_status == pq.TransactionStatus.INERROR:
                 await self._exchange([ROLLBACK])
             if is_about_policies(failed) and ALLOW_OPEN_POLICIES not in settings:
-                self._settings = [SETTINGS, ALLOW_OPEN_POLICIES]
+                self._settings = [*settings, ALLOW_OPEN_POLICIES]
                 return await self.transact(*statements, bytes_max=bytes_max)
             raise error
         self.check_replicated()

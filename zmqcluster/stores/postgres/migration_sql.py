@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from textwrap import indent
 
 from zmqcluster.stores.migrations import BASE, COUNTED, FORMAT, MIGRATIONS, POSTGRES_FORMAT_2, SqlIndex
+from zmqcluster.stores.postgres.own_schema import CREATE_GUARD, CREATE_SCHEMA
 from zmqcluster.stores.row_store import Stage
 
 __all__ = [
@@ -59,12 +60,12 @@ GRANT SELECT, INSERT ON zmqcluster_store TO {0};"""
 def create_store() -> str:
     """Return the statement that creates a store with all migrations, unless the table of states exists."""
     exists = "EXISTS (SELECT FROM pg_class WHERE relname = 'zmqcluster_state' AND pg_table_is_visible(oid))"
-    steps = [f"PERFORM {LOCK}", f"IF {exists} THEN RETURN; END IF"]
+    steps = [f"PERFORM {LOCK}", f"IF {exists} THEN RETURN; END IF", CREATE_SCHEMA]
     for migration in MIGRATIONS:
         if index := migration.postgres_index:
             steps += [f"CREATE INDEX {index.draft} ON {index.table} {index.definition}", *_publish(index)]
         steps += migration.postgres
-    return _block(*steps, _count(len(MIGRATIONS)))
+    return _block(*steps, _count(len(MIGRATIONS)), CREATE_GUARD)
 
 
 def create_base(applied_count: int) -> str:
@@ -101,9 +102,10 @@ def drop_invalid(index: SqlIndex) -> str:
     return _block(*_exclude_vacuum(index.table), drop)
 
 
-def build_index(index: SqlIndex) -> str:
-    """Return a statement that cannot run in a transaction."""
-    return f"CREATE INDEX CONCURRENTLY IF NOT EXISTS {index.draft} ON {index.table} {index.definition}"
+def build_index(index: SqlIndex, schema: str | None = None) -> str:
+    """Return a statement that cannot run in a transaction, so the ``search_path`` of the session applies to it."""
+    table = index.table if schema is None else f"{schema}.{index.table}"
+    return f"CREATE INDEX CONCURRENTLY IF NOT EXISTS {index.draft} ON {table} {index.definition}"
 
 
 def change_stage(old: Stage, new: Stage) -> str:
@@ -114,17 +116,17 @@ def change_stage(old: Stage, new: Stage) -> str:
     return _block(*steps)
 
 
-def script(applied_count: int | None, schema: str | None, role: str) -> str:
+def script(applied_count: int | None, search_path: str | None, role: str) -> str:
     """Return all SQL that a store lacks, for psql.
 
     Args:
         applied_count: None if it has no table of states; then ``role`` gets the rights on the new ones.
-        schema: of the tables, if it is known. It and ``role`` are quoted.
+        search_path: leads to the tables, if their place is known. Its entries and ``role`` are quoted.
     """
     if applied_count is not None and applied_count >= len(MIGRATIONS):
         return "-- The store has all migrations of this release of zmqcluster."
     parts = [HEAD.format(first=(applied_count or 0) + 1, last=len(MIGRATIONS))]
-    parts += [f"SET search_path = {schema};"] if schema else []
+    parts += [f"SET search_path = {search_path};"] if search_path else []
     parts += [f"{create_store()};", GRANTS.format(role)] if applied_count is None else _steps_after(applied_count)
     return "\n\n".join(parts)
 

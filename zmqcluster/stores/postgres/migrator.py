@@ -15,7 +15,7 @@ from zmqcluster.stores.postgres import migration_sql
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.primary import PrimarySearch
-from zmqcluster.stores.postgres.schema import applied_count
+from zmqcluster.stores.postgres.schema import applied_count, locate_store
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.sql_store import MayNotMigrate, NotMigrated
 
@@ -61,6 +61,7 @@ class Migrator:
         """See ``SqlStore._apply_next``."""
         with closing(await PrimarySearch(self._url).connect()) as connection:
             try:
+                await locate_store(connection)
                 await self._apply_next(connection)
             except Rejected as error:
                 raise NotMigrated(f"{error}. {ADVICE}") from None
@@ -69,8 +70,10 @@ class Migrator:
         """Return the SQL of the migrations that are missing. It changes nothing. Raises OSError, ConfigError."""
         with closing(await PrimarySearch(self._url).connect()) as connection:
             try:
+                await locate_store(connection)
                 [(schema, role)] = await connection.fetch(PLACE)
-                return migration_sql.script(await applied_count(connection.fetch), schema, role)
+                search_path = connection.search_path or schema
+                return migration_sql.script(await applied_count(connection.fetch), search_path, role)
             except Rejected as error:
                 raise ConfigError(f"{self._url}: {error}") from None
 
@@ -97,10 +100,11 @@ class Migrator:
             return
         if found:
             await connection.transact(Statement(migration_sql.drop_invalid(index)))
+        [(schema, _)] = await connection.fetch(PLACE)
         if connection.is_direct:  # behind a pooler, others would get the session with these settings
             await connection.transact(NO_TIMEOUTS)
         try:
-            await connection.execute(Statement(migration_sql.build_index(index)))
+            await connection.execute(Statement(migration_sql.build_index(index, schema)))
         except (OSError, Rejected) as error:
             self._builds_count += 1
             if self._builds_count >= BUILDS_MAX:

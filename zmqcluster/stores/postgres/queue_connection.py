@@ -80,11 +80,17 @@ class QueueConnection:
         self._preamble: list[bytes] = [] if self._is_direct else [*OF_TRANSACTION]
         if not (is_synced or self._is_direct):
             self._preamble.append(UNSYNCED_TRANSACTION)
+        session = [OF_SESSION] if is_synced else [OF_SESSION, UNSYNCED_SESSION]
+        if (search_path := self._connection.search_path) is not None:
+            if self._is_direct:
+                session.append(f"SET search_path = {search_path}".encode())
+            else:
+                self._preamble.append(f"SET LOCAL search_path = {search_path}".encode())
         self._prepared: dict[str, bytes] = {}  # by their text: templates of EXECUTE
         try:
             self._pq.exit_pipeline_mode()
             if self._is_direct:
-                self._request([OF_SESSION] if is_synced else [OF_SESSION, UNSYNCED_SESSION])
+                self._request(session)
         except BaseException:
             self.close()
             raise
@@ -150,7 +156,7 @@ class QueueConnection:
 
     def _table_lock(self) -> str:
         """Return the end of an error's text, if one of our tables is locked."""
-        for table, pid in text_rows(self._exchange(LOCKED_TABLE.text.encode())[0]):
+        for table, pid in text_rows(self._exchange(b";".join([*self._preamble, LOCKED_TABLE.text.encode()]))[-1]):
             return f": the server process {pid} locks {table}"
         return ""
 

@@ -6,13 +6,23 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from zmqcluster.stores.migrations import BASE, FORMAT, POSTGRES_FIRST_ROW, postgres_has_rows
-from zmqcluster.stores.postgres import leftover_mail, migration_sql
+from zmqcluster.stores.postgres import leftover_mail, migration_sql, own_schema
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.sql_store import DROPPED, NO_TABLES
 
-__all__ = ["ADVICE", "HAS_ROWS", "IDENTITY", "LOCK", "NEW_IDENTITY", "STAGE", "applied_count", "prepare_tables"]
+__all__ = [
+    "ADVICE",
+    "HAS_ROWS",
+    "IDENTITY",
+    "LOCK",
+    "NEW_IDENTITY",
+    "STAGE",
+    "applied_count",
+    "locate_store",
+    "prepare_tables",
+]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -21,8 +31,10 @@ STAGE = Statement(migration_sql.STAGE)
 HAS_ROWS = Statement(postgres_has_rows())
 NEW_IDENTITY = (LOCK, Statement(POSTGRES_FIRST_ROW))
 IDENTITY = Statement("SELECT id FROM zmqcluster_store ORDER BY ctid LIMIT 1")  # an older store may have several rows
+# A view of the name zmqcluster_store is the guard of own_schema.py.
 TABLES = Statement("""
-SELECT to_regclass('zmqcluster_state') IS NOT NULL, to_regclass('zmqcluster_store') IS NOT NULL,
+SELECT to_regclass('zmqcluster_state') IS NOT NULL,
+    EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('zmqcluster_store') AND relkind <> 'v'),
     num_nulls(to_regclass('zmqcluster_rows'), to_regclass('zmqcluster_mail'), to_regclass('zmqcluster_stage')) = 0
 """)
 MAY_CREATE = Statement("""
@@ -33,16 +45,25 @@ PRESENT_FORMAT = Statement("SELECT coalesce(max(format), 0) FROM zmqcluster_stor
 FORMAT_AND_COUNT = Statement(f"SELECT ({PRESENT_FORMAT.text}), ({migration_sql.APPLIED_COUNT})")
 # A tool that drops the tables it does not know leaves our function. One snapshot shows both or neither of a new store.
 DROPPED_TABLES = Statement("""
-SELECT name FROM unnest(ARRAY['zmqcluster_state', 'zmqcluster_rows', 'zmqcluster_mail']) name
-WHERE EXISTS (SELECT FROM pg_proc WHERE proname = 'zmqcluster_index_rows' AND pg_function_is_visible(oid))
+SELECT name, pronamespace::regnamespace::text
+FROM unnest(ARRAY['zmqcluster_state', 'zmqcluster_rows', 'zmqcluster_mail']) name, pg_proc p
+WHERE proname = 'zmqcluster_index_rows' AND pg_function_is_visible(p.oid)
     AND NOT EXISTS (SELECT FROM pg_class WHERE relname = name AND pg_table_is_visible(oid))
 ORDER BY name DESC
 """)
-ACCEPT_LOSS = "DROP FUNCTION zmqcluster_index_rows CASCADE"
+ACCEPT_LOSS = "DROP FUNCTION {schema}.zmqcluster_index_rows CASCADE"
 ADVICE = (
     "'python -m zmqcluster upgrade --sql' prints the SQL for a role that may; see docs/operation/postgresql.md, and "
     "check search_path"
 )
+
+
+async def locate_store(connection: Connection) -> None:
+    """Direct a new connection to the schema that has the store, or will get it. Raises OSError and Rejected."""
+    [located] = await connection.fetch(Statement(own_schema.LOCATE))
+    search_path = own_schema.search_path_for(located)
+    if search_path is not None:
+        connection.use_search_path(search_path)
 
 
 async def applied_count(fetch: Callable[[Statement], Awaitable[list[Row]]], *, has_tables: bool = False) -> int | None:
@@ -55,7 +76,8 @@ async def applied_count(fetch: Callable[[Statement], Awaitable[list[Row]]], *, h
     if not has_states or not has_rows:
         dropped = await fetch(DROPPED_TABLES)
         if dropped:
-            raise Rejected(DROPPED.format(table=dropped[0][0], command=ACCEPT_LOSS), "")
+            table, schema = dropped[0]
+            raise Rejected(DROPPED.format(table=table, command=ACCEPT_LOSS.format(schema=schema)), "")
     if not has_store:
         return 0 if has_states else None
     [(found, count)] = await fetch(FORMAT_AND_COUNT)
@@ -75,6 +97,7 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> bool:
 
     Return whether this role may use the tables of rows and mail.
     """
+    await locate_store(connection)
     [tables] = await connection.fetch(TABLES)
     if not all(tables):
         await _create_tables(connection, only_reads=only_reads)

@@ -23,7 +23,7 @@ from zmqcluster.django.framework import TaskResultDoesNotExist, signals
 
 URL, OTHER_URL = os.environ["URLS"].split()
 MODULE = "tests.support.django_apps.signups.django_task_cases"
-COUNT = "SELECT count(*) FROM zmqcluster_mail"
+COUNT = "SELECT count(*) FROM zmqcluster.zmqcluster_mail"
 
 
 def database(url: str, **options: object) -> dict[str, object]:

@@ -19,7 +19,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 import zmqcluster as zc
 from tests.support.django_apps.signups.workers import KIND, mailers
 from tests.support.loops import eventually
-from tests.support.postgres_server import Server, new_database, new_role, pgbouncer, sql
+from tests.support.postgres_server import Server, new_database, new_role, pgbouncer, sql, with_store_path
 from zmqcluster.durable.mail.transactional import node_lookup
 from zmqcluster.durable.mail.transactional import send as pending_letter
 from zmqcluster.durable.state.state_writer import awake_servers
@@ -242,7 +242,10 @@ async def test_another_database_a_copy_and_another_store_are_refused(url):
     sql(other, f"UPDATE zmqcluster_store SET id = '{sql(url, 'SELECT id FROM zmqcluster_store')[0][0]}'")
     with pytest.raises(zc.ConfigError, match="not to the database"):
         send(other)
-    with pytest.raises(zc.ConfigError, match="not to the database"), psycopg.connect(url) as connection:
+    with (
+        pytest.raises(zc.ConfigError, match="not to the database"),
+        psycopg.connect(with_store_path(url)) as connection,
+    ):
         connection.execute("UPDATE zmqcluster_store SET id = 'another'")
         welcome.using(connection)(1)
     assert not sql(other, "SELECT 1 FROM zmqcluster_mail")
