@@ -413,7 +413,7 @@ class CallTimeout(ProcessError, TimeoutError):
     server: Any
     timeout_s: float
     server_class: str = ""  # the class name, if the server is a process of this node
-    request: str = ""  # abbreviated, such as "deposit(5)"
+    request: str = ""  # abbreviated, such as "deposit(int)"
     circle: tuple[str, ...] = ()  # the requests of servers that wait for each other, on any nodes
     is_unsaved: bool = False  # the server has replied, and the store has not committed its state yet
     store_problem: str = ""  # which store fails, since when and why; then durable servers wait for it

@@ -150,7 +150,7 @@ class BadReturn(ExitReason):
 
     Attributes:
         callback: The name of the callback, with the message that it was handling, if any.
-        value: The returned value, as text.
+        value: The type of the returned value, as text.
     """
 
     callback: str  # includes the message, if the callback was called with one
@@ -163,7 +163,7 @@ class BadReturn(ExitReason):
 
     @property
     def text(self) -> str:
-        """A sentence that names the callback and the value that it returned."""
+        """A sentence that names the callback and the type that it returned."""
         return f"{self.callback} returned {self.value}"
 
 

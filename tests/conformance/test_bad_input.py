@@ -210,7 +210,7 @@ def test_handler_raises_then_crash_report_restart_and_server_exited(
 
     run(main)
     crash = caplog.records[0].getMessage()
-    for part in ("DonationWorker", "last message: Call(process(Decimal('0')))", "'donor': 'ann'", "in process"):
+    for part in ("DonationWorker", "last message: Call(process(Decimal))", "donor: str", "in process"):
         assert part in crash
     assert [record.name for record in caplog.records] == ["zmqcluster.gen_server", "zmqcluster.supervisor"]
 
@@ -344,7 +344,7 @@ def test_misspelt_callback_or_setting_then_the_message_names_it(caplog: pytest.L
         await MisspeltSettings.start()
 
     run(main)
-    assert "dropped an unexpected message: 'news'; is handle_infos misspelt?" in caplog.text
+    assert "dropped an unexpected message: str; is handle_infos misspelt?" in caplog.text
     assert "MisspeltSettings.childs is no setting of a supervisor: is it meant to be children?" in caplog.text
     assert "is it meant to be max_restarts?" in caplog.text
 

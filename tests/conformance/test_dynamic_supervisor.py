@@ -127,7 +127,7 @@ async def test_start_child_returns_or_raises_each_outcome_of_init() -> None:
     assert await supervisor.start_child(spec(later))
     assert await supervisor.start_child(spec(lambda: Ignore())) is None
     assert await reason(lambda: Stop("refused")) == "refused"
-    assert await reason(lambda: "garbage") == BadReturn("init", "'garbage'")
+    assert await reason(lambda: "garbage") == BadReturn("init", "str")
     crashed = await reason(crash)
     assert isinstance(crashed, Crashed) and (crashed.kind, crashed.text) == ("ValueError", "no")
     assert await reason(lambda: exit("left")) == "left"

@@ -95,7 +95,7 @@ def test_start_returns_after_init_and_only_start_link_links(link: bool) -> None:
 FAILURES: list[tuple[str, Callable[[], Any], Any]] = [
     ("ignore", zc.Ignore, "ignore"),
     ("stop", lambda: zc.Stop("no"), "no"),
-    ("garbage", lambda: "garbage", zc.BadReturn("init", "'garbage'")),
+    ("garbage", lambda: "garbage", zc.BadReturn("init", "str")),
 ]
 
 
@@ -240,9 +240,9 @@ def test_call_timeout_names_the_server_and_the_request() -> None:
         branch = await Branch.start(name="north")
         with pytest.raises(zc.CallTimeout) as caught:
             await branch.wait.within(0.1)("x" * 1000, days=2)
-        expected = r"No reply from Branch <.*> to wait\('xx+\.\.\.xx+', days=2\) within 0.1 s; the call may still run\."
+        expected = r"No reply from Branch <.*> to wait\(str, days=int\) within 0.1 s; the call may still run\."
         assert re.fullmatch(expected, str(caught.value)) and caught.value.circle == ()
-        with pytest.raises(zc.CallTimeout, match=r"^No reply from north to \['all', Branch\(...\)\] within 0.0 s"):
+        with pytest.raises(zc.CallTimeout, match=r"^No reply from north to list within 0.0 s"):
             await zc.call("north", ["all", branch], 0)
         assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
 
@@ -259,9 +259,9 @@ def test_call_timeout_of_servers_that_ask_each_other_names_the_circle() -> None:
             await north.check(5)
         (down,) = await arriving()
         assert down.ref == ref
-        circle = "Branch.('balance', 5) -> Branch.check(5) -> Branch.('balance', 5)"
+        circle = "Branch.(str, int) -> Branch.check(int) -> Branch.(str, int)"
         assert down.reason.text == (
-            "No reply from south to ('balance', 5) within 0.1 s; the call may still run. They wait for each other: "
+            "No reply from south to (str, int) within 0.1 s; the call may still run. They wait for each other: "
             f"{circle}."
         )
 
@@ -421,7 +421,7 @@ class Twice(zc.GenServer):
         zc.reply(caller, "first")
         match request:
             case "reply":
-                with pytest.raises(zc.AlreadyReplied, match=r"Call\('reply'\) was replied to before"):
+                with pytest.raises(zc.AlreadyReplied, match=r"Call\(str\) was replied to before"):
                     zc.reply(caller, "second")
             case "fail":
                 with pytest.raises(zc.AlreadyReplied):
@@ -898,7 +898,7 @@ def test_unknown_message_is_logged_and_dropped(caplog: pytest.LogCaptureFixture)
         assert await arriving() == []
         assert zc.is_alive(server.pid)
 
-    run(main)
+    run(main, inspect_values=True)
     assert [(record.levelno, "what is this" in record.getMessage()) for record in caplog.records] == [
         (logging.WARNING, True)
     ]

@@ -83,7 +83,7 @@ def test_crash_of_a_server_is_one_report_with_state_and_last_message(
         assert caught.value.server == pids["worker"]
         assert (caught.value.reason.kind, caught.value.reason.text) == ("ValueError", "the request")
 
-    run(main)
+    run(main, inspect_values=True)
     ((_, fields),) = events
     reason = fields["reason"]
     assert {key: fields[key] for key in ("server", "pid", "names", "client", "ancestors", "state")} == {
@@ -99,7 +99,8 @@ def test_crash_of_a_server_is_one_report_with_state_and_last_message(
     assert "handle_call" in reason.trace
     (record,) = caplog.records
     assert (record.name, record.levelno) == ("zmqcluster.gen_server", logging.ERROR)
-    assert vars(record)["zmqcluster"] == fields
+    texts = {"last_message": "Call('the request')", "state": "{'secret': **********}"}
+    assert vars(record)["zmqcluster"] == fields | texts
     for part in ("Worker", repr(pids["worker"]), "the request", "******", "ValueError", "handle_call"):
         assert part in record.getMessage()
     assert "hidden" not in record.getMessage()

@@ -395,7 +395,7 @@ def test_state_returns_an_action_alone_then_the_error_shows_the_result_to_write(
         machine = await Scripted.start({("red", 1): lambda _: Postpone()}, [])
         cast(machine, 1)
         reason = await end_of(machine.pid)
-        assert isinstance(reason, Crashed) and reason.text.endswith(": write Keep(Postpone())")
+        assert isinstance(reason, Crashed) and reason.text.endswith(": write Keep(Postpone(...))")
 
     run(main)
 

@@ -749,7 +749,7 @@ def test_unknown_message_is_logged_and_dropped(caplog: pytest.LogCaptureFixture)
         assert (await supervisor.count_children())["active"] == 1
 
     run(main)
-    assert [record.getMessage() for record in caplog.records] == ["Supervisor dropped an unexpected message: 'noise'"]
+    assert [record.getMessage() for record in caplog.records] == ["Supervisor dropped an unexpected message: str"]
 
 
 class HangsOnce(zc.GenServer):

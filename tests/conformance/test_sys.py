@@ -339,7 +339,7 @@ def test_format_status_is_used_by_get_status_and_by_the_crash_log(caplog: pytest
         zc.cast(counter, "undefined")
         await end_of(counter.pid)
 
-    run(main)
+    run(main, inspect_values=True)
     (record,) = caplog.records
     assert "{'count': 7}" in record.getMessage()
     assert "cookie" not in record.getMessage()
@@ -357,7 +357,7 @@ def test_format_status_that_raises_harms_neither_the_server_nor_its_report(
         zc.cast(server, "undefined")
         assert (await end_of(server.pid)).kind == "UsageError"
 
-    run(main)
+    run(main, inspect_values=True)
     (record,) = caplog.records
     assert "format_status raised" in record.getMessage()
 

@@ -1,21 +1,24 @@
-"""Short text of a request, for error messages: ``deposit(5, note='thanks')``.
+"""Short text of a request or a value, for errors and logs: ``deposit(int, note=str)``.
+
+An error's text has types in place of values, because it travels on to logs, stores and other programs.
 
 Rule: the cost does not grow with the request, and the repr of a user's object is not called.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum
 from reprlib import Repr
 from typing import Any
 
 from zmqcluster.native.ids import Pid, Ref
 
-__all__ = ["brief_call"]
+__all__ = ["brief_call", "brief_value", "outline"]
 
 CHARS_MAX = 120
 BYTES_MAX = 12
+ITEMS_MAX = 6  # of a tuple whose types are listed
 SHOWN = (type(None), bool, float, Enum, Pid, Ref)  # besides what Repr knows: str, int and containers
 
 
@@ -35,21 +38,34 @@ class _BriefRepr(Repr):
         return f"{type(x).__name__}(...)"
 
 
-_brief = _BriefRepr()
+brief_value = _BriefRepr().repr
 
 
-def brief_call(method: str | None, request: Any, keywords: Mapping[str, Any] | None) -> str:
-    """Return the call of a typed method as its client wrote it, or a request to ``handle_call``."""
+def outline(value: object) -> str:
+    """Return the type of ``value``, or the types in a short tuple. None, a pid and a ref are shown as they are."""
+    if type(value) is tuple and len(value) <= ITEMS_MAX:
+        return f"({', '.join(map(_type_of, value))}{',' * (len(value) == 1)})"
+    return _type_of(value)
+
+
+def _type_of(value: object) -> str:
+    return repr(value) if value is None or isinstance(value, Pid | Ref) else type(value).__name__
+
+
+def brief_call(
+    method: str | None, request: Any, keywords: Mapping[str, Any] | None, text_of: Callable[[Any], str] = outline
+) -> str:
+    """Return the call of a typed method, or a request to ``handle_call``. ``text_of`` shows each argument."""
     try:
         if method == "@once":
             method, request = request[0], request[2:]
             keywords = {name: value for name, value in (keywords or {}).items() if not name.startswith("@")}
         if method is None:
-            text = _brief.repr(request)
+            text = text_of(request)
         else:
             method = method.removeprefix("@handle directly ")  # a Bus has sent it: see otp/server/handler_calls.py
-            named = [f"{name}={_brief.repr(value)}" for name, value in (keywords or {}).items()]
-            text = f"{method}({', '.join([*map(_brief.repr, request), *named])})"
+            named = [f"{name}={text_of(value)}" for name, value in (keywords or {}).items()]
+            text = f"{method}({', '.join([*map(text_of, request), *named])})"
     except Exception:  # such as a number with too many digits
         return "a request" if method is None else f"{method}(...)"
     return text if len(text) <= CHARS_MAX else f"{text[:CHARS_MAX]}..."

@@ -19,6 +19,7 @@ from typing import Any, Generic, TypeVar
 from zmqcluster.core import DEFAULT_TIMEOUT_S, Call, LocalMessage, current_scheduler, message
 from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.exits import BadReturn
+from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.process import exit
 
@@ -97,7 +98,7 @@ class Agent(SystemServer, Generic[V]):
         def work(agent: Agent[V]) -> R:
             pair = _call_plain(function, agent._value)
             if not isinstance(pair, tuple) or len(pair) != 2:
-                exit(BadReturn("get_and_update", repr(pair)))
+                exit(BadReturn("get_and_update", outline(pair)))
             result: R = pair[0]
             agent._value = pair[1]
             return result

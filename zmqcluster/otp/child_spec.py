@@ -19,6 +19,7 @@ from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import is_name
+from zmqcluster.native.brief_text import outline
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.gen_server import GenServer
@@ -89,7 +90,7 @@ class ChildSpec:
         if not (isinstance(self.server, type) and issubclass(self.server, GenServer)):
             raise ConfigError(f"child {self.id!r}: server is a GenServer class, not {self.server!r}")
         if not isinstance(self.args, tuple | list) or not isinstance(self.kwargs, Mapping):
-            given = f"{self.args!r} and {self.kwargs!r}"
+            given = f"{outline(self.args)} and {outline(self.kwargs)}"
             raise ConfigError(f"child {self.id!r}: args is a tuple and kwargs a dict, not {given}")
         object.__setattr__(self, "args", tuple(self.args))
         self.server._behaviour_table()  # raises a mistake in the class to the caller, not in the supervisor

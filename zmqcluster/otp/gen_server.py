@@ -28,6 +28,7 @@ from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited,
 from zmqcluster.exits import Normal
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.annotations import local_names
+from zmqcluster.native.brief_text import brief_call, outline
 from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callback_arguments import Undelivered
 from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, handle_exception
@@ -35,6 +36,7 @@ from zmqcluster.otp.server.durability import OF_HANDLES, Durability, durability_
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.near_misses import warn_of_near_misses
 from zmqcluster.otp.server.overridable import callback, untyped
+from zmqcluster.otp.server.reported_values import message_text
 from zmqcluster.otp.server.server_classes import (
     check_methods,
     check_settings,
@@ -211,7 +213,7 @@ class GenServer(Starter):
             arrives within that time.
         """
         if arguments or keywords:
-            raise TypeError(f"{type(self).__name__} has no init that takes {arguments} {keywords}")
+            raise TypeError(f"{type(self).__name__} has no init that fits {brief_call('init', arguments, keywords)}")
 
     @callback
     def handle_call(self, request: Any, caller: Call) -> Any:
@@ -225,7 +227,7 @@ class GenServer(Starter):
             The reply, or one of the actions ``Reply``, ``NoReply``, ``Continue`` and ``Stop``.
         """
         hint = misspelt(self, "handle_call", GenServer)
-        raise UsageError(f"{type(self).__name__} has no handle_call, but was called with {request!r}{hint}")
+        raise UsageError(f"{type(self).__name__} has no handle_call, but was called with {outline(request)}{hint}")
 
     @callback
     def handle_cast(self, request: Any) -> Any:
@@ -238,7 +240,7 @@ class GenServer(Starter):
             None, or an action such as ``Stop(reason)`` or ``Continue(value)``.
         """
         hint = misspelt(self, "handle_cast", GenServer)
-        raise UsageError(f"{type(self).__name__} has no handle_cast, but was cast {request!r}{hint}")
+        raise UsageError(f"{type(self).__name__} has no handle_cast, but was cast {outline(request)}{hint}")
 
     @callback
     def handle_info(self, message: Any) -> Any:
@@ -252,7 +254,7 @@ class GenServer(Starter):
             None, or an action such as ``Stop(reason)`` or ``Continue(value)``.
         """
         hint = misspelt(self, "handle_info", GenServer)
-        _log.warning("%s dropped an unexpected message: %r%s", type(self).__name__, message, hint)
+        _log.warning("%s dropped an unexpected message: %s%s", type(self).__name__, message_text(message), hint)
 
     @callback
     def handle_continue(self, value: Any) -> Any:
@@ -264,7 +266,7 @@ class GenServer(Starter):
         Returns:
             None, or an action such as ``Stop(reason)`` or ``Continue(value)``.
         """
-        raise UsageError(f"{type(self).__name__} has no handle_continue, but got Continue with {value!r}")
+        raise UsageError(f"{type(self).__name__} has no handle_continue, but got Continue with {outline(value)}")
 
     @callback
     def handle_undelivered(self, undelivered: Undelivered) -> Any:
@@ -301,8 +303,8 @@ class GenServer(Starter):
         """
 
     def format_status(self) -> Any:
-        """Return the state that crash reports and ``sys.get_status`` show. Override this method to hide secrets or to
-        shorten the state.
+        """Return the state that ``sys.get_status`` shows, and crash reports if ``inspect_values`` is on. Override this
+        method to hide secrets or to shorten the state.
         """
         return attributes_of(self)
 

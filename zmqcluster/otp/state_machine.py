@@ -33,6 +33,7 @@ from typing import Any, ClassVar
 
 from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
 from zmqcluster.errors import ConfigError, Refusal, UsageError
+from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.postponed_events import PostponedEvents
 from zmqcluster.otp.server.attributes import attributes_of
@@ -198,7 +199,7 @@ class StateMachine(GenServer):
         if isinstance(result, Next) and not result.actions:
             self._state = self.__state_of(result)
         elif result is not None:
-            raise UsageError(f"code_change returns None or Next(state), not {result!r}")
+            raise UsageError(f"code_change returns None or Next(state), not {outline(result)}")
         elif "_state" in vars(self):
             self.__check_state()
 
@@ -300,7 +301,7 @@ class StateMachine(GenServer):
             result = await maybe_await(self.handle_event(event, self._state))
         except Refusal as refusal:
             if not isinstance(event, Called):
-                raise UsageError(f"only a call can be refused, not {event!r}") from refusal
+                raise UsageError(f"only a call can be refused, not {outline(event)}") from refusal
             return Keep(Answer(event.caller, refusal))
         if result is None:
             return Keep()
@@ -310,8 +311,9 @@ class StateMachine(GenServer):
         if not isinstance(result, Keep | Stop):
             name = getattr(result, "__name__", "")
             hint = f": write Next(self.{name})" if name and getattr(self, name, None) == result else ""
-            hint = f": write Keep({result!r})" if isinstance(result, Action) else hint
-            raise UsageError(f"state {self._state!r} returned {result!r}, not Keep, Next, Repeat, Stop or None{hint}")
+            hint = f": write Keep({outline(result)}(...))" if isinstance(result, Action) else hint
+            returned = f"state {self._state!r} returned {outline(result)}"
+            raise UsageError(f"{returned}, not Keep, Next, Repeat, Stop or None{hint}")
         return result
 
     def format_status(self) -> Any:

@@ -102,7 +102,8 @@ class Node:
         store: for durable servers and stored queues: the path of a SQLite file, ``postgresql://...``, ``"copies"``
             for the memory of the nodes themselves, or a store object. Use the same on all nodes: see
             docs/reference/custom-stores.md.
-        inspect_values: the dashboard may show the values of workers and the texts of their errors, without secrets.
+        inspect_values: crash reports show the values of states and messages, and the dashboard may show the values of
+            workers and the texts of their errors. Recognized secrets are masked.
         hidden: the node can connect and call, but other nodes do not list it and get no NodeUp. Meant for tools.
         connect_all: also connect to the peers of each peer, so that the nodes form a full mesh, as Erlang's option of
             this name does. Both ends must enable it; hidden nodes never do.

@@ -147,7 +147,7 @@ def run(request: pytest.FixtureRequest) -> Iterator[Run]:
     start_sentry(integrations=[LoggingIntegration(event_level=logging.ERROR)] if has_logs else [])
     sentry_sdk.set_tag("region", "north")
     with Simulation(seed=1, nodes=["a"], store=SimulatedStore()) as simulation:
-        simulation.start("a")
+        simulation.start("a").inspect_values = True  # so that the log has secrets to keep from Sentry
         simulation.spawn("a", zc.Supervisor, [accounts])
         simulation.run_ms(1_000)
 
@@ -293,7 +293,7 @@ def test_crash_without_an_exception_has_no_state(run: Run) -> None:
 def test_only_the_crash_report_is_kept_from_sentry(run: Run, caplog: pytest.LogCaptureFixture) -> None:
     run(crash_in_a_child)
     sentry_sdk.flush()
-    assert SECRET in caplog.text
+    assert "state: {'api_key': " in caplog.text
     assert any(b"vnd.sentry.items.log" in each for each in payloads) == HAS_LOGS
 
 

@@ -10,6 +10,7 @@ import pytest
 from tests.support.running import run
 from zmqcluster.errors import ConfigError, NoProcessError, ServerExited, StartFailed
 from zmqcluster.exits import BadReturn
+from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, is_alive
@@ -49,7 +50,7 @@ def test_get_and_update_without_a_pair_ends_the_agent(returned: Any) -> None:
         agent = await Agent[int].start(lambda: 1)
         with pytest.raises(ServerExited) as ended:
             await agent.get_and_update(lambda value: returned)
-        assert ended.value.reason == BadReturn("get_and_update", repr(returned))
+        assert ended.value.reason == BadReturn("get_and_update", outline(returned))
         assert not is_alive(agent.pid)
 
     run(main)

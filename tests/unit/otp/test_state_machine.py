@@ -112,7 +112,7 @@ def test_crash_is_reported_with_the_state(caplog: pytest.LogCaptureFixture) -> N
         assert (reason.kind, reason.text) == ("ValueError", "broken")
 
     caplog.set_level(logging.ERROR)
-    run(main)
+    run(main, inspect_values=True)
     (report,) = [record for record in caplog.records if "Turnstile" in record.getMessage()]
     assert "'state': 'locked'" in report.getMessage()
 
@@ -223,7 +223,7 @@ def test_crash_report_names_the_postponed_call_that_failed(caplog: pytest.LogCap
         with pytest.raises(ServerExited):
             await broken
 
-    run(main)
+    run(main, inspect_values=True)
     assert "last message: Call('broken')" in caplog.text
 
 

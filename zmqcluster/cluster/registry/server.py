@@ -21,6 +21,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyRegistered, ClusterError, EncodeError, NoProcessError, NotRegistered, Refusal
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
+from zmqcluster.native.brief_text import outline
 from zmqcluster.network.protocol.effects import Effect
 from zmqcluster.network.protocol.replication import entries
 from zmqcluster.network.protocol.replication.entries import PID, VALUE
@@ -177,15 +178,17 @@ class RegistryServer(MapReplica):
     def _choose(self, name: Key, first: entries.Entry, second: entries.Entry) -> Pid | None:
         """Call the user's ``resolve``. Nobody is chosen if it raises, or returns another process."""
         key, holders = decode_key(name), [Entry(entry[PID], entry[VALUE]) for entry in (first, second)]
+        pids = [holder.pid for holder in holders]
         assert self._resolve is not None
         try:
             chosen = call_plain(self._resolve, key, *holders)
         except Exception:
-            log.exception("%s: resolve failed for %r, and both processes lose it: %r", self._name, key, holders)
+            log.exception("%s: resolve failed for %r, and both processes lose it: %r", self._name, key, pids)
             return None
-        if chosen is None or any(chosen == holder.pid for holder in holders):
+        if chosen is None or chosen in pids:
             return chosen  # type: ignore[no-any-return]
-        log.error("%s: resolve chose %r for %r, and not one of %r: both lose it", self._name, chosen, key, holders)
+        text = "%s: resolve chose %s for %r, and not one of %r: both lose it"
+        log.error(text, self._name, outline(chosen), key, pids)
         return None
 
 

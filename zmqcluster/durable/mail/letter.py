@@ -32,7 +32,7 @@ from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import CallRefused, ConfigError, DecodeError, EncodeError
-from zmqcluster.native.brief_text import brief_call
+from zmqcluster.native.brief_text import brief_call, brief_value
 from zmqcluster.native.codec import decode_stored, encode_stored
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
@@ -200,7 +200,7 @@ def describe(letter: Letter) -> Description:
     except DecodeError as error:
         return Description("parked" if is_parked else "waiting", "", "", False, time_of(letter), 0, 0, str(error))
     try:
-        call = brief_call(body.method, *body.decoded_arguments())
+        call = brief_call(body.method, *body.decoded_arguments(), brief_value)
     except DecodeError:
         call = f"{body.method}(...)"
     if is_parked:

@@ -340,7 +340,7 @@ cdef class Call(Runnable):
         raise self.failure()
 
     def __repr__(self):
-        return f"Call({shown_request(self.method, self.request, self.keywords)})"
+        return f"Call({brief_call(self.method, self.request, self.keywords)})"
 
 
 cdef object copy_reply(Call call, object value):

@@ -80,16 +80,7 @@ cdef class Cast:
     cdef readonly dict keywords
 
     def __repr__(self):
-        return f"Cast({shown_request(self.method, self.request, self.keywords)})"
-
-
-cdef str shown_request(str method, object request, dict keywords):
-    """Format a request as its caller wrote it: ``process(1000, note='x')``."""
-    if method is None:
-        return repr(request)
-    parts = [repr(argument) for argument in request]
-    parts += [f"{name}={argument!r}" for name, argument in (keywords or {}).items()]
-    return f"{method}({', '.join(parts)})"
+        return f"Cast({brief_call(self.method, self.request, self.keywords)})"
 
 
 cpdef object check_reason(object reason):

@@ -34,7 +34,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn
-from zmqcluster.native.brief_text import brief_call
+from zmqcluster.native.brief_text import brief_call, outline
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
 from zmqcluster.otp.server.handler_calls import hidden_calls, report_own_exit
@@ -120,7 +120,7 @@ async def apply_action(server: Any, message: Any, action: ServerAction) -> None:
 
 
 def _call_text(message: Any) -> str:
-    """The call of the handler that got ``message``, such as ``handle_info('news')``."""
+    """The call of the handler that got ``message``, such as ``handle_info(str)``."""
     if not isinstance(message, Call | Cast):
         return f"handle_info({brief_call(None, message, None)})"
     text = brief_call(message.method, message.request, message.keywords)
@@ -138,7 +138,7 @@ def bad_return(callback: str, value: Any) -> BadReturn:
     """The exit reason of a server whose ``callback`` returned ``value``."""
     if is_action_class(value):
         return BadReturn(callback, f"the class {value.__name__}: write {value.__name__}()")
-    return BadReturn(callback, f"{type(value).__name__}(...)" if isinstance(value, ServerAction) else repr(value))
+    return BadReturn(callback, f"{type(value).__name__}(...)" if isinstance(value, ServerAction) else outline(value))
 
 
 async def _reply(server: Any, call: Call, value: Any) -> None:

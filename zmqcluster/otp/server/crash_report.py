@@ -1,7 +1,8 @@
 """Crash report of a server: its names and ancestors, the last message, the waiting client, the state, the reason.
 
 Rules: an expected exit is not reported, see ``exits.is_expected``. A report never harms the server, even if its state
-cannot be shown. Source: gen_server terminate report, proc_lib crash report.
+cannot be shown. The log has values only with ``inspect_values``; the telemetry event has the objects themselves.
+Source: gen_server terminate report, proc_lib crash report.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from zmqcluster.integrations.sentry import report_server_crash
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
+from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.otp.server.message_crashes import USE_RAISES, may_log_crash
+from zmqcluster.otp.server.reported_values import message_text, shows_values, state_outline, value_text
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 
@@ -25,15 +28,14 @@ __all__ = ["formatted_status", "report_crash"]
 
 _log = logging.getLogger("zmqcluster.gen_server")
 
-TEXT_CHARS_MAX = 4_000  # limit for a state or message in the log text; the record's fields have all of it
 ANCESTORS_MAX = 32
 CAUSES: NodeKey[RateLimit] = NodeKey("otp.crash_causes")
 
 REPORT = """%(server)s %(pid)r terminates
   initial call: %(initial_call)s, %(child_text)snames: %(names)s, ancestors: %(ancestors)s
-  last message: %(message_text)s
+  last message: %(last_message)s
   client: %(client)r
-  state: %(state_text)s
+  state: %(state)s
   reason: %(reason)r
 %(trace)s"""
 
@@ -64,16 +66,18 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     trace = getattr(reason, "trace", "")
     if is_by_message := is_crash_by_message(reason):
         trace += USE_RAISES
-    text = {"child_text": child, "message_text": _text_of(message), "state_text": _text_of(state), "trace": trace}
+    last_text = message_text(message) + _topic_text(message)
+    state_text = value_text(state) if shows_values() else state_outline(server)
+    logged = {**fields, "last_message": last_text, "state": state_text}  # a formatter may write all fields
     now_ms = int(core.current_scheduler().loop.time() * 1000)
 
     def log() -> None:
         if not isinstance(reason, TimerFailed):  # the alarm or the letter has a line of its own
-            _log.error(REPORT, {**fields, **text}, extra={"zmqcluster": fields})
+            _log.error(REPORT, {**logged, "child_text": child, "trace": trace}, extra={"zmqcluster": logged})
 
     if may_log_crash(server, reason) if is_by_message else cause is None or _logged_causes().allows(cause, now_ms):
         error = reason.exception if isinstance(reason, Crashed) else None
-        report_server_crash(error, f"{fields['server']} terminates: {_text_of(reason)}", log)
+        report_server_crash(error, f"{fields['server']} terminates: {value_text(reason)}", log)
     telemetry.emit("zmqcluster.gen_server.terminated", **fields)
 
 
@@ -107,9 +111,6 @@ def _ancestors() -> list[Pid]:
     return ancestors
 
 
-def _text_of(value: Any) -> str:
-    try:
-        text = repr(value)
-    except Exception as error:
-        text = f"<{type(value).__qualname__}, whose repr raised {error!r}>"
-    return text if len(text) <= TEXT_CHARS_MAX else f"{text[:TEXT_CHARS_MAX]}… ({len(text)} characters)"
+def _topic_text(message: Any) -> str:
+    call = handler_call_of(message)
+    return "" if call is None or call.message is None else f", for a message to {call.message.topic!r}"

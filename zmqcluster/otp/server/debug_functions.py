@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from zmqcluster.core import Call, Cast, Continue, Reply, ServerAction, Stop, message, observe
 from zmqcluster.core import self as current_pid
+from zmqcluster.otp.server.reported_values import request_text
 from zmqcluster.support.frozen import frozen
 
 __all__ = [
@@ -160,8 +161,9 @@ def _portable(event: Event) -> Event:
 
 
 def trace_event(state: None, event: Event, server: Any) -> None:
-    """Log the event to the logger ``zmqcluster.trace``."""
+    """Log the event to the logger ``zmqcluster.trace``, with the values that the user has asked for."""
+    message = request_text(event.message)
     if event.direction == "in":
-        _trace.info("%s %r got %r", type(server).__name__, current_pid(), event.message)
+        _trace.info("%s %r got %s", type(server).__name__, current_pid(), message)
     else:
-        _trace.info("%s %r answered %r with %r", type(server).__name__, current_pid(), event.message, event.value)
+        _trace.info("%s %r answered %s with %r", type(server).__name__, current_pid(), message, event.value)

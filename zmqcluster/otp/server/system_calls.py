@@ -18,6 +18,7 @@ from zmqcluster.core import Stop, become, current_scheduler, message, observe, o
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallbackFailed, ConfigError, Refusal, UsageError
 from zmqcluster.ids import Pid
+from zmqcluster.native.brief_text import outline
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.server.attributes import attributes_of, set_attributes
 from zmqcluster.otp.server.crash_report import formatted_status
@@ -82,7 +83,7 @@ def _replace_state(server: Any, function: Callable[[dict[str, Any]], dict[str, A
     except Exception as error:
         raise _callback_failed("replace_state", error) from error
     if not isinstance(state, dict):
-        raise _callback_failed("replace_state", TypeError(f"the state is a dict of attributes, not {state!r}"))
+        raise _callback_failed("replace_state", TypeError(f"the state is a dict of attributes, not {outline(state)}"))
     set_attributes(server, state)
     return dict(state)
 

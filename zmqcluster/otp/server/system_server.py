@@ -12,8 +12,10 @@ from typing import Any
 
 from zmqcluster.core import Call
 from zmqcluster.errors import Refusal, UsageError
+from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.callbacks import end_with_error
+from zmqcluster.otp.server.reported_values import message_text
 
 __all__ = ["SystemServer"]
 
@@ -27,11 +29,11 @@ class SystemServer(GenServer):
 
     def handle_call(self, request: Any, caller: Call) -> Any:
         """Refuse a request that the subclass does not know."""
-        raise Refusal(UsageError(f"{type(self).__name__} does not answer {request!r}; see its methods"))
+        raise Refusal(UsageError(f"{type(self).__name__} does not answer {outline(request)}; see its methods"))
 
     def handle_cast(self, request: Any) -> Any:
         """Drop a request that the subclass does not know."""
-        _log.warning("%s dropped an unexpected cast: %r", type(self).__name__, request)
+        _log.warning("%s dropped an unexpected cast: %s", type(self).__name__, message_text(request))
 
     @staticmethod
     async def _on_exception(server: Any, message: Any, error: BaseException) -> None:

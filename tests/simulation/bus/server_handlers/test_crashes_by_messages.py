@@ -66,7 +66,7 @@ def test_served_method_sees_its_own_name_and_its_crash_still_does_not_count(worl
         with pytest.raises(zc.RemoteError):
             world.request(0)
     assert world.values() == ["audit"] * 5
-    assert "last message: Call(audit(0))" in caplog.text
+    assert "last message: Call(audit(int))" in caplog.text
     assert is_running(world, program)
 
 
