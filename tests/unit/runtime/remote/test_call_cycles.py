@@ -10,6 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of
+from zmqcluster.native.brief_text import outline
 from zmqcluster.runtime.remote import call_cycles
 from zmqcluster.testing import Simulation
 
@@ -102,7 +103,8 @@ async def timeout_of(method: Any, timeout_s: float, *arguments: Any) -> zc.CallT
 def test_first_caller_with_the_shortest_timeout_is_told_the_cycle(three: Simulation, nodes: str, start: Any) -> None:
     one, other = start(three, nodes[1], "one"), start(three, nodes[2], "other")
     error = three.run_on(nodes[0], lambda: timeout_of(handle(one).pay, 0.5, "await", other, one))
-    assert str(error).endswith("They wait for each other: Bank.balance() -> Bank.audit({outline(one)}) -> Bank.balance().")
+    cycle = f"Bank.balance() -> Bank.audit({outline(one)}) -> Bank.balance()"
+    assert str(error).endswith(f"They wait for each other: {cycle}.")
 
 
 @pytest.mark.parametrize("way", ["await", "gather", "task", "once"])
@@ -110,7 +112,7 @@ def test_first_caller_with_the_shortest_timeout_is_told_the_cycle(three: Simulat
 def test_server_in_the_cycle_is_told_it(three: Simulation, nodes: str, way: str) -> None:
     one, other = worker_on(three, nodes[0], "one"), worker_on(three, nodes[1], "other")
     cycle = three.run_on("c", lambda: handle(one).pay.within(30)(way, other, one))
-    assert cycle == ("Bank.audit({outline(one)})", "Bank.balance()")
+    assert cycle == (f"Bank.audit({outline(one)})", "Bank.balance()")
 
 
 def test_slow_server_behind_another_is_no_cycle(three: Simulation) -> None:
