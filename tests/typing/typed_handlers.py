@@ -72,7 +72,7 @@ async def of_a_pid_and_a_name() -> None:
 
 
 def of_a_worker(blocking: zc.Bus) -> None:
-    blocking.on("payments", ledgers["main"].note, Payment)
+    blocking.on("payments", ledgers["main"].note, Payment, queue="ledger")
     blocking.consume("payments", ledgers["main"].book, Payment, queue="ledger")
     blocking.serve("entries", ledgers["main"].entries)
     blocking.watch_programs(ledgers["main"].on_program)

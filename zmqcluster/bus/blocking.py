@@ -365,7 +365,8 @@ class Bus(GuardedBlock):
         Returns:
             The running handler. It runs until you call its ``stop`` method or the bus closes.
         Raises:
-            ConfigError: An argument is invalid.
+            ConfigError: An argument is invalid, or ``function`` is the method of a worker's handle or of a name in a
+                cluster-wide registry, and ``queue`` is missing.
         """
         refuse_await("bus.on(topic, function)")
         start = prepare_handler(self.scope, topic, HandlerBinding("on", function), kind, options)

@@ -104,6 +104,11 @@ tills = zc.Workers(DurableTill)
 TILL = zc.ChildSpec("till", Till, name="till")
 
 
+def queue_for(form, name="g"):
+    """Return the ``queue=`` for ``on``, which the method of a worker's handle needs."""
+    return name if form.endswith("worker") else None
+
+
 class ServerWorld(QueueWorld):
     def __init__(self, cluster):
         super().__init__(cluster)

@@ -63,6 +63,12 @@ UNDECORATED = (
     "durable server does not commit its changes. Add @zc.call to the method, which fixes both"
 )
 WAITING = "A handler of a Bus is waiting for its server, and keeps trying. %s"
+COPY_FOR_EACH_NODE = (
+    "on({topic!r}, ...) cannot take {name} of {server!r} without queue=. That server runs once in the cluster, and "
+    "each node that runs this line would deliver its own copy of every message to it. Subscribe in the server's init, "
+    "with `await bus.on({topic!r}, self.{method})`, and list the key of a worker in start= of its Workers. Or pass "
+    'queue="...", so that one node delivers each message; a queue group gets no retained values or replays'
+)
 STOPPING = "the Bus {!r} is closed, so it cannot start a handler"
 DROPPED = "A handler of a Bus stops without delivering its %d remaining messages. %s"
 
@@ -130,6 +136,16 @@ class HandlerBinding:
             raise ConfigError(f"{use} takes a method such as `{example}`, but {method.name} has other parameters")
         self._methods.append(method)
         return method
+
+    def check_single_delivery(self, topic: str) -> None:
+        """For ``on`` without a queue: raise ConfigError if several nodes could each subscribe the same server."""
+        method = self.method
+        if method is None or not getattr(method.dest, "is_cluster_wide", False):
+            return
+        is_own_init = self._pid is not None and self._starting is not None and method.is_process(self._pid)
+        if not is_own_init:
+            names = {"name": method.name, "method": method.name.rpartition(".")[2], "server": method.dest.key}
+            raise ConfigError(COPY_FOR_EACH_NODE.format(topic=topic, **names))
 
     def starting(self, start: Start[R]) -> Start[R]:
         """Wrap the function that starts the registration on the node's loop."""

@@ -60,6 +60,8 @@ def prepare_handler(
         options = {**options, "on_lagged": binding.for_gaps(on_lagged)}
     plan = SubscriptionPlan(scope, topic, kind, **options)
     check_callback(function, "on", ("message",))
+    if plan.queue is None:
+        binding.check_single_delivery(plan.topic)
     origin = origin_of(scope, "on", (plan.filters, plan.queue), function, warns_of_doubt=True)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:

@@ -194,11 +194,17 @@ class ServerMethod:
     def is_running_process(self) -> bool:
         """In any thread: return whether the caller is the server, which must not wait for its own mailbox."""
         try:
-            pid = current_pid()
-            if not self.is_worker:
-                return bool(_local_pid(self.dest) == pid)
-        except UsageError:  # the caller is no process, or the registry of the name is not running
+            return self.is_process(current_pid())
+        except UsageError:  # the caller is no process
             return False
+
+    def is_process(self, pid: Pid) -> bool:
+        """Return whether a process of the caller's node is the server."""
+        if not self.is_worker:
+            try:
+                return bool(_local_pid(self.dest) == pid)
+            except UsageError:  # the registry of the name is not running
+                return False
         state = getattr(current_scheduler().server_of(pid), "_saved", None)
         return state is not None and tuple(state.store_key) == (self.dest.scope, self.dest.key)
 

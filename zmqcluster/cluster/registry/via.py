@@ -34,6 +34,7 @@ class RegistryVia:
 
     __slots__ = ("key", "rank", "scope")
     __match_args__ = ("scope", "key", "rank")
+    is_cluster_wide = True  # it means the same process on every node
 
     def __init__(self, scope: str, key: Any, rank: int = 0) -> None:
         if type(rank) is not int or not isinstance(scope, str):  # it may come from a peer

@@ -53,6 +53,7 @@ class StrongVia:
     scope: str
     key: Any
     wait: bool = False
+    is_cluster_wide = True  # it means the same process on every node
 
     def whereis(self) -> Pid | None:
         return StrongRegistry(self.scope).whereis(self.key)

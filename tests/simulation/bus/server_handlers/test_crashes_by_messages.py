@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.server_world import TILL, DurableTill, Till
+from tests.support.bus.server_world import TILL, DurableTill, Till, queue_for
 from zmqcluster.bus.handlers import bad_messages
 
 
@@ -37,7 +37,7 @@ def test_dynamic_supervisor_outlasts_bad_messages(world):
 @pytest.mark.parametrize("verb", ["on", "serve", "consume"])
 def test_server_on_another_node_outlasts_bad_messages(world, caplog, form, verb):
     def register(till, bus):
-        options = {"queue": "q", "retries": 0} if verb == "consume" else {}
+        options = {"consume": {"queue": "q", "retries": 0}, "on": {"queue": queue_for(form)}, "serve": {}}[verb]
         return getattr(bus, verb)("s", till.answer if verb == "serve" else till.take, **options)
 
     world.register(form, register)

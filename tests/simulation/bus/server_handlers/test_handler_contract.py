@@ -88,7 +88,8 @@ class Table:
 
     async def register(self, answer, take):
         if self.verb == "on":
-            await bus.on("t", take, on_lagged=self.gaps.append, **self.options)
+            queue = {"queue": "g"} if self.kind == "worker" else {}
+            await bus.on("t", take, on_lagged=self.gaps.append, **queue | self.options)
         elif self.verb == "serve":
             await bus.serve("t", answer, **self.options)
         else:
@@ -189,7 +190,7 @@ def test_exception_fails_only_its_own_message(start, caplog, kind, verb):
         assert table.failures() == {f"bad {number}": 1 for number in range(12)}
 
 
-@each_kind
+@pytest.mark.parametrize("kind", [each for each in KINDS if each != "worker"])  # its queue group gets neither
 @pytest.mark.parametrize("options", [{}, {"past_s": 600}], ids=["retained", "past"])
 def test_bad_retained_value_is_passed_over(start, kind, options):
     table = start(kind, "on", **options)

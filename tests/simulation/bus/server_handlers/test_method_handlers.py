@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.server_world import TILL, Payment, Till, tills
+from tests.support.bus.server_world import TILL, DurableTill, Payment, Till, queue_for, tills
 
 FORMS = ["self", "pid", "name", "remote pid", "remote name", "worker", "remote worker", "worker's self"]
 each_form = pytest.mark.parametrize("form", FORMS)
@@ -15,9 +15,11 @@ main_forms = pytest.mark.parametrize("form", ["self", "remote name", "worker"])
 
 @each_form
 def test_method_gets_the_same_message_as_a_function(world, caplog, form):
+    queues = (queue_for(form, name) for name in "xyz")
+
     async def register(till, bus):
         for handler in (till.take, till.note, world.messages.append):
-            await bus.on("t", handler, Payment)
+            await bus.on("t", handler, Payment, queue=next(queues))
         for queue, handler in {"q": till.take, "r": world.messages.append}.items():
             await bus.consume("stored", handler, Payment, queue=queue)
 
@@ -76,7 +78,49 @@ def test_unsuitable_method_is_refused_at_registration(world, till):
             world.run("b", register)
 
 
-@main_forms
+names = zc.ClusterRegistry("names")
+SHARED_TILLS = {
+    "worker": tills["k"],
+    "worker by its name": DurableTill.at(tills.names.via("k")),
+    "registry": Till.at(names.via("k")),
+    "strong registry": Till.at(zc.StrongRegistry("strong").via("k")),
+}
+
+
+@pytest.mark.parametrize("method", ["take", "note"])
+@pytest.mark.parametrize("form", SHARED_TILLS)
+def test_on_refuses_a_server_that_each_node_would_subscribe(world, form, method):
+    handler = getattr(SHARED_TILLS[form], method)
+    advice = rf"Till.{method} of 'k' without queue=.*init.*self.{method}.*start=.*queue=.*no retained values or replays"
+    with pytest.raises(zc.ConfigError, match=advice):
+        world.run("b", world.buses["b"].on, "t", handler)
+
+
+def test_worker_gets_each_message_once_through_a_queue_group(world):
+    for name in "bc":
+        world.supervise(name, tills)
+        world.run(name, world.buses[name].on, "t", tills["k"].take, queue="tills")
+    world.pass_s(1)
+    world.publish("x", "y", every_ms=1_000)
+    assert world.values() == ["x", "y"]
+
+
+@pytest.mark.parametrize("form", ["worker", "registry"])
+def test_only_the_own_init_may_subscribe_a_shared_server(world, form):
+    async def register(till, bus):
+        with pytest.raises(zc.ConfigError, match="without queue="):
+            await bus.on("t", tills["other"].take)
+        await bus.on("t", SHARED_TILLS[form].take)
+
+    world.in_init = register
+    world.supervise("b", names, tills)
+    world.run("b", tills["k"].time_left if form == "worker" else lambda: Till.start(name=names.via("k")))
+    world.pass_s(1)
+    world.publish("x", every_ms=1_000)
+    assert world.values() == ["x"]
+
+
+@pytest.mark.parametrize("form", ["self", "remote name", "worker's self"])
 def test_unread_messages_stay_in_the_backlog_and_have_no_timeout(world, form):
     world.register(form, lambda till, bus: bus.on("t", till.note, latest=True))
     world.publish(20.0, "old", "older", "new", every_ms=6_000)
@@ -86,7 +130,8 @@ def test_unread_messages_stay_in_the_backlog_and_have_no_timeout(world, form):
 
 @main_forms
 def test_on_lagged_can_be_a_method(world, form):
-    world.register(form, lambda till, bus: bus.on("t", till.note, backlog_max=1, on_lagged=till.on_gap))
+    options = {"backlog_max": 1, "queue": queue_for(form)}
+    world.register(form, lambda till, bus: bus.on("t", till.note, on_lagged=till.on_gap, **options))
     world.publish(1.0, "lost", "kept", every_ms=100)
     world.pass_s(2)
     assert world.values() == [1.0, "slow", "kept"]
@@ -136,9 +181,9 @@ def test_request_is_not_repeated_if_the_method_passes_on_a_missing_process(world
     assert world.seen == ["ran"]
 
 
-@pytest.mark.parametrize(("till", "child"), [(Till.at("till"), TILL), (tills["k"], tills)], ids=["name", "worker"])
-def test_messages_wait_for_a_server_that_starts_later(world, caplog, till, child):
-    world.run("b", world.buses["b"].on, "t", till.note)
+@pytest.mark.parametrize(("form", "till", "child"), [("name", Till.at("till"), TILL), ("worker", tills["k"], tills)])
+def test_messages_wait_for_a_server_that_starts_later(world, caplog, form, till, child):
+    world.run("b", world.buses["b"].on, "t", till.note, queue=queue_for(form))
     world.publish("first", "second")
     world.pass_s(5)
     assert caplog.text.count("Till.note could not be called") == 1
@@ -154,20 +199,20 @@ def test_requests_go_to_another_instance_while_the_server_is_missing(world):
     assert [world.request(number) for number in range(10)] == [0] * 10
 
 
-@pytest.mark.parametrize("till", [Till.at("till"), tills["k"]], ids=["name", "worker"])
-def test_close_does_not_wait_for_a_missing_server(world, caplog, till):
-    world.run("b", world.buses["b"].on, "t", till.note)
+@pytest.mark.parametrize(("form", "till"), [("name", Till.at("till")), ("worker", tills["k"])])
+def test_close_does_not_wait_for_a_missing_server(world, caplog, form, till):
+    world.run("b", world.buses["b"].on, "t", till.note, queue=queue_for(form))
     world.publish("first", "second", every_ms=5_000)
     began_s = world.now_s()
     world.run("b", world.buses["b"].close)
     assert world.now_s() - began_s < 2
-    assert "without delivering its 2 remaining messages" in caplog.text
+    assert ("has left 2 unread messages" if form == "worker" else "delivering its 2 remaining messages") in caplog.text
 
 
 @pytest.mark.parametrize("form", ["self", "name", "worker"])
 @pytest.mark.parametrize("verb", ["on", "serve", "consume"])
 def test_stop_inside_the_server_does_not_wait_for_its_mailbox(world, form, verb):
-    options = {"queue": "q"} if verb == "consume" else {}
+    options = {"consume": {"queue": "q"}, "on": {"queue": queue_for(form)}, "serve": {}}[verb]
     method = "answer" if verb == "serve" else "take"
     till = world.register(form, lambda till, bus: getattr(bus, verb)("s", getattr(till, method), **options))
 
@@ -197,7 +242,11 @@ def test_stream_waits_for_a_busy_server_as_long_as_its_reader_does(world, form):
 
 @main_forms
 def test_failed_calls_in_a_burst_disturb_neither_the_order_nor_the_other_messages(world, caplog, form):
-    world.register(form, lambda till, bus: asyncio.gather(bus.on("t", till.take), bus.serve("s", till.answer)))
+    async def register(till, bus):
+        await bus.on("t", till.take, queue=queue_for(form))
+        await bus.serve("s", till.answer)
+
+    world.register(form, register)
     values = ["refuse" if number % 100 == 50 else str(number) for number in range(300)]
 
     async def send():

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.server_world import TILL, Till
+from tests.support.bus.server_world import TILL, Till, queue_for
 
 
 def crash(world, till, after_s=0):
@@ -148,7 +148,7 @@ def test_worker_stays_awake_while_it_owns_a_registration(world):
 
 @pytest.mark.parametrize(("form", "method", "life"), [("worker", "note", 1), ("worker's self", "undecorated", 0)])
 def test_other_registrations_outlast_the_sleep_of_a_worker(world, form, method, life):
-    world.register(form, lambda till, bus: bus.on("t", getattr(till, method)))
+    world.register(form, lambda till, bus: bus.on("t", getattr(till, method), queue=queue_for(form)))
     world.pass_s(70)
     assert not is_alive(world, world.servers[0])
     world.publish("x", every_ms=1_000)
