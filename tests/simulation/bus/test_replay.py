@@ -506,14 +506,15 @@ def test_latest_gets_nothing_from_before_its_block_although_others_were_held(pai
     assert reader.read() == []
 
 
-def test_latest_takes_no_retained_value_that_is_older_than_another_publishers(pair):
+@pytest.mark.parametrize("latest", [False, True])
+def test_retained_value_does_not_follow_a_newer_one_of_another_publisher(pair, latest):
     pair.start("c")
     pair.meet()
     pair.publish("old", name="a", topic="t.1", retain=True)
     pair.publish("old", name="c", topic="t.2", retain=True, every_ms=100)
     pair.publish("new", name="c", topic="t.1", retain=True)
     pair.publish("new", name="a", topic="t.2", retain=True)
-    reader = pair.subscribe("t.*", latest=True)
+    reader = pair.subscribe("t.*", latest=latest)
     reader.read()
     assert {each.topic: each.value for each in reader.messages} == {"t.1": "new", "t.2": "new"}
 

@@ -5,8 +5,8 @@ publisher sends its values to that subscription alone, and its ``MarkReached`` t
 
 A subscription asks when it begins, when a publisher that retains first connects, and when its reader has met a gap.
 Those of one node take turns, because all answers together might not fit into the link.
-Invariant: a retained value never follows a newer message of its topic and publisher, and follows itself only after a
-gap. native/bus/last_messages.pxi decides that.
+Invariant: a retained value never follows a newer message of its topic, unless that is of another publisher which has
+gone. It follows itself only after a gap. native/bus/last_messages.pxi decides that.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ class TopicReceiver(Receiver):
         with backlog.lock:
             if self._is_asking_again or backlog.last_messages is None:  # it may be older than what the gap has lost
                 return False
-            if backlog.last_messages.is_stale(value, self._is_rival if backlog.latest else None):
+            if backlog.last_messages.is_stale(value, self._is_rival):
                 return False
             invalid_hash = self._invalid.get((value.publisher, value.topic))
         return invalid_hash is None or invalid_hash != hash(bytes(value.payload))
