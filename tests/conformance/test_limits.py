@@ -185,10 +185,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.jobs.row_format.VALUE_BYTES_MAX") / MIB,
             of("durable.jobs.signals.NAME_LENGTH_MAX"),
         ],
-        "failed jobs": [
-            of("support.constants.KEEP_FAILED_JOBS_S") / 86_400,
-            of("durable.jobs.record.ERRORS_MAX"),
-        ],
+        "failed jobs": [of("durable.jobs.record.ERRORS_MAX")],
         "wake-ups that one node": [of("durable.workers.call.IN_FLIGHT_MAX")],
         "holders of a": [of("durable.limits.settings.HOLDERS_MAX"), of("durable.limits.settings.SHOWN_HOLDERS_MAX")],
         "jobs that keep their group": [of("durable.limits.settings.HOLDERS_MAX")],

@@ -291,7 +291,6 @@ def task_workers(
         alias = backend_alias
         rules = dict(queues)
         forget_after_s = keep_results_s
-        keep_failed_jobs_s = None  # a failed job ends with its task
 
     Task.workers = Workers(Task, shards=SHARDS_COUNT, shutdown_s=SHUTDOWN_S)
     return Task.workers

@@ -47,7 +47,6 @@ from zmqcluster.otp.server.server_classes import (
 from zmqcluster.otp.server.start import start_server, start_server_on
 from zmqcluster.runtime.process import Destination, Via
 from zmqcluster.runtime.remote.callers import Caller
-from zmqcluster.support.constants import KEEP_FAILED_JOBS_S
 
 __all__ = ["GenServer", "call", "caller", "cast", "reply", "stop"]
 
@@ -125,8 +124,8 @@ class GenServer(Starter):
             which takes about nine minutes.
         forget_after_s: Delete a durable state that has not changed for this many seconds. By default it is never
             deleted.
-        keep_failed_jobs_s: How long a failed job is retained for a retry, in seconds. Defaults to 30 days. None
-            retains it forever.
+        keep_failed_jobs_s: Delete a failed job after this many seconds. By default it is retained until it is retried
+            or discarded.
         roll_back_refusals: Whether a durable server discards the changes of a call that it refuses. Defaults to True.
             Other servers have no rollback.
     """
@@ -138,7 +137,7 @@ class GenServer(Starter):
     hibernate_after_s: ClassVar[float | None] = None  # idle time after which the memory of the mailbox is freed
     max_delivery_attempts: ClassVar[int] = 10  # for a message of ``on_commit`` or ``enqueue``: about nine minutes
     forget_after_s: ClassVar[float | None] = None  # a durable state that has not changed for this long is deleted
-    keep_failed_jobs_s: ClassVar[float | None] = KEEP_FAILED_JOBS_S  # for a retry; None keeps them for ever
+    keep_failed_jobs_s: ClassVar[float | None] = None  # a failed job that is this old is deleted
     if TYPE_CHECKING:  # at run time they would hide those of a mixin, and forbid typed methods of these names
         roll_back_refusals: ClassVar[bool] = True  # False saves what a call has changed before it refuses
         # A subclass may also use these names for attributes and methods. Each checker allows that in another form.

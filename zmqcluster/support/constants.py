@@ -45,7 +45,6 @@ MESSAGE_BYTES_MAX = 128 * 1024 * 1024
 HUGE_BROADCAST_BYTES = 16 * 1024 * 1024  # a queue does not count its newest one above this, which alone could fill it
 LARGE_STATE_BYTES = 64 * 1024  # a larger durable state gets a warning, because each change writes all of it
 STATE_BYTES_MAX = 16 * 1024 * 1024  # limit for one durable state; a transaction holds those of all servers of a node
-KEEP_FAILED_JOBS_S = 30 * 86_400.0  # the default of ``GenServer.keep_failed_jobs_s``
 COMMIT_BYTES_MAX = 128 * 1024 * 1024  # what one handler adds beside its state: rows, letters and the starts of jobs
 CONTROL_BYTES_MAX = 16 * 1024  # HELLO and the other control frames
 

@@ -46,7 +46,6 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.runtime.process import is_duration, send, spawn
 from zmqcluster.stores.store import Key
-from zmqcluster.support.constants import KEEP_FAILED_JOBS_S
 
 __all__ = [
     "KEPT_MS", "POLL_S", "TELL_END", "UNKNOWN", "Outcomes",
@@ -195,7 +194,7 @@ class Outcomes:
 
 def keep_s_of(fields: Any) -> float:
     """Return ``keep_failed_jobs_s`` of a class, also if it is annotated like an attribute. Raises ConfigError."""
-    keep_s = fields.defaults.get("keep_failed_jobs_s", getattr(fields.cls, "keep_failed_jobs_s", KEEP_FAILED_JOBS_S))
+    keep_s = fields.defaults.get("keep_failed_jobs_s", getattr(fields.cls, "keep_failed_jobs_s", None))
     if keep_s is not None and not is_duration(keep_s):
         name = fields.cls.__qualname__
         raise ConfigError(f"{name}.keep_failed_jobs_s is a number of seconds, or None for ever, not {keep_s!r:.80}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterator
 from typing import ClassVar
 
@@ -14,6 +15,7 @@ from tests.support.durable.quick_expiry import quick_expiry
 from tests.support.layouts import both_layouts
 from zmqcluster.durable.cleanup import expiry_rules
 from zmqcluster.durable.indexes.server_entries import job_entries_in
+from zmqcluster.durable.jobs.outcomes import keep_s_of
 from zmqcluster.durable.jobs.record import FAILED, JOBS
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.stores.store import Key
@@ -151,10 +153,11 @@ def test_it_keeps_a_worker_beyond_forget_after_s(site: Site) -> None:
     site.eventually(lambda: site.store.rows[key][1].state is None, 300_000, step_ms=5_000)
 
 
-def test_none_keeps_them_and_another_type_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_default_keeps_them_and_another_type_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     fail(site)
     site.run_s(20)
-    monkeypatch.setattr(Payout, "keep_failed_jobs_s", None)
+    monkeypatch.delattr(Payout, "keep_failed_jobs_s")
+    assert keep_s_of(Payout._durable) == math.inf
     site.run_s(KEEP_S + LATE_S)
     assert kept(site) == (1, 2)
     with pytest.raises(zc.ConfigError, match="keep_failed_jobs_s"):
