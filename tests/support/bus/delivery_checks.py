@@ -13,7 +13,7 @@ of a program is no exception. Each check begins its error with the words on the 
     silent gap        a gap of its publisher stands in its place
     false alarm       each gap has the cause of some excuse, and names a publisher that has this excuse
     wrong count       the counts of the gaps are at most what is missing
-    not current       in the end all have the retained values; with ``latest``, the newest message of each topic
+    not current       in the end all have the retained values or newer ones; with ``latest``, the newest of each topic
     not the latest    with ``latest``, an outage is followed by one message of each topic
     handled twice, silent loss    one member of a queue gets a message, or some member gets a gap
     failed close      a close names only programs that a fault has kept away, and waits for those known to live
@@ -618,9 +618,11 @@ class Flow:
         """Return whether the subscription may have got ``rival`` in place of a retained value of the same topic."""
         if rival.message.life is self.publisher:
             return rival.message.is_of_pubsub
+        if self.subscription.option != "latest":  # only a newer message hides it
+            return rival.time_s is not None and rival.message.done_s >= value.began_s
         is_comparable = rival.retained and rival.time_s is not None and not value.is_of_pubsub
         is_older = is_comparable and rival.message.done_s < value.began_s - self.pair.calm_s
-        return self.subscription.option == "latest" and not is_older
+        return not is_older
 
     def check_latest(self) -> None:
         subscription = self.subscription
