@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, TypeAlias
 
-from zmqcluster.bus.message import Message
+from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.core import HANDLER_PREFIX, Call, Gap
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
-__all__ = ["HandlerCall", "Ticket", "handler_call_of", "packed_gap", "packed_message", "unpacked"]
+__all__ = ["HandlerCall", "Ticket", "handler_call_of", "note_handled", "packed_gap", "packed_message", "unpacked"]
 
 Ticket: TypeAlias = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
 
@@ -47,8 +47,16 @@ def handler_call_of(call: object) -> HandlerCall | None:
 
 def packed_message(message: Message[Any], ticket: Ticket | None = None) -> tuple[Any, ...]:
     packed = (
-        "message", message.topic, message.value, message.publisher, message.retained,
-        message.number, message.time_s, message.headers, message.id, message.tries,
+        "message",
+        message.topic,
+        message.value,
+        message.publisher,
+        message.retained,
+        message.number,
+        message.time_s,
+        message.headers,
+        message.id,
+        message.tries,
     )
     return packed if ticket is None else (*packed, ticket)
 
@@ -67,3 +75,9 @@ def unpacked(argument: object) -> tuple[Any, Ticket | None]:
         case ("gap", scope, topic, count, cause, publisher, *_):
             return lagged_of("pubsub", scope, topic, Gap(count, cause, publisher)), None
     return argument, None
+
+
+def note_handled(argument: object) -> None:
+    """Tell ``enqueue`` which stored message an async method handles. Call it in the coroutine, which has a context."""
+    if isinstance(argument, Message) and argument.id:
+        HANDLED_MESSAGE.set(argument)

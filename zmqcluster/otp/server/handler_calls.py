@@ -20,7 +20,7 @@ from zmqcluster.core import HANDLER_PREFIX, BoundCall, Call, Continue, NoReply, 
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ProcessExit, Refusal, ServerExited
 from zmqcluster.exits import Shutdown
-from zmqcluster.otp.server.handler_call_format import Ticket, unpacked
+from zmqcluster.otp.server.handler_call_format import Ticket, note_handled, unpacked
 from zmqcluster.otp.server.timed_calls import begin_timed_call
 
 __all__ = [
@@ -117,20 +117,24 @@ def hidden_calls(calls: Functions, casts: Functions) -> dict[str, Callable[..., 
 def _hidden_call(function: Callable[..., Any], *, is_cast: bool) -> Callable[..., Any]:
     def handle(server: Any, *arguments: Any) -> Any:
         try:
-            result = function(server, *unpacked_arguments(arguments))
+            arguments = unpacked_arguments(arguments)
+            result = function(server, *arguments)
         except Refusal as refusal:
             attach_traceback(refusal)
             raise
         if result is None:
             return None
-        return _reply_later(result, is_cast) if type(result) is CoroutineType else _reply_for(result, is_cast)
+        if type(result) is CoroutineType:
+            return _reply_later(result, is_cast, arguments[0])
+        return _reply_for(result, is_cast)
 
     for name in ("__module__", "__qualname__"):  # traces show these
         setattr(handle, name, getattr(function, name, ""))
     return handle
 
 
-async def _reply_later(handling: Coroutine[Any, Any, Any], is_cast: bool) -> Any:
+async def _reply_later(handling: Coroutine[Any, Any, Any], is_cast: bool, argument: object) -> Any:
+    note_handled(argument)
     try:
         return _reply_for(await handling, is_cast)
     except Refusal as refusal:

@@ -69,6 +69,15 @@ def test_handler_may_pass_on_its_id_with_another_value(world):
     assert (world.store.ids(), world.store.tasks()) == (["m", "m"], {})
 
 
+@pytest.mark.parametrize("server_class", [Summaries])
+def test_method_may_pass_on_its_id_but_the_next_call_may_not(world, server_class):
+    server = world.run("c", lambda: server_class.start(name="main"))
+    consume(world, server.summarize)
+    assert (world.store.ids(), world.store.tasks()) == (["m", "m"], {})
+    with pytest.raises(zc.KeyReused):
+        world.run("a", server.correct, "m")
+
+
 @pytest.mark.parametrize(("topic", "message_id"), [("t", "m"), ("results", "used")])
 def test_handler_is_refused_for_its_own_message_and_for_other_ids(world, topic, message_id):
     async def handler(message):
