@@ -440,9 +440,9 @@ class Bus(GuardedBlock):
     ) -> list[str]:
         """Store one message for each of ``values``, in their order. This is much faster than a loop of ``enqueue``.
 
-        The messages are committed in chunks of up to 1,000 messages or about 1 MiB, so a generator of any length needs
-        little memory. The call is not atomic: consumers get the first chunks while it runs, and after an error those
-        stay stored. Give ``ids`` to make it safe to repeat the call.
+        The messages are committed in chunks of up to 1,000 messages or about 1 MiB. The call is not atomic: consumers
+        get the first chunks while it runs, and after an error those stay stored. Give ``ids`` to make it safe to repeat
+        the call.
 
         Example::
 
@@ -451,10 +451,9 @@ class Bus(GuardedBlock):
 
         Args:
             topic: The topic of all the messages: at most 256 characters, without wildcards.
-            values: The payloads: any iterable except a string, bytes, a mapping or a table such as a DataFrame. A
-                list, tuple, set, range, array, Series or QuerySet is checked completely before anything is stored. A
-                generator is checked chunk by chunk, and a chunk is stored only when it is full or the generator has
-                ended.
+            values: The payloads: any iterable except a string, bytes, a mapping or a table such as a DataFrame. With
+                ``ids``, and for a list or a tuple, all values are read and checked before anything is stored. Otherwise
+                they are read chunk by chunk, so a generator of any length needs little memory.
             headers: Optional strings that consumers find in ``message.headers``, the same for all the messages.
             ids: One id for each value, as ``id`` of ``enqueue``. Ids and values are paired by position. By default
                 unique ids are generated.
@@ -465,7 +464,8 @@ class Bus(GuardedBlock):
         Returns:
             The ids of the messages, in the order of ``values``, including those of dropped duplicates.
         Raises:
-            ConfigError: An argument is invalid, ``ids`` and ``values`` differ in length, or the bus has no store.
+            ConfigError: An argument is invalid, ``ids`` and ``values`` differ in length or order, or the bus has no
+                store.
             EncodeError: A value cannot be encoded.
             FrameTooLarge: An encoded value is too large.
             EnqueueError: The store did not confirm a chunk in time. ``error.confirmed_count`` is the number of messages

@@ -43,10 +43,14 @@ def columns(orders):
     return {"values": orders.values_list("item", flat=True), "ids": orders.values_list("code", flat=True)}
 
 with zc.Bus("shop", store=sys.argv[1]) as bus:
-    bus.enqueue_many("unordered", **columns(Order.objects))  # SQLite reads the codes from their index
+    by_pk = Order.objects.order_by("pk")
+    unordered, shuffled, by_code = Order.objects, Order.objects.order_by("?"), Order.objects.order_by("code")
+    for one, other in [(unordered, unordered), (shuffled, shuffled), (by_pk, by_code), (by_pk, by_pk.reverse())]:
+        with pytest.raises(zc.ConfigError, match="do not have the same order"):
+            bus.enqueue_many("wrong", columns(one)["values"], ids=columns(other)["ids"])
     with pytest.raises(zc.ConfigError, match="fewer ids"):
         bus.enqueue_many("wrong", Order.objects.values("item"), ids=["c", "a"])
-    bus.enqueue_many("ordered", **columns(Order.objects.order_by("pk")))
+    bus.enqueue_many("ordered", columns(by_pk)["values"], ids=columns(Order.objects.order_by("id"))["ids"])
 """
 
 
@@ -81,13 +85,16 @@ def test_mistakes_store_nothing(bus, store):
     one_short = TABLE["id"].where(TABLE["id"] != "b").dropna()
     mistakes = [
         (TABLE, None, r'to_dict\("records"\)'),
-        (bar(TABLE), None, "cannot be a pandas.DataFrame"),
-        (type("GeoDataFrame", (pd.DataFrame,), {})(TABLE), None, "cannot be a pandas.DataFrame"),
+        (bar(TABLE), None, "cannot be a DataFrame"),
+        (type("GeoDataFrame", (pd.DataFrame,), {})(TABLE), None, "cannot be a GeoDataFrame"),
         (["x"], TABLE[["id"]], "one column"),
-        (TABLE["number"], one_short, "fewer ids"),
+        (TABLE["number"], one_short, "different indexes"),
+        (TABLE["number"][::-1], TABLE["id"], "different indexes"),
+        (bar(TABLE["number"][::-1]), TABLE["id"], "different indexes"),
+        (TABLE["number"], list(one_short), "fewer ids"),
         (TABLE["number"], TABLE["id"].where(TABLE["id"] != "g"), "not nan"),
         (TABLE["number"], TABLE.index, r"str\(\)"),
-        (pd.Series([*NUMBERS, None], dtype="Int64"), None, "NAType"),
+        (pd.Series([*NUMBERS[1:], object()]), IDS, "object"),
         (np.arange(6), np.array(IDS), "more ids"),
         (np.array(5), None, "single message"),
         (bar(NUMBERS), IDS[1:], "fewer ids"),
@@ -102,10 +109,12 @@ def test_mistakes_store_nothing(bus, store):
         assert stored(store) == [], text
 
 
-def test_columns_readers_and_estimated_lengths_give_their_items(bus, store, caplog):
+def test_columns_readers_and_estimated_lengths_give_their_items(bus, store):
     cases = [
         (TABLE["number"], TABLE["id"], NUMBERS),
         (np.arange(7), np.array(IDS), NUMBERS),
+        (np.arange(7).flat, np.array(IDS).flat, NUMBERS),
+        (TABLE["number"][::-1], list(TABLE["id"]), NUMBERS[::-1]),
         ((number for _, _, number in TABLE.itertuples()), TABLE["id"], NUMBERS),
         (bar((each for each in NUMBERS), total=3), IDS, NUMBERS),
         (NUMBERS, bar((each for each in IDS), total=3), NUMBERS),
@@ -117,20 +126,21 @@ def test_columns_readers_and_estimated_lengths_give_their_items(bus, store, capl
         returned = bus.enqueue_many(str(topic), values, ids=ids)
         assert returned == IDS and set(map(type, returned)) == {str}
         assert stored(store, topic) == list(zip(IDS, expected, strict=True))
-    assert "enqueue_many" not in caplog.text
 
 
-def test_values_beyond_the_bound_of_the_reading_ahead_are_all_stored(bus, store, monkeypatch, caplog):
-    monkeypatch.setattr(enqueue_many, "VALUES_AHEAD_BYTES_MAX", 1)
-    bus.enqueue_many("t", bar((each for each in NUMBERS), total=3), ids=IDS)
-    assert stored(store) == list(zip(IDS, NUMBERS, strict=True))
-    assert "Unless that is an estimate" in caplog.text
+def test_array_that_is_its_own_iterator_gives_all_its_elements(bus, store):
+    ids = bus.enqueue_many("t", np.arange(6).reshape(2, 3).flat)
+    assert stored(store) == list(zip(ids, range(6), strict=True))
 
 
-def test_series_with_another_index_is_paired_by_position_with_a_warning(bus, store, caplog):
-    bus.enqueue_many("t", TABLE["number"][::-1], ids=pd.Series(IDS[::-1]))
-    assert stored(store) == list(zip(IDS, NUMBERS, strict=True))[::-1]
-    assert "different indexes" in caplog.text
+def test_result_of_sqlalchemy_is_no_table(bus, store):
+    sqlalchemy = pytest.importorskip("sqlalchemy")
+    engine = sqlalchemy.create_engine("sqlite://")
+    with engine.connect() as connection:
+        [message_id] = bus.enqueue_many("t", connection.execute(sqlalchemy.text("SELECT 7")).scalars())
+        assert bus.enqueue_many("t", connection.execute(sqlalchemy.text("SELECT 7 WHERE 0"))) == []
+    engine.dispose()
+    assert stored(store) == [(message_id, 7)]
 
 
 def test_polars(bus, store):
@@ -144,8 +154,6 @@ def test_polars(bus, store):
 
 def test_query_sets(store):
     pytest.importorskip("django")
-    ran = subprocess.run([sys.executable, "-c", QUERY_SETS, store], check=True, capture_output=True, text=True)
-    assert ran.stderr.count("one of these two QuerySets has no order") == 1
-    assert len(stored(store, "unordered")) == 3
+    subprocess.run([sys.executable, "-c", QUERY_SETS, store], check=True)
     assert stored(store, "wrong") == []
     assert stored(store, "ordered") == [(each, each.upper()) for each in "cab"]

@@ -7,7 +7,7 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
 
     enqueue.py      the caller of ``enqueue``
     enqueue_many.py the caller of ``enqueue_many``, which commits in chunks
-    iterables.py    checks the tables, columns, QuerySets and readers that programs pass as values and ids
+    iterables.py    refuses a table as the values of ``enqueue_many``, and columns in different orders
     message_ids.py  generates and checks ids
     reused_ids.py   decides whether a message whose id is in use is a duplicate, or raises KeyReused
     chunk.py        hands the messages of either call to the appender, and waits for their commit

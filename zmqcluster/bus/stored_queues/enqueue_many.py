@@ -1,48 +1,39 @@
-"""The caller's side of ``enqueue_many``: it encodes a chunk of the values, waits for its commit, and goes on."""
+"""The caller's side of ``enqueue_many``: it encodes a chunk of the values, waits for its commit, and goes on.
+
+With ids, all values are read and counted before the first commit, because a message under the id of another value could
+not be corrected. A list or a tuple is always checked first. Any other iterable is read exactly once.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import logging
-import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
-from itertools import chain, islice, tee
-from typing import NamedTuple
+from itertools import islice, tee
 
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.chunk import store_in_task, store_in_thread
 from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions, checked_value
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
-from zmqcluster.bus.stored_queues.iterables import (
-    can_read_twice,
-    check_pairs,
-    checked_iterable,
-    is_file_reader,
-    stated_length,
-    without_progress_bar,
-)
+from zmqcluster.bus.stored_queues.iterables import check_same_order, checked_iterable
 from zmqcluster.bus.stored_queues.message_ids import checked_ids, new_ids
 from zmqcluster.bus.stored_queues.reused_ids import error_of_many, reused_ids
 from zmqcluster.errors import ConfigError, EnqueueError
 
 __all__ = ["EnqueueManyCall"]
 
-log = logging.getLogger("zmqcluster.bus")
-
 CHUNK_MAX = 1_000
 CHUNK_BYTES_MAX = 2**20
-IDS_AHEAD_MAX = 1_000_000  # of a generator, which may have no end
-VALUES_AHEAD_BYTES_MAX = 64 * 2**20  # encoded
-VALUES_AHEAD_S_MAX = 5.0
-UNVERIFIED = "enqueue_many has got %d ids, but its values have the length %d. Unless that is an estimate, it will fail"
-UNEQUAL = "enqueue_many needs one id for each value, and got {} ids than values"
-SHARED = ". If both come from one generator, make a list of it first"
-
-
-class EncodedChunk(NamedTuple):
-    ids: list[str]  # empty if they are to be generated
-    values: list[bytes]
+HELD_BYTES_MAX = 2**30  # of the values that wait for their ids. A generator may have no end
+ITEM_BYTES = 100  # the memory of a message beside its encoded value
+UNEQUAL = (
+    "enqueue_many needs one id for each value, and got {} ids than values. Nothing was stored. If both come from one "
+    "generator, make a list of it first"
+)
+TOO_MUCH = (
+    "with ids, enqueue_many reads all values before it stores any, and these need more than 1 GiB of memory. Nothing "
+    "was stored. Divide them among several calls"
+)
 
 
 class EnqueueManyCall:
@@ -53,12 +44,11 @@ class EnqueueManyCall:
         self._options = options
         self._values = checked_iterable(values, "values")
         self._ids = None if ids is None else checked_iterable(ids, "ids")
-        if isinstance(ids, set | frozenset) and ids is not values:
-            raise ConfigError("ids of enqueue_many cannot be a set, whose order would not match that of the values")
-        self._is_one_stream = ids is values and not can_read_twice(values)
-        if self._is_one_stream:  # each would otherwise get half of the items
+        check_same_order(values, ids)
+        if ids is values and not isinstance(values, list | tuple):  # a generator would have no items left for the ids
             self._values, self._ids = tee(self._values)
-        self._begun_chunks: Iterator[EncodedChunk] | None = None  # if values have been read ahead
+        self._checked_ids: list[str] = []
+        self._held_chunks: list[list[bytes]] | None = None
         self._confirmed_ids: list[str] = []
         self._reused: list[tuple[str, str]] = []
 
@@ -84,62 +74,27 @@ class EnqueueManyCall:
                 self._on_committed(ids, chunk)
         return self._confirmed_ids
 
-    def _check_ahead(self) -> Iterator[object]:
+    def _check_ahead(self) -> Iterator[None]:
         """Raise for a bad argument, as far as that is possible before the first commit. Yield after each chunk."""
-        values, ids = without_progress_bar(self._values), self._ids
-        if can_read_twice(values):
-            yield from _chunks(values, None)
-        if ids is not None and not self._is_one_stream:
-            yield from self._read_ids(values, ids)
-            check_pairs(values, ids)
-
-    def _read_ids(self, values: object, ids: Iterable[object]) -> Iterator[None]:
-        """Read them before the values. They are returned anyway, so that takes no further memory.
-
-        Ids that are drawn from the generator of the values, as in ``ids=map(str, values)``, thereby leave no value.
-        Read in turns, they would store messages under the ids of other values, and a rerun would drop those values.
-        """
-        values_count = len(values) if can_read_twice(values) else None
-        count_max = IDS_AHEAD_MAX if values_count is None else values_count + 1
-        if can_read_twice(ids):
-            count_max = len(ids) + 1
-        remaining = iter(ids)
-        ahead = islice(remaining, count_max)
-        checked: list[str] = []
-        while chunk := checked_ids(islice(ahead, CHUNK_MAX)):
-            checked += chunk
-            yield
-        self._ids = chain(checked, remaining)
-        if values_count is not None and len(checked) != values_count:
-            raise ConfigError(UNEQUAL.format("fewer" if len(checked) < values_count else "more"))
-        if values_count is None and len(checked) < count_max:
-            length = stated_length(self._values)
-            if length != len(checked) and (length is not None or is_file_reader(values)):
-                yield from self._read_values(len(checked), length)
-
-    def _read_values(self, ids_count: int, length: int | None) -> Iterator[None]:
-        """Read values that can be read only once into memory, to compare their number with that of the ids.
-
-        That is done for the rows of a file, and for a ``length`` that differs, because the length of a progress bar
-        may be an estimate. Any other generator is not read ahead, because its code may wait for the consumers.
-        """
-        chunks = _chunks(self._values, self._ids)
-        ahead = []
-        size_bytes = 0
-        until_s = time.monotonic() + VALUES_AHEAD_S_MAX
-        for chunk in chunks:
-            ahead.append(chunk)
-            size_bytes += sum(map(len, chunk.values))
-            if size_bytes >= VALUES_AHEAD_BYTES_MAX or time.monotonic() >= until_s:
-                if length is not None:
-                    log.warning(UNVERIFIED, ids_count, length)
-                break
-            yield
-        self._begun_chunks = chain(ahead, chunks)
+        if isinstance(self._values, list | tuple):
+            count = len(self._values)
+            for _ in _chunks(self._values):
+                yield
+        elif self._ids is not None:
+            self._held_chunks = []
+            count = yield from _read_into(self._held_chunks, self._values)
+        if self._ids is not None:
+            remaining = islice(self._ids, count + 1)
+            while ids := checked_ids(islice(remaining, CHUNK_MAX)):
+                self._checked_ids += ids
+                yield
+            if len(self._checked_ids) != count:
+                raise ConfigError(UNEQUAL.format("fewer" if len(self._checked_ids) < count else "more"))
 
     def _commits(self) -> Iterator[tuple[list[str], PendingMessages]]:
-        for given_ids, values in self._begun_chunks or _chunks(self._values, self._ids):
-            ids = given_ids or new_ids(len(values))
+        given_ids = iter(self._checked_ids)
+        for values in _chunks(self._values) if self._held_chunks is None else self._held_chunks:
+            ids = new_ids(len(values)) if self._ids is None else list(islice(given_ids, len(values)))
             yield ids, self._options.chunk(zip(ids, values, strict=True))
 
     def _on_committed(self, ids: list[str], chunk: PendingMessages) -> None:
@@ -162,17 +117,24 @@ class EnqueueManyCall:
             raise error_of_many(self._options.topic, self._reused, len(self._confirmed_ids))
 
 
-def _chunks(values: Iterable[object], ids: Iterable[object] | None) -> Iterator[EncodedChunk]:
-    """Check and encode the arguments. Raises ConfigError, EncodeError and FrameTooLarge."""
-    remaining_values = iter(values)
-    remaining_ids = iter(() if ids is None else ids)
-    while encoded := _next_values(remaining_values):
-        given_ids = checked_ids(islice(remaining_ids, len(encoded)))
-        if ids is not None and len(given_ids) < len(encoded):
-            raise ConfigError(UNEQUAL.format("fewer"))
-        yield EncodedChunk(given_ids, encoded)
-    for _ in remaining_ids:
-        raise ConfigError(UNEQUAL.format("more") + SHARED)
+def _read_into(chunks: list[list[bytes]], values: Iterable[object]) -> Generator[None, None, int]:
+    """Return the number of values. Each is encoded at once, because a generator may reuse its object."""
+    count = size_bytes = 0
+    for chunk in _chunks(values):
+        chunks.append(chunk)
+        count += len(chunk)
+        size_bytes += sum(map(len, chunk))
+        if size_bytes + count * ITEM_BYTES > HELD_BYTES_MAX:
+            raise ConfigError(TOO_MUCH)
+        yield
+    return count
+
+
+def _chunks(values: Iterable[object]) -> Iterator[list[bytes]]:
+    """Encode the values. Raises EncodeError and FrameTooLarge."""
+    remaining = iter(values)
+    while chunk := _next_values(remaining):
+        yield chunk
 
 
 def _next_values(values: Iterator[object]) -> list[bytes]:

@@ -92,6 +92,9 @@ def test_generator_is_read_one_chunk_at_a_time(world, value, expected):
         ({"ids": iter(NAMES[1:])}, zc.ConfigError),
         ({"ids": map(str, itertools.count())}, zc.ConfigError),
         ({"ids": set(NAMES)}, zc.ConfigError),
+        ({"values": iter(NAMES), "ids": NAMES[1:]}, zc.ConfigError),
+        ({"values": iter(NAMES), "ids": map(str, itertools.count())}, zc.ConfigError),
+        ({"values": iter([*NAMES[1:], object()]), "ids": NAMES}, zc.EncodeError),
         ({"values": iter(NAMES), "ids": iter([*NAMES[1:], 7])}, zc.ConfigError),
         ({"ids": [*NAMES[1:], 7]}, zc.ConfigError),
         ({"ids": [*NAMES[1:], "a\0"]}, zc.ConfigError),
@@ -112,19 +115,28 @@ def test_bad_argument_raises_before_anything_is_stored(world, arguments, error):
     assert world.store.ids() == []
 
 
-@pytest.mark.parametrize(("ids", "text", "count"), [(NAMES[:-1], "fewer ids", 6), ([*NAMES, "z"], "more ids", 8)])
-def test_generator_of_another_length_raises_and_counts_the_confirmed(world, ids, text, count):
-    with pytest.raises(zc.ConfigError, match=text) as raised:
-        enqueue_many(world, iter(NAMES), ids=ids)
-    assert raised.value.__notes__ == [f"enqueue_many had confirmed the first {count} messages"]
-    assert world.store.ids() == NAMES[:count]
+def test_error_of_a_generator_counts_the_confirmed(world):
+    with pytest.raises(zc.EncodeError) as raised:
+        enqueue_many(world, iter([*NAMES, object()]))
+    assert raised.value.__notes__ == ["enqueue_many had confirmed the first 6 messages"]
+    assert len(world.store.ids()) == 6
 
 
-def test_ids_without_an_end_are_not_read_for_ever(world, monkeypatch):
-    monkeypatch.setattr(module, "IDS_AHEAD_MAX", 4)
-    with pytest.raises(zc.ConfigError, match="more ids"):
-        enqueue_many(world, iter(NAMES), ids=map(str, itertools.count()))
-    assert world.store.ids() == list("01234567")
+def test_values_without_an_end_are_refused_with_ids(world, monkeypatch):
+    monkeypatch.setattr(module, "HELD_BYTES_MAX", 10_000)
+    with pytest.raises(zc.ConfigError, match="several calls"):
+        enqueue_many(world, itertools.count(), ids=map(str, itertools.count()))
+    assert world.store.ids() == []
+
+
+def test_generator_may_reuse_its_object(world):
+    def rows(row):
+        for row["name"] in NAMES:
+            yield row
+
+    reader = world.subscribe(name="a")
+    enqueue_many(world, rows({}), ids=NAMES)
+    assert reader.read() == [{"name": each} for each in NAMES]
 
 
 def test_outage_says_how_many_are_confirmed_and_a_repeat_is_safe(world):
@@ -146,4 +158,5 @@ def test_timeout_s_applies_to_each_chunk(world):
                 world.cluster.loop.call_later(2, world.store.away.clear)
             yield name
 
-    assert enqueue_many(world, values(), ids=NAMES, timeout_s=4) == world.store.ids() == NAMES
+    assert enqueue_many(world, values(), timeout_s=4) == world.store.ids()
+    assert len(world.store.ids()) == len(NAMES)
