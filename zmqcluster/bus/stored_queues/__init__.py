@@ -19,6 +19,7 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     consumer.py     runs one consumer's transactions and attempts, and stops it
     attempts.py     calls a consumer's handler
     retries.py      decides between a retry and a dead letter
+    broken_pools.py decides whether a broken process pool counts against a message
     error_text.py   what a failed attempt leaves in the store
     planner.py      decides what each transaction of a consumer does, with the next four files
     fetching.py     alternates between new messages, delayed messages and retries

@@ -15,7 +15,7 @@ import logging
 import threading
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import BrokenExecutor, Future
 from functools import partial
 from math import inf
 from typing import Any
@@ -29,6 +29,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity
 from zmqcluster.bus.stored_queues.attempts import CURRENT_ATTEMPT, ConsumerHandler, HandlerAttempt
+from zmqcluster.bus.stored_queues.broken_pools import BrokenPools, broken_pool_error
 from zmqcluster.bus.stored_queues.bus_queues import queues_of
 from zmqcluster.bus.stored_queues.leases import new_holder
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
@@ -64,8 +65,11 @@ SERVER_STUCK = (
 NO_ROOM = "%s: the message %r waits for room, and runs again in %.3g s. No attempt is counted: %s"
 FAILING = (
     f"%s has failed {FAILURES_MIN} different messages in a row. Until one succeeds, it takes at most one retry a "
-    "second if the queue has other consumers. If the cause is in this program, such as a broken process pool, "
-    "restart it"
+    "second if the queue has other consumers. If the cause is in this program, restart it"
+)
+BROKEN_POOL = (
+    "%s cannot handle messages, because its handler uses a broken pool. The messages keep waiting, and no attempt is "
+    "counted. Restart this program, or let the handler replace the pool: %s"
 )
 NOT_STARTED = "%s cannot start its handler, and keeps trying. No attempt is counted: %s"
 NO_LOOP = "%s stops, because its event loop has ended"
@@ -132,6 +136,7 @@ class StoredQueueConsumer(BackgroundCalls):
         self._lock = threading.RLock()  # for the throttle, and the following attributes
         self._planner = ExchangePlanner(definition, new_holder(queues.node), options.concurrency, self._throttle)
         self._attempts: dict[HandlerAttempt, None] = {}  # the oldest first
+        self._pools = BrokenPools(options.concurrency)
         self._activity = ConsumerActivity(self._clock())
         self._driver_wakes_s = -inf  # the driver looks at the planner again by this time
 
@@ -155,7 +160,8 @@ class StoredQueueConsumer(BackgroundCalls):
         """For tools/monitoring: return whether it fails everything, and its rates and running attempts by topic."""
         with self._lock:
             running = Counter(each.lease.topic for each in self._attempts)
-            return self._throttle.is_failing, self._activity.rates(self._clock()), running
+            has_broken_pool = self._pools.has_refusing_pool and self._throttle.not_started_count > 0
+            return self._throttle.is_failing or has_broken_pool, self._activity.rates(self._clock()), running
 
     def waiting_work(self) -> WaitingWork:
         return WaitingWork(self.definition.name, ())
@@ -414,6 +420,8 @@ class StoredQueueConsumer(BackgroundCalls):
             if self._throttle.not_started_count > NOT_STARTED_QUIET_COUNT:
                 self._warn(NOT_STARTED, error)
             return TaskOutcome(lease, RELEASED)
+        if (broken := broken_pool_error(error)) is not None:
+            return self._outcome_of_broken_pool(attempt, broken)
         self._note_failure(attempt, error.pause_s if isinstance(error, ServerFailure) else 0.0)
         if not attempt.is_cancelled:
             return self._retries.after_error(lease, error)
@@ -421,6 +429,21 @@ class StoredQueueConsumer(BackgroundCalls):
             text = f"the function has not returned within {self._timeout_s:g} s, and was cancelled"
             error = TimeoutError(text).with_traceback(error.__traceback__)
         return self._retries.after_timeout(lease, error, is_in_thread=False)
+
+    def _outcome_of_broken_pool(self, attempt: HandlerAttempt, error: BrokenExecutor) -> TaskOutcome:
+        lease = attempt.lease
+        with self._lock:
+            blame = self._pools.blame(lease, error)
+            if blame == "pool":
+                self._throttle.on_not_started(self._clock())
+        if blame == "pool":
+            if self._throttle.not_started_count > NOT_STARTED_QUIET_COUNT:
+                self._warn(BROKEN_POOL, error)
+            return TaskOutcome(lease, RELEASED)
+        self._note_failure(attempt, 0.0)
+        if blame == "poison":
+            return self._retries.dead_letter(lease, error)
+        return self._retries.after_broken_pool(lease, error, has_run_alone=blame == "message")
 
     def _note_failure(self, attempt: HandlerAttempt, pause_s: float) -> None:
         with self._lock:

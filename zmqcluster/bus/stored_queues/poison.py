@@ -6,7 +6,7 @@ When a consumer dies, all its messages lose their leases, and at most one of the
     second lost lease in a row   it becomes a *suspect*, which runs alone in its consumer
     lease lost by a suspect      only this can make the message a dead letter
 
-Each lost lease counts as a failed attempt. An attempt that ends with an exception clears the suspicion.
+Each lost lease counts as a failed attempt. An exception clears the suspicion, unless it is that of a broken pool.
 
 A consumer's only message becomes a suspect at once if its next attempt is its last, so that it gets no extra attempt.
 """

@@ -83,6 +83,15 @@ class RetryPolicy:
         """A retry must not start beside a thread that still runs the message."""
         return self._outcome(lease, error, lease.failed_count < self._retries and not is_in_thread)
 
+    def after_broken_pool(self, lease: TaskLease, error: BaseException, *, has_run_alone: bool) -> TaskOutcome:
+        """As after a lost lease, the message runs alone from its second failure on, and in its last attempt."""
+        outcome = self._outcome(lease, error, lease.failed_count < self._retries or not has_run_alone)
+        needs_verdict = not has_run_alone and (lease.failed_count > 0 or self._retries <= 1)
+        return outcome._replace(is_suspect=bool(lease.is_suspect or needs_verdict))
+
+    def dead_letter(self, lease: TaskLease, error: BaseException) -> TaskOutcome:
+        return self._outcome(lease, error, is_retried=False)
+
     def log_lost_lease(self, outcome: TaskOutcome) -> None:
         self._log(outcome, "lease", None)
 

@@ -2,13 +2,14 @@
 
     every attempt fails           it takes at most one retry a second, and so leaves the retries to healthy consumers
     its server is not running     it fetches nothing for a time that doubles
+    its process pool is broken    the same
     its server has no room        the same, with longer times
     a crash counts as a restart   its program fetches nothing from that queue for a time
 
 The consumer of a restarted server continues with the throttle of the instance before it.
 
-A consumer that fails at once is always free, as with a broken process pool. Without the first rule it would use up the
-attempts of the whole backlog. It still takes first attempts, because the fault may lie in the messages.
+A consumer that fails at once is always free. Without the first rule it would use up the attempts of the whole backlog.
+It still takes first attempts, because the fault may lie in the messages.
 That rule holds only while the queue has another consumer, since nobody else could take the retries.
 """
 
