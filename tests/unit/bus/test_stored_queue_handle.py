@@ -99,6 +99,13 @@ def test_join_of_a_batch_ignores_other_messages(bus: zc.Bus, store: str, caplog:
     assert "does not know 1 of the ids of join(), such as 'foreign'" in caplog.text
 
 
+def test_join_raises_for_a_message_that_no_queue_has_matched(store: str) -> None:
+    with zc.Bus("docs", store=store) as bus:
+        bus.consume("files", print, queue="files").stop()
+        with pytest.raises(zc.ConfigError, match="has the topic 'fils'"):
+            bus.stored_queue("files").join(ids=bus.enqueue_many("fils", [1, 2]))
+
+
 @pytest.mark.parametrize("store", ["postgres"], indirect=True)
 @pytest.mark.parametrize("way", ["purge", "delete"])
 def test_removal_beside_an_old_snapshot_reads_each_task_only_a_few_times(bus: zc.Bus, store: str, way: str) -> None:

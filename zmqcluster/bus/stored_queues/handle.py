@@ -95,7 +95,8 @@ class StoredQueue(StoredQueueHandle):
             The final counts of the queue, or of the messages with these ids. ``failed`` is the number of dead letters.
         Raises:
             TimeoutError: The messages have not finished in time. The error says what is left. Consumers continue.
-            ConfigError: ``ids`` is a single string, or contains something that is not an id.
+            ConfigError: ``ids`` is a single string, or contains something that is not an id. Or no queue has matched
+                one of the messages, as after a typo in its topic.
             UsageError: The caller is a handler of this queue, which could wait for itself.
         """
         refuse_await("queue.join()")

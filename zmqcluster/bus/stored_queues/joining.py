@@ -16,7 +16,7 @@ from functools import partial
 from math import inf
 from typing import Protocol, TypeVar
 
-from zmqcluster.errors import NoConnectionError
+from zmqcluster.errors import ConfigError, NoConnectionError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.queues import progress
 from zmqcluster.stores.queues.batches import PageProgress, examine_page
@@ -42,6 +42,10 @@ OUTAGE = "Bus(%r): join() of the stored queue %r cannot read its store, and keep
 UNKNOWN = (
     "Bus(%r): the stored queue %r does not know %s of the ids of join(), such as %r, so they count as finished. "
     "They were never enqueued to a topic of this queue, or their messages are no longer retained"
+)
+UNMATCHED = (
+    "join() cannot wait for {:,} of its ids, because no queue has matched their messages. For example, {!r} has the "
+    "topic {!r}, and the stored queue {!r} has the topics {}. The messages stay in the store"
 )
 STOPPED = (
     "Bus(%r): join() returns before its messages have finished (%s), because a dead letter has stopped the ordered "
@@ -88,7 +92,7 @@ class QueueJoin:
         """``ids`` has no duplicates."""
         self._subject = f"the batch of {len(ids):,} id(s) in {self._subject}"
         self._pages = _in_pages(ids) or [[]]  # even an empty batch raises if the queue does not exist
-        counts = await self._count_batch(warns_of_unknown=True)
+        counts = await self._count_batch(checks_ids=True)
         while any(getattr(counts, state) for state in UNFINISHED):
             if await self._read(progress.is_stopped):
                 counts = await self._count_batch()  # the queue may have stopped after the last count
@@ -116,19 +120,27 @@ class QueueJoin:
                     return
                 await self._pause()
 
-    async def _count_batch(self, *, warns_of_unknown: bool = False) -> QueueCounts:
+    async def _count_batch(self, *, checks_ids: bool = False) -> QueueCounts:
         counts = Counter[str]()
         queued_ids: list[str] = []
         unknown_ids: list[str] = []
+        unmatched: dict[str, str] = {}
         for ids in self._pages:
             page = await self._examine(ids)
             counts += page.counts
             queued_ids += page.queued_ids
             unknown_ids += page.unknown_ids
+            unmatched |= page.unmatched
         self._pages = _in_pages(queued_ids)
-        if unknown_ids and warns_of_unknown:
+        if unmatched and checks_ids:
+            raise ConfigError(await self._read(partial(self._unmatched_text, unmatched)))
+        if unknown_ids and checks_ids:
             log.warning(UNKNOWN, self._queue.scope, self._queue.name, f"{len(unknown_ids):,}", unknown_ids[0])
         return QueueCounts._make(counts[state] for state in QueueCounts._fields)
+
+    async def _unmatched_text(self, unmatched: dict[str, str], _: QueueDatabase, queue: QueueDefinition) -> str:
+        message_id, topic = next(iter(unmatched.items()))
+        return UNMATCHED.format(len(unmatched), message_id, topic, queue.name, list(queue.topics))
 
     async def _examine(self, ids: list[str]) -> PageProgress:
         return await self._read(partial(examine_page, ids=ids, matches=matches))

@@ -17,7 +17,8 @@ from zmqcluster.stores.queues.records import QueueDefinition
 __all__ = ["PageProgress", "examine_page"]
 
 STATUS = """
-CASE WHEN state IS NULL THEN 'done' WHEN state IN ('running', 'failed') THEN state
+CASE WHEN status = 'unmatched' THEN 'unmatched' WHEN state IS NULL THEN 'done'
+    WHEN state IN ('running', 'failed') THEN state
     WHEN due_ms > {now_ms} THEN 'delayed' ELSE 'waiting' END
 """
 STATUSES_OF_IDS = Sql(
@@ -31,7 +32,7 @@ STATUSES_OF_IDS = Sql(
     SELECT {STATUS.format(now_ms=f"(SELECT {NOW_MS})")}, topic, json_agg(position - 1)
     FROM unnest(:ids) WITH ORDINALITY AS given(id, position)
     CROSS JOIN LATERAL (
-        SELECT number, topic FROM zmqcluster_messages WHERE id = given.id AND scope = :scope OFFSET 0
+        SELECT number, topic, status FROM zmqcluster_messages WHERE id = given.id AND scope = :scope OFFSET 0
     ) AS m
     LEFT JOIN LATERAL (
         SELECT state, due_ms FROM zmqcluster_tasks WHERE +number = m.number AND +queue = :queue OFFSET 0
@@ -48,11 +49,13 @@ class PageProgress(NamedTuple):
         counts: The number of messages for each field of ``QueueCounts``.
         queued_ids: The ids of the messages that are still in the queue, including dead letters.
         unknown_ids: The ids for which the store has no message in any topic of the queue.
+        unmatched: The topics of further such ids, which have a message that no queue has matched.
     """
 
     counts: Counter[str]
     queued_ids: list[str]
     unknown_ids: list[str]
+    unmatched: dict[str, str]
 
 
 async def examine_page(
@@ -63,11 +66,20 @@ async def examine_page(
     counts = Counter[str]()
     queued: set[int] = set()
     unknown = set(range(len(ids)))
+    unmatched: dict[int, str] = {}
     for status, topic, encoded_positions in rows:
         positions = json.loads(encoded_positions)
+        if status == "unmatched":
+            unmatched |= dict.fromkeys(positions, topic)
+            continue
         if status != "done":
             counts[status] += len(positions)
             queued.update(positions)
         if status != "done" or any(matches(pattern, topic) for pattern in queue.topics):
             unknown.difference_update(positions)
-    return PageProgress(counts, [ids[each] for each in sorted(queued)], [ids[each] for each in sorted(unknown)])
+    return PageProgress(
+        counts,
+        [ids[each] for each in sorted(queued)],
+        [ids[each] for each in sorted(unknown - unmatched.keys())],
+        {ids[each]: unmatched[each] for each in sorted(unknown & unmatched.keys())},
+    )

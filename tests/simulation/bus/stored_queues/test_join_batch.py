@@ -43,13 +43,25 @@ def test_dead_letter_that_is_retried_during_the_join_is_awaited_again(world):
     assert world.handled()[-1] == "bad"
 
 
-def test_unknown_ids_and_those_of_other_topics_count_as_finished(world, caplog):
+def test_unknown_ids_and_those_of_other_queues_count_as_finished(world, caplog):
     world.consume("b")
-    world.enqueue("mistyped", topic="tt")
+    world.consume("b", topic="u", queue="other")
+    world.enqueue("foreign", topic="u")
     world.enqueue("known")
-    assert join(world, ids=["known", "mistyped", "unknown"]) == (0, 0, 0, 0)
+    assert join(world, ids=["known", "foreign", "unknown"]) == (0, 0, 0, 0)
     [warning] = [each for each in caplog.messages if "join()" in each]
-    assert "does not know 2 of the ids of join(), such as 'mistyped'" in warning
+    assert "does not know 2 of the ids of join(), such as 'foreign'" in warning
+
+
+def test_message_that_no_queue_has_matched_raises(world):
+    world.enqueue("too early")
+    world.pass_s(10)
+    world.consume("b", past_s=5)
+    world.enqueue("mistyped", "known", topic="tt")
+    world.enqueue("known")
+    assert join(world, ids=["known"]) == (0, 0, 0, 0)
+    with pytest.raises(zc.ConfigError, match=r"for 2 of its ids.*'mistyped' has the topic 'tt'.*\['t'\]"):
+        join(world, ids=["known", "mistyped", "too early"])
 
 
 def test_messages_that_expire_during_the_join_are_not_reported_as_unknown(world, caplog):
