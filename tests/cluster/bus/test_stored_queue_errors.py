@@ -1,13 +1,15 @@
 """An ``enqueue`` that fails names the cause, and says rightly whether its message may be stored."""
 
 import signal
+import threading
 from contextlib import closing
 
 import pytest
 
+import zmqcluster as zc
 from tests.support.bus.queue_scripts import await_value, next_line
 from tests.support.bus.scripts import output
-from tests.support.postgres_server import Server, sql
+from tests.support.postgres_server import WITHIN_S, Server, sql
 
 pytestmark = pytest.mark.cluster
 
@@ -120,3 +122,28 @@ def test_postgres_that_is_down(queues):
         assert queues.ids() == ["before", "after"]
     assert "'during' was not stored" in error
     assert str(server.folder) in error
+
+
+def test_crash_of_postgres_does_not_rewind_an_ordered_queue(tmp_path, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
+    handled = []
+    has_begun_last, has_restarted = threading.Event(), threading.Event()
+
+    def work(message):
+        handled.append(message.value)
+        if message.value == 9:
+            has_begun_last.set()
+            has_restarted.wait(WITHIN_S)
+
+    with closing(Server()) as server:
+        server.start("-c fsync=off -c wal_writer_delay=10s")  # so that unsynced commits stay in its memory
+        with zc.Bus("docs", store=server.url) as bus:
+            bus.consume("t", print, queue="q", ordered=True).stop()
+            bus.enqueue_many("t", range(10))
+            bus.consume("t", work, queue="q", ordered=True)
+            assert has_begun_last.wait(WITHIN_S)
+            server.crash()
+            server.start("-c fsync=off")
+            has_restarted.set()
+            bus.stored_queue("q").join(WITHIN_S)
+    assert handled == list(range(10))

@@ -41,6 +41,7 @@ from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FREE_STOPS_MAX
 from zmqcluster.errors import ConfigError, TooManyJobs
 from zmqcluster.native.handler_refusals import NoRoom
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
 from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, HeartbeatResult
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, RELEASED, TaskOutcome
@@ -116,7 +117,6 @@ class StoredQueueConsumer(BackgroundCalls):
         self._loop = self._scheduler.loop
         self._queues = queues
         self._queue = definition.id
-        self._database = queues.store.unsynced
         self._options = options
         self._runner = HandlerRunner(loop, options.concurrency)
         self._clock = self._runner.clock
@@ -124,7 +124,8 @@ class StoredQueueConsumer(BackgroundCalls):
         self._handler = ConsumerHandler(
             options, method, self._timeout_s, self._runner, self._on_attempt_ended, self._on_attempt_overdue
         )
-        self._exchanges_in_threads = self._database.can_block and not (options.is_async or self._scheduler.virtual)
+        can_block = queues.store.unsynced.can_block
+        self._exchanges_in_threads = can_block and not (options.is_async or self._scheduler.virtual)
         command = queues.store.command(f"--scope={definition.scope}", f"--queue={definition.name}")
         self._throttle, log_limit = queues.record_for(self._queue, binding.identity, self._callback.name)
         self._retries = RetryPolicy(self._callback.name, options.retries, options.retry_on, command, log_limit)
@@ -195,7 +196,7 @@ class StoredQueueConsumer(BackgroundCalls):
             if self._has_passed_to_thread(exchange):
                 continue
             try:
-                result = await self._database.run(ExchangeTransaction(exchange))
+                result = await self._database_for(exchange).run(ExchangeTransaction(exchange))
             except Exception as problem:
                 self._on_exchange_failed(exchange, problem)
                 if exchange.heartbeat is not None:
@@ -275,7 +276,7 @@ class StoredQueueConsumer(BackgroundCalls):
         """Run exchanges, and one message of each, until the planner has no further exchange for this thread."""
         while exchange is not None:
             try:
-                result = self._database.run_blocking(ExchangeTransaction(exchange))
+                result = self._database_for(exchange).run_blocking(ExchangeTransaction(exchange))
             except Exception as problem:
                 self._on_exchange_failed(exchange, problem)
                 return
@@ -300,6 +301,10 @@ class StoredQueueConsumer(BackgroundCalls):
             return exchange
 
     # --- in any thread
+
+    def _database_for(self, exchange: Exchange) -> QueueDatabase:
+        """A crash of the database may undo unsynced exchanges, which would repeat earlier messages after later ones."""
+        return self._queues.store.synced if exchange.is_ordered else self._queues.store.unsynced
 
     def _on_exchanged(self, exchange: Exchange, result: ExchangeResult) -> list[HandlerAttempt]:
         """Return the attempts that the caller has to start."""

@@ -31,7 +31,7 @@ class QueueStore:
 
     Attributes:
         synced: its commits return when they are on disk.
-        unsynced: only for the turns of members. A power cut may undo its last commits, which repeats their messages.
+        unsynced: for the consumers of unordered queues. A crash may undo its last commits, which repeats messages.
         identity: that of the store, once it is open.
     """
 
