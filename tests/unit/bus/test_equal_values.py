@@ -82,7 +82,7 @@ def test_arrays_are_compared_by_shape_and_elements():
     np = pytest.importorskip("numpy")
     grid = np.array([[1, 2], [3, nan]])
     assert are_equal({"a": grid, "b": 1}, {"b": 1, "a": np.asfortranarray(grid).astype("f4")})
-    assert are_equal(Parcel(np.arange(3)), Parcel(np.arange(3.0)))
+    assert are_equal(Parcel(np.arange(3), packed_s=1), Parcel(np.arange(3.0), packed_s=2))
     assert not are_equal(Parcel(grid), Parcel(grid + 1))
     assert not are_equal(np.ones((2, 2)), np.ones(2))
     assert not are_equal(np.ones(2), 1)

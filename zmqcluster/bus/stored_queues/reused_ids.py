@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import fields, is_dataclass
 from typing import Any
 
 from zmqcluster.bus.message import HANDLED_MESSAGE
@@ -94,10 +95,12 @@ def _are_equal(one: Encoded, other: Encoded) -> bool:
     """Use ``==``, and then compare the parts, because it fails for NaN, arrays and classes without ``__eq__``."""
     if one.content == other.content:
         return True
+    given = plain(other)
     with suppress(Exception):  # as from an array within a container, or a signalling NaN
-        if _compares_equal(plain(one), plain(other)):
+        if _compares_equal(plain(one), given):
             return True
-    one_parts, other_parts = _parts_of(one), _parts_of(other)
+    uncompared = {each.name for each in fields(given) if not each.compare} if is_dataclass(given) else set()
+    one_parts, other_parts = _parts_of(one, uncompared), _parts_of(other, uncompared)
     if not one_parts or type(opened(one)) is not type(opened(other)) or one_parts.keys() != other_parts.keys():
         return False
     return all(_are_equal(part, other_parts[place]) for place, part in one_parts.items())
@@ -110,7 +113,7 @@ def _compares_equal(one: Any, other: Any) -> bool:
     return bool(result)
 
 
-def _parts_of(value: Encoded) -> dict[object, Encoded]:
+def _parts_of(value: Encoded, uncompared: set[str]) -> dict[object, Encoded]:
     """Return the parts of a sequence, a dict, an object or an enum's member by their places. Others have none."""
     match opened(value):
         case list(parts) | tuple(parts):
@@ -118,7 +121,7 @@ def _parts_of(value: Encoded) -> dict[object, Encoded]:
         case dict(parts):
             return {plain(key): part for key, part in parts.items()}
         case SentObject(tag=tag, parts=parts):
-            return {(bare_name(tag), name): part for name, part in parts.items()}
+            return {(bare_name(tag), name): part for name, part in parts.items() if name not in uncompared}
         case SentMember(tag=tag, name=name):
             return {bare_name(tag): Encoded(encode_value(name))}
         case _:
