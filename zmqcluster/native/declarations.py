@@ -37,10 +37,11 @@ from zmqcluster.native.message_types import (
     register_declared,
     register_numpy,
 )
-from zmqcluster.native.newer_types import REFUSING_CALLS, check_newer_type, refuses_buffers, refuses_field_classes
+from zmqcluster.native.newer_types import check_newer_type, fingerprinting, is_fingerprinting, refuses_field_classes
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
+from zmqcluster.native.shapes.shape import is_in_optional_part
 from zmqcluster.native.wire_names import imported_module, wire_name
 from zmqcluster.support.lazy_imports import import_all, import_common
 
@@ -166,7 +167,7 @@ def _class_named(tag: str) -> type[Any] | None:
 
 def declare_by_name(cls: type[Any]) -> bool:
     """Declare ``cls`` for stores if ``find_stored`` finds it in each OS process that imports it. Return whether so."""
-    if refuses_buffers() or _undeclared.refused is not None:  # what may be left out needs a declaration
+    if is_in_optional_part() or is_fingerprinting():  # what may be left out needs a declaration
         return False
     if cls.__module__.startswith("zmqcluster.") or not can_register(cls):
         return False
@@ -209,12 +210,10 @@ def without_undeclared(function: Callable[[], T], allowed: Container[type[Any]] 
     refused: dict[type[Any], None] = {}
     _undeclared.refused = refused
     _undeclared.allowed = allowed
-    REFUSING_CALLS.append(None)
     try:
-        return function(), list(refused)
+        return fingerprinting(function), list(refused)
     finally:
         _undeclared.refused, _undeclared.allowed = before
-        REFUSING_CALLS.pop()
 
 
 def find_by_name(name: str) -> type[Any] | None:

@@ -4,10 +4,10 @@
 *Field classes* are declared only through the fields of a class with ``@message``, or by a Bus. Classes of attrs and
 msgspec, and those with an ``encode`` function, always count as such. Release 0.4.0 lacks them.
 
-- An attribute that may be left out is encoded without buffers, so that a program does not begin to save its caches.
 - The arguments of a step are encoded without both, so that a job finds the same fingerprints after an upgrade or a
   rollback. A second fingerprint includes them.
 - The arguments of a call with ``once`` are hashed without field classes, for the same reason, and again with them.
+- Release 0.9.0 lacks the scalars of pandas, and the buffers in attributes that may be left out. So do all fingerprints.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from typing import TypeVar, TypeVarTuple
 from zmqcluster.errors import EncodeError
 
 __all__ = [
-    "IS_BUFFER",
     "REFUSING_CALLS",
     "check_newer_type",
-    "refuses_buffers",
+    "fingerprinting",
+    "is_fingerprinting",
     "refuses_field_classes",
     "without_buffers",
     "without_field_classes",
@@ -32,12 +32,11 @@ __all__ = [
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
-IS_BUFFER = "it holds a value of numpy or a buffer, which counts as a cache there"
-
 
 class _Mode(threading.local):
     refuses_buffers = False
     refuses_field_classes = False
+    is_fingerprinting = False
 
 
 _mode = _Mode()
@@ -67,17 +66,27 @@ def without_field_classes(function: Callable[[*Arguments], T], *arguments: *Argu
     """Call ``function``. Until it returns, the encoder raises EncodeError for a field class in this thread."""
     before = _mode.refuses_field_classes
     _mode.refuses_field_classes = True
+    try:
+        return fingerprinting(function, *arguments)
+    finally:
+        _mode.refuses_field_classes = before
+
+
+def fingerprinting(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    """Call ``function``. Until it returns, the encoder writes only what release 0.9.0 does in this thread."""
+    before = _mode.is_fingerprinting
+    _mode.is_fingerprinting = True
     REFUSING_CALLS.append(None)
     try:
         return function(*arguments)
     finally:
-        _mode.refuses_field_classes = before
+        _mode.is_fingerprinting = before
         REFUSING_CALLS.pop()
 
 
-def refuses_buffers() -> bool:
-    """Whether this thread is within ``without_buffers``."""
-    return _mode.refuses_buffers
+def is_fingerprinting() -> bool:
+    """Whether this thread is within ``fingerprinting``."""
+    return _mode.is_fingerprinting
 
 
 def refuses_field_classes() -> bool:
@@ -88,4 +97,4 @@ def refuses_field_classes() -> bool:
 def check_newer_type(value: object) -> None:
     """Raise EncodeError within ``without_buffers``. Called before the buffer ``value`` is encoded."""
     if _mode.refuses_buffers:
-        raise EncodeError(type(value).__name__, IS_BUFFER)
+        raise EncodeError(type(value).__name__, "a buffer is left out of this fingerprint")

@@ -76,7 +76,7 @@ def test_a_class_of_a_field_does_not_hide_one_that_has_moved(release: Releases) 
     assert zc.decode(encoded) == moved.Lot(moved.Deal.BUY)
 
 
-@pytest.mark.parametrize("part", [np.ones(2), {"mean": np.float64(1)}, threading.Lock()], ids=["array", "dict", "lock"])
+@pytest.mark.parametrize("part", [threading.Lock(), {"lock": threading.Lock()}], ids=["lock", "dict"])
 @pytest.mark.parametrize("kind", DOCUMENTS)
 def test_a_part_that_is_left_out_warns_once(
     release: Releases, kind: str, part: object, caplog: pytest.LogCaptureFixture

@@ -16,6 +16,9 @@ from tests import reference
 from zmqcluster import _core
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.native import codec
+from zmqcluster.native.declarations import without_undeclared
+from zmqcluster.native.newer_types import without_field_classes
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
 
 PADDED = np.dtype([("flag", "?"), ("point", [("xy", ">f4", (2,)), ("name", "U3")], (2,)), ("at", "M8[s]")], align=True)
@@ -204,32 +207,32 @@ class Embedding(pydantic.BaseModel):
     _cache: Any = None
 
 
+BUFFERS = pytest.mark.parametrize(
+    "buffer", [np.ones(1), np.float64(1), memoryview(b"a"), bytearray(1)], ids=["array", "scalar", "view", "bytearray"]
+)
+
+
 @pytest.mark.parametrize("encode", [codec.encode, reference.encode])
-@pytest.mark.parametrize("cache", [np.ones(3), {"mean": np.float64(1)}, memoryview(b"a")], ids=["array", "in", "view"])
-def test_an_optional_attribute_is_left_out_as_in_the_last_release(encode: Any, cache: object) -> None:
-    assert encode(Image(b"ab", cache)) == encode(Image(b"ab", print))
+@BUFFERS
+def test_a_buffer_in_an_optional_attribute_is_sent(encode: Any, buffer: Any) -> None:
     model = Embedding()
-    model._cache = cache
-    image, received, array = codec.decode(encode([Image(b"ab", cache), model, np.ones(2)]))
-    assert image.cache is received._cache is None
-    assert type(image.view) is memoryview
-    assert array.tolist() == [1, 1]
+    model._cache = buffer
+    image, received = codec.decode(encode([Image(b"ab", {"part": buffer}), model]))
+    assert image.cache == {"part": buffer} and received._cache == buffer
+    assert image.view == b"ab"
 
 
-def test_an_optional_bytearray_is_sent_only_if_an_annotation_names_the_class() -> None:
-    program = """
-import dataclasses, zmqcluster as zc
-@zc.message
-@dataclasses.dataclass
-class Reader:
-    buffer: object = dataclasses.field(default=None, compare=False)
-assert zc.decode(zc.encode(Reader(bytearray(1)))).buffer is None
-class Server(zc.GenServer):
-    @zc.call
-    def feed(self, chunk: bytearray) -> None: ...
-assert zc.decode(zc.encode(Reader(bytearray(1)))).buffer == bytearray(1)
-"""
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+def test_a_fingerprint_leaves_such_a_buffer_out_as_the_last_release_does() -> None:
+    def hashed(cache: object) -> list[bytes]:
+        image = Image(b"ab", cache)
+        return [without_field_classes(codec.encode, image), without_undeclared(lambda: codec.encode(image))[0]]
+
+    assert hashed(np.ones(3)) == hashed(print)
+
+
+def test_an_optional_array_that_is_too_large_is_not_left_out() -> None:
+    with pytest.raises(FrameTooLarge):
+        codec.encode(Image(b"ab", np.broadcast_to(np.zeros(1), MESSAGE_BYTES_MAX)))
 
 
 def test_a_memoryview_arrives_as_bytes() -> None:

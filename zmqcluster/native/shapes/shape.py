@@ -15,8 +15,8 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
-from zmqcluster.native.newer_types import IS_BUFFER, refuses_field_classes, without_buffers
+from zmqcluster.errors import DecodeError, EncodeError
+from zmqcluster.native.newer_types import is_fingerprinting, without_buffers
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
 
 __all__ = [
@@ -28,6 +28,7 @@ __all__ = [
     "FieldError",
     "Shape",
     "excluded_pairs",
+    "is_in_optional_part",
     "is_partial",
     "not_set",
 ]
@@ -57,6 +58,11 @@ class _Cycle(Exception):
 def is_partial(encoded: bytes) -> bool:
     """Whether an attribute may have been left out of an encoded value."""
     return b"\xa8#partial\xc3" in encoded
+
+
+def is_in_optional_part() -> bool:
+    """Whether this thread is encoding an attribute that may be left out."""
+    return getattr(_nesting, "level", 0) > 0
 
 
 def excluded_pairs(fields: dict[str, Any]) -> tuple[object, ...]:
@@ -159,18 +165,12 @@ class Shape:
         """Warn once that an optional part is not encoded."""
         if name in self._reported or len(self._reported) >= REPORTED_MAX:
             return
-        if refuses_field_classes():  # a fingerprint is computed: nothing is sent or saved
+        if is_fingerprinting():  # nothing is sent or saved
             return
-        is_derived = name.startswith(".") and name[1:] in self.derived_names
-        if is_derived and problem != IS_BUFFER:  # such as a lock, which the receiver makes again
+        if name.startswith(".") and name[1:] in self.derived_names:  # such as a lock, which the receiver makes again
             return
         self._reported.add(name)
-        text = f"{self._place(name)} is left out when its object is saved or sent to another node: {problem}"
-        if problem == IS_BUFFER and name in self.all_names:
-            text += ". To keep it, remove compare=False, and give the class eq=False or its own __eq__"
-        elif problem == IS_BUFFER:
-            text += ". To keep it, make it a field"
-        warn_once(text)
+        warn_once(f"{self._place(name)} is left out when its object is saved or sent to another node: {problem}")
 
     def _place(self, name: str) -> str:
         escaped = repr(name.removeprefix("."))[1:-1]  # it may come from a peer
@@ -284,7 +284,7 @@ class Shape:
 
 
 def _encoded(part: object, encode_part: EncodePart, depth: int) -> object:
-    """Return ``part``, or its bytes. Raises EncodeError, also for the buffers of newer_types.py."""
+    """Return ``part``, or its bytes. Raises EncodeError if it is to be left out."""
     if type(part) in IMMUTABLE and type(part) is not str:
         return part
     level: int = getattr(_nesting, "level", 0)
@@ -292,9 +292,9 @@ def _encoded(part: object, encode_part: EncodePart, depth: int) -> object:
         raise _Cycle
     _nesting.level = level + 1
     try:
-        return Undecoded(without_buffers(encode_part, part, depth))
-    except FrameTooLarge:
-        raise EncodeError("message", "it is too large") from None
+        if is_fingerprinting():
+            return Undecoded(without_buffers(encode_part, part, depth))
+        return Undecoded(encode_part(part, depth))
     except _Cycle:
         if level:
             raise
