@@ -31,6 +31,7 @@ The Python of the codec:
     extension_types.py   the types that msgpack lacks
     newer_types.py       those that an earlier release cannot encode
     base_values.py       the subclasses of str, dict and list, which a Bus sends as their base
+    pandas_scalars.py    the scalars of pandas, which are sent as a datetime, a timedelta or None
     json_number.py       a number of JSON with more digits than a float holds
     notes.py             additions to an encoded value, such as the names of its fields
     encode_errors.py     says which part of a value cannot be sent, and why

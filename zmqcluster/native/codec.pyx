@@ -54,8 +54,9 @@ from zmqcluster.native.encode_errors import describe_problem, not_registered, pa
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
 from zmqcluster.native.long_payload import pin_slot
 from zmqcluster.native.message_types import message, register_message, register_str
-from zmqcluster.native.newer_types import check_newer_type
+from zmqcluster.native.newer_types import check_newer_type, is_fingerprinting
 from zmqcluster.native.notes import with_zone, zone_note
+from zmqcluster.native.pandas_scalars import check_distinct, is_pandas_scalar, plain_scalar
 from zmqcluster.native.shapes import model_shape
 from zmqcluster.native.shapes.numpy_dtypes import describe_dtype, plain_dtype
 from zmqcluster.support.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVELOPE_BYTES, MESSAGE_BYTES_MAX

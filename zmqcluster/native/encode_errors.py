@@ -122,7 +122,7 @@ def _advice(value: object, cls: type) -> str:
         return ": a subclass may hold more than its items, such as a mask; send that apart, and take numpy.asarray(...)"
     if hasattr(cls, "values_list"):  # a QuerySet of Django
         return ": take list(...) of its values()"
-    if hasattr(cls, "to_dict") and hasattr(cls, "itertuples"):  # a DataFrame, whose dicts may hold Timestamps
+    if hasattr(cls, "to_dict") and hasattr(cls, "itertuples"):  # a DataFrame, whose dicts lack its dtypes
         return ""
     if isinstance(value, dict) and hasattr(cls, "lists"):  # a form of Django or Flask, with several values for a key
         return ": take dict(...) of its lists()"

@@ -13,6 +13,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.declarations import declare_received
 from zmqcluster.native.extension_types import TO_PAYLOAD
 from zmqcluster.native.message_types import MESSAGE_TYPES, STR_TYPES, can_register
+from zmqcluster.native.pandas_scalars import is_pandas_scalar
 from zmqcluster.native.shapes.custom_shape import hook_advice
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, LibraryShape, library_shape
 from zmqcluster.support.constants import DEPTH_MAX
@@ -26,6 +27,7 @@ from zmqcluster.values.rules import BUS, Rules
 from zmqcluster.values.singles import (
     EnumConverter,
     LiteralConverter,
+    PandasConverter,
     SingleConverter,
     StandInConverter,
     UndefinedConverter,
@@ -115,6 +117,8 @@ def _converter_class(cls: Any, rules: Rules) -> type[Converter]:
         return Converter
     if issubclass(cls, Undefined):
         return UndefinedConverter
+    if is_pandas_scalar(cls) and cls not in MESSAGE_TYPES:
+        return PandasConverter
     if not rules.is_printed:
         declare_received(cls)
     if hasattr(cls, "__required_keys__"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from decimal import Decimal
 from functools import cached_property
 from typing import Any, get_args
@@ -23,7 +23,15 @@ from zmqcluster.values.plain import CLASS, SentMember, class_name, opened, plain
 from zmqcluster.values.rules import SHELL
 from zmqcluster.values.text_forms import FORMS, from_text
 
-__all__ = ["EnumConverter", "LiteralConverter", "SingleConverter", "StandInConverter", "UndefinedConverter", "single"]
+__all__ = [
+    "EnumConverter",
+    "LiteralConverter",
+    "PandasConverter",
+    "SingleConverter",
+    "StandInConverter",
+    "UndefinedConverter",
+    "single",
+]
 
 BYTES = (bytes, bytearray)
 NUMBERS = (int, float, Number)
@@ -90,6 +98,22 @@ class StandInConverter(Converter):
         if self._parser is None:
             return value
         return self.made(self._parser.parse, value)
+
+
+class PandasConverter(Converter):
+    """A scalar of pandas, which was sent as a datetime, a timedelta or None."""
+
+    def read(self, arguments: list[Hint], reader: AnnotationReader) -> None:
+        sent_classes = {"Timestamp": datetime, "Timedelta": timedelta}
+        self._sent = reader.converter(Hint(sent_classes.get(self.cls.__name__, type(None))))
+
+    def convert(self, value: Any) -> Any:
+        if isinstance(value, self.cls):
+            return value
+        pandas = sys.modules["pandas"]
+        if opened(value) is None:
+            return pandas.NA if self.cls is type(pandas.NA) else pandas.NaT
+        return self.made(self.cls, self._sent.convert(value))
 
 
 class SingleConverter(Converter):

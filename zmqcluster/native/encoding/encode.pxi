@@ -14,7 +14,7 @@ cdef enum Purpose:  # decides about a class that the program does not declare
 
 cdef extern from *:
     """
-    static ZC_THREAD_LOCAL uint64_t zc_notes_count, zc_layouts_count;
+    static ZC_THREAD_LOCAL uint64_t zc_notes_count, zc_layouts_count, zc_missing_count;
     static ZC_THREAD_LOCAL void *zc_without_layout;
     static __thread int zc_purpose;
     """
@@ -22,6 +22,7 @@ cdef extern from *:
     # Grows with whatever may write a note; bytes without one need not be searched.
     uint64_t notes_count "zc_notes_count"
     uint64_t layouts_count "zc_layouts_count"  # the same for notes of the rank LAYOUT
+    uint64_t missing_count "zc_missing_count"  # grows with each NaT or NA of pandas, which is written as None
     # The buffer in which such notes need not be written, because encode() would remove them. Only the code that writes
     # a buffer enters it here. Another encode() may clear this at any time; the notes are then written and removed.
     void* without_layout "zc_without_layout"
@@ -214,6 +215,8 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
         return put_view(buffer, value)
     if cls is Undecoded:
         return put_undecoded(buffer, value.content)
+    if is_pandas_scalar(cls) and not is_fingerprinting():
+        return put_pandas_scalar(buffer, value, depth)
     if find_by_class(cls, declares=purpose == FOR_BUS) is not None or cls in scalar_writers:
         return put_other(buffer, value, cls, depth)
     if purpose == FOR_STORE and declare_by_name(cls):
@@ -221,6 +224,13 @@ cdef int put_other(Buffer* buffer, object value, object cls, int depth) except -
     if purpose == FOR_BUS and (base := as_base(value)) is not None:
         return put(buffer, base, depth)
     return raise_encode_error(describe_problem(value))
+
+
+cdef int put_pandas_scalar(Buffer* buffer, object value, int depth) except -1:
+    global missing_count
+    scalar = plain_scalar(value)
+    missing_count += scalar is None
+    return put(buffer, scalar, depth)
 
 
 cdef int put_byte(Buffer* buffer, uint8_t byte) except -1:
@@ -503,6 +513,7 @@ cdef int put_pairs(Buffer* buffer, dict value, int depth) except -1:
     cdef Py_ssize_t count = PyDict_GET_SIZE(value), written = 0, at = 0
     cdef PyObject* key
     cdef PyObject* part
+    cdef uint64_t missing_before = missing_count
     check_depth(depth)
     put_count(buffer, count, 0x80, 0xde)
     while PyDict_Next(value, &at, &key, &part):
@@ -512,12 +523,15 @@ cdef int put_pairs(Buffer* buffer, dict value, int depth) except -1:
         written += 1
     if written != count:
         raise_encode_error("it changed while it was being encoded")
+    if missing_count != missing_before:
+        check_distinct(value)
     return 0
 
 
 cdef int put_set(Buffer* buffer, object value, int code, Py_ssize_t count, int depth) except -1:
     cdef size_t start, elements
     cdef list pieces = []
+    cdef uint64_t missing_before = missing_count
     check_depth(depth)
     start = open_extension(buffer, False)
     put_count(buffer, count, 0x90, 0xdc)
@@ -528,6 +542,8 @@ cdef int put_set(Buffer* buffer, object value, int code, Py_ssize_t count, int d
         buffer.used = elements
     if len(pieces) != count:
         raise_encode_error("it changed while it was being encoded")
+    if missing_count != missing_before:
+        check_distinct(value)
     # The order of a set differs from one OS process to another; the order of the bytes does not.
     pieces.sort()
     for piece in pieces:
