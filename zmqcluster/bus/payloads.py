@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from typing import Any
 
@@ -35,9 +36,9 @@ class PlainDecoder(BaseDecoder):
         self.expects_unknown = record is not None
         return record
 
-    def decode_by_annotations(self, payload: Payload | memoryview) -> Any:
+    def decode_by_annotations(self, payload: Payload | memoryview, enum_values: str | None) -> Any:
         try:
-            return self._from_parts(Encoded(_content_of(payload)))
+            return self._from_parts(Encoded(_content_of(payload), json.loads(enum_values) if enum_values else {}))
         except DecodeError:
             raise
         except Exception as error:  # of the program's code, such as a __hash__, or a RecursionError

@@ -24,7 +24,7 @@ LONG_NUMBER = NUMBER_TAG.encode()
 
 
 def encode_value(value: object) -> bytes:
-    """Return the bytes of ``value``, whose classes need no declaration. Raises EncodeError."""
+    """Return the payload for ``value``, whose classes need no declaration. Raises EncodeError."""
     return encode_declaring(value)
 
 

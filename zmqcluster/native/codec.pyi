@@ -9,6 +9,7 @@ from zmqcluster.native.message_types import register_message as register_message
 from zmqcluster.native.message_types import register_str as register_str
 
 __all__ = [
+    "ENUM_HEADER",
     "decode",
     "decode_stored",
     "decode_varint",
@@ -26,10 +27,13 @@ __all__ = [
     "split_parts",
     "split_values",
     "viewable",
+    "with_enum_header",
     "without_notes",
 ]
 
 _C = TypeVar("_C", bound=bytes | memoryview)
+
+ENUM_HEADER: str
 
 def encode(value: object) -> bytes: ...
 def decode(data: Payload | bytearray | memoryview) -> object: ...
@@ -42,6 +46,7 @@ def encode_noted(value: object) -> tuple[bytes, bool]: ...
 def encode_payload(
     value: object, allocate: Callable[[int], LongPayload | None], prefix: bytes | None = None
 ) -> Payload: ...
+def with_enum_header(prefix: bytes, enum_values: str) -> bytes: ...
 def without_notes(encoded: bytes, rank_max: int) -> bytes: ...
 def split_notes(encoded: bytes) -> tuple[bytes, list[bytes], bytes]: ...
 def join_notes(encoded: bytes, table: list[bytes], indexes: bytes) -> bytes: ...

@@ -40,6 +40,7 @@ from zmqcluster.native.long_payload cimport LongPayload, adopt_memory
 import collections
 import contextvars
 import decimal
+import functools
 import sys
 import uuid
 
@@ -63,9 +64,9 @@ from zmqcluster.support.constants import BUFFER_BYTES_MAX, DEPTH_MAX, LONG_ENVEL
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
 __all__ = [
-    "decode", "decode_stored", "decode_varint", "encode", "encode_declaring", "encode_noted", "encode_payload",
-    "encode_stored", "encode_varint", "join_notes", "message", "register_message", "register_str", "split_notes",
-    "split_parts", "split_values", "viewable", "without_notes",
+    "ENUM_HEADER", "decode", "decode_stored", "decode_varint", "encode", "encode_declaring", "encode_noted",
+    "encode_payload", "encode_stored", "encode_varint", "join_notes", "message", "register_message", "register_str",
+    "split_notes", "split_parts", "split_values", "viewable", "with_enum_header", "without_notes",
 ]
 
 
@@ -208,6 +209,7 @@ cdef class CompiledType:
     cdef tuple field_names  # None for an enum
     cdef bytes header  # of the array, and the tag
     cdef dict members  # of an enum, by name; None for other classes
+    cdef dict enum_entries  # by name, see enum_values.pxi; None unless the members equal an int, a float or a str
     cdef bint by_keyword
     cdef bint has_own_fields
     cdef bint has_entries
@@ -247,6 +249,8 @@ cdef CompiledType compile_type(object message_type):
     if compiled.field_names is None:
         compiled.members = message_type.cls._member_map_
         compiled.rank = ESSENTIAL if message_type.is_declared else LAYOUT
+        if issubclass(message_type.cls, (int, float, str)):
+            compiled.enum_entries = {}
     compiled.header = message_header(
         message_type.tag, 1 if compiled.field_names is None else len(compiled.field_names)
     )
@@ -280,6 +284,7 @@ cdef int compile_shape(CompiledType compiled, object shape) except -1:
 
 
 include "encoding/encode.pxi"
+include "encoding/enum_values.pxi"
 include "encoding/payloads.pxi"
 include "encoding/dict_templates.pxi"
 include "encoding/decode.pxi"

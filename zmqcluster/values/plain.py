@@ -1,7 +1,12 @@
-"""Values whose classes this program may lack. The *plain form* of an object is a dict, and of a member its name."""
+"""Values whose classes this program may lack.
+
+The *plain form* of an object is a dict. That of a member of an enum is the int, the float or the str that it equals, if
+the payload has that (see native/encoding/enum_values.pxi), and otherwise its name.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -46,19 +51,27 @@ HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 BUILT_IN: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
 UNSET_TAG = "msgspec:UnsetType"
-# Set by the gateway, whose values leave the cluster: a plain form lacks the excluded and the unset fields, and has
-# the tag of a Struct.
+# Set by the gateway, whose values leave the cluster: a plain form lacks the excluded and the unset fields, has the
+# tag of a Struct, and has the name of every member.
 IS_EXPORTING = ContextVar("zmqcluster.exporting", default=False)
 
 
 class Encoded:
-    """The bytes of one value. It is opened only once, so its parts are the same objects for all that look at it."""
+    """The bytes of one value. It is opened only once, so its parts are the same objects for all that look at it.
 
-    __slots__ = ("content", "outer")
+    Args:
+        enum_values: those of the members in its payload, by their tag, a dot and their name.
+    """
 
-    def __init__(self, content: Content) -> None:
+    __slots__ = ("content", "enum_values", "outer")
+
+    def __init__(self, content: Content, enum_values: Mapping[str, object] = MappingProxyType({})) -> None:
         self.content = content
+        self.enum_values = enum_values
         self.outer: Any = MISSING
+
+    def part(self, content: Content) -> Encoded:
+        return Encoded(content, self.enum_values)
 
 
 @dataclass(slots=True, eq=False)
@@ -74,10 +87,11 @@ class SentObject:
 
 @dataclass(slots=True, eq=False)
 class SentMember:
-    """The member of an enum, as it was sent."""
+    """The member of an enum, as it was sent. ``value`` is None unless the payload has it."""
 
     tag: str
     name: str
+    value: object
 
 
 def bare_name(name: str) -> str:
@@ -109,7 +123,7 @@ def opened(value: Any) -> Any:
     if type(value) is not Encoded:
         return value
     if value.outer is MISSING:
-        value.outer = _opened(value.content)
+        value.outer = _opened(value)
     return value.outer
 
 
@@ -127,19 +141,20 @@ def opened_collection(value: Any) -> Any:
         raise DecodeError(0, known.build_problem(error)) from None
 
 
-def _opened(content: Content) -> Any:
+def _opened(encoded: Encoded) -> Any:
+    content = encoded.content
     if not content:
         raise DecodeError(0, "it is empty")
     first = content[0]
     if first >> 4 == 0x9 or first in (0xDC, 0xDD):
-        return _elements(content)
+        return _elements(encoded, content)
     if first >> 4 == 0x8 or first in (0xDE, 0xDF):
-        elements = _elements(content)
+        elements = _elements(encoded, content)
         return dict(zip(elements[::2], elements[1::2], strict=True))
     if first not in HEADER_BYTES:
         return decode(content)
     _check_length(content)
-    return _opened_extension(content)
+    return _opened_extension(encoded)
 
 
 def _check_length(content: Content) -> None:
@@ -148,14 +163,15 @@ def _check_length(content: Content) -> None:
         raise DecodeError(0, "the length of an extension is wrong")
 
 
-def _elements(content: Content) -> list[Encoded]:
-    return [Encoded(part) for part in split_parts(content)]
+def _elements(outer: Encoded, content: Content) -> list[Encoded]:
+    return [outer.part(part) for part in split_parts(content)]
 
 
-def _opened_extension(content: Content) -> Any:
+def _opened_extension(encoded: Encoded) -> Any:
+    content = encoded.content
     code, payload = open_extension(content)
     if code in BUILT_IN:
-        return BUILT_IN[code](_elements(payload))
+        return BUILT_IN[code](_elements(encoded, payload))
     note: list[Content] = []
     if code == types.EXT_NOTED:
         _, inner, encoded_note = split_values(payload, 3)
@@ -165,7 +181,8 @@ def _opened_extension(content: Content) -> Any:
         return decode(content)
     elements = split_parts(payload)
     if code == types.EXT_ENUM and len(elements) == 2:
-        return SentMember(_text(elements[0]), _text(elements[1]))
+        tag, name = map(_text, elements)
+        return SentMember(tag, name, encoded.enum_values.get(f"{tag}.{name}"))
     count = len(elements) - 1
     pairs = note[count:]
     has_names = 0 <= count <= len(note) and len(pairs) % 2 == 0
@@ -174,7 +191,7 @@ def _opened_extension(content: Content) -> Any:
     if _text(elements[0]) == NUMBER_TAG and count == 2:
         return Number(_text(elements[2]))
     names = map(_text, note[:count] + pairs[::2])
-    parts = map(Encoded, elements[1:] + pairs[1::2])
+    parts = map(encoded.part, elements[1:] + pairs[1::2])
     return SentObject(_text(elements[0]), dict(zip(names, parts, strict=True)))
 
 
@@ -213,7 +230,7 @@ def plain_by_parts(value: Any, depth: int = 0) -> Any:
     if type(value) is SentObject:
         return _plain_object(value, depth + 1)
     if type(value) is SentMember:
-        return value.name
+        return value.name if value.value is None or IS_EXPORTING.get() else value.value
     if type(value) is dict:
         return _plain_dict(value, depth + 1)
     if type(value) not in (list, tuple, set, frozenset):

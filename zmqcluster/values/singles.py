@@ -7,6 +7,7 @@ import sys
 from contextlib import suppress
 from datetime import datetime, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property
 from typing import Any, get_args
 
@@ -45,6 +46,8 @@ def single(value: Any) -> Any:
         try:
             return decode(value.content)
         except DecodeError:
+            if outer.value is not None:
+                return outer.value
             raise Misfit(
                 f" is {outer.name!r:.80} of the enum {outer.tag!r:.100}, whose value this program does not know: "
                 "send the member's value, or annotate it with the enum"
@@ -59,6 +62,15 @@ def _item_of(value: Any) -> Any:
     if type(value).__module__ == "numpy" and value.shape == ():
         return value.item()
     return value
+
+
+def _value_of_member(value: Any) -> Any:
+    """Return the value that a member equals, as a program without its enum gets it; any other value as it is."""
+    if not isinstance(value, Enum):
+        return value
+    if isinstance(value, str):
+        return str.__str__(value)
+    return next((base(value) for base in (int, float) if isinstance(value, base)), value)
 
 
 def _duration(seconds: float) -> timedelta:
@@ -134,6 +146,7 @@ class SingleConverter(Converter):
             return float(value)
         if type(value) in self.exact or self._is_instance(value):
             return super().convert(value)
+        value = _value_of_member(value)
         if type(item := _item_of(value)) in self.exact:
             return item
         if cls.__module__ == "numpy" and type(value) in (list, bool, *NUMBERS):

@@ -66,6 +66,20 @@ def test_request_prints_the_result_or_the_error(shell: Shell) -> None:
     assert refused.code == 1 and "argument 1" in refused.err and "looks like a number" in refused.err
 
 
+def test_request_prints_the_name_of_a_member(shell: Shell) -> None:
+    assert shell.run("request market status --timeout 30") == Result(0, '"OK"\n', "")
+
+
+def test_exact_recording_keeps_the_value_of_a_member(shell: Shell) -> None:
+    tap = shell.start("-m", "zmqcluster", "tap", "market", "--exact")
+    assert "from now on" in tap.stderr.readline()
+    assert shell.run("request market emit_status").code == 0
+    recorded = tap.stdout.readline()
+    assert shell.printed.readline() == "in.status <HTTPStatus.OK: 200>\n"
+    assert shell.run("pub market", recorded).code == 0
+    assert json.loads(tap.stdout.readline())["enums"] == '{"http:HTTPStatus.OK":200}'
+
+
 def test_exact_recording_is_replayed_whole_and_the_tap_sees_it(shell: Shell) -> None:
     tap = shell.start("-m", "zmqcluster", "tap", "market", "--exact")
     assert "from now on" in tap.stderr.readline()

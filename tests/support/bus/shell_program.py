@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from decimal import Decimal
+from http import HTTPStatus
 
 import numpy as np
 
@@ -25,6 +26,8 @@ if __name__ == "__main__":
     with zc.Bus("market", name="shop") as bus, bus.subscribe("in.>") as messages:
         bus.serve("price", price)
         bus.serve("emit", lambda: bus.publish("in.frame", Frame(np.ones(200_000), b"\xff")))
+        bus.serve("status", lambda: HTTPStatus.OK)
+        bus.serve("emit_status", lambda: bus.publish("in.status", HTTPStatus.OK))
         print("ready", flush=True)
         for message in messages:
             print(message.topic, repr(message.value), flush=True)

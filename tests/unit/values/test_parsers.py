@@ -22,6 +22,7 @@ import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from tests.support.node_process import ROOT
 from zmqcluster.bus.values import Decoder, encode_value
+from zmqcluster.core import split_enum_values
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.tools.commands.shell_values import typed_value
 from zmqcluster.tools.monitoring.readable_state import readable_value
@@ -256,9 +257,10 @@ def test_the_shell_also_gives_a_parser_the_plain_value() -> None:
     ],
 )
 def test_the_name_of_an_unknown_member_is_no_text(kind: Any, sent: Any) -> None:
+    """The last release sends and stores a member without its value."""
     with pytest.raises(zc.DecodeError, match=r"is 'BOLT' of the enum .* send the member's value"):
-        Decoder(kind).decode(foreign(sent, Part))
-    assert Decoder().decode(foreign(Part.BOLT, Part)) == "BOLT"
+        Decoder(kind).decode(split_enum_values(foreign(sent, Part))[1])
+    assert Decoder().decode(split_enum_values(foreign(Part.BOLT, Part))[1]) == "BOLT"
 
 
 def test_a_long_number_keeps_its_digits_for_a_decimal_only() -> None:

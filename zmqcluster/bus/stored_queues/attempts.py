@@ -33,6 +33,7 @@ from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.bus.stored_queues.options import ConsumerOptions
 from zmqcluster.core import current_tracer
+from zmqcluster.native.codec import ENUM_HEADER
 from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.stores.queues.records import FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
@@ -113,11 +114,10 @@ class HandlerAttempt:
 
     def _call(self) -> object:
         options = self._handler.options
-        lease, publisher, headers, encoded = self._fetched
-        message = Message(lease.topic, options.decoder.decode(encoded), publisher)
-        message._set_stored(
-            lease.id, lease.failed_count + 1, lease.time_ms / 1000, json.loads(headers) if headers else {}
-        )
+        lease, publisher, stored_headers, encoded = self._fetched
+        headers = json.loads(stored_headers) if stored_headers else {}
+        message = Message(lease.topic, options.decoder.decode(encoded, headers.pop(ENUM_HEADER, None)), publisher)
+        message._set_stored(lease.id, lease.failed_count + 1, lease.time_ms / 1000, headers)
         HANDLED_MESSAGE.set(message)
         function: Callable[..., object] = options.function
         tracer = current_tracer()

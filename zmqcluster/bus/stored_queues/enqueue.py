@@ -18,8 +18,9 @@ from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id
 from zmqcluster.bus.stored_queues.reused_ids import raise_for_reused_id
 from zmqcluster.bus.values import encode_value
-from zmqcluster.core import Delivery, current_tracer
+from zmqcluster.core import Delivery, current_tracer, split_enum_values
 from zmqcluster.errors import ConfigError, FrameTooLarge
+from zmqcluster.native.codec import ENUM_HEADER, with_enum_header
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.queues.records import NewMessage
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
@@ -101,13 +102,19 @@ class EnqueueOptions(NamedTuple):
         return span, self.with_headers(self.headers, span.carrier)
 
     def chunk(self, messages: Iterable[tuple[str, bytes]]) -> PendingMessages:
-        """Each message is an id and an encoded value."""
-        topic, delay_ms, keep_ms, timeout_s, _, headers, prefix = self
+        """Each message is an id and the result of ``checked_value``."""
+        topic, delay_ms, keep_ms, timeout_s, _, shared_headers, shared_prefix = self
         time_ns = time.time_ns()
         stored = []
         copies = []
         size_bytes = 0
-        for message_id, value in messages:
+        for message_id, payload in messages:
+            headers, prefix = shared_headers, shared_prefix
+            enum_values, value = split_enum_values(payload)
+            if enum_values is not None:
+                enum_values = enum_values.rstrip()
+                headers = json.dumps(self.headers | {ENUM_HEADER: enum_values})
+                prefix = with_enum_header(prefix, enum_values)
             stored.append(NewMessage(message_id, topic, keep_ms, headers, value, delay_ms))
             copies.append(Delivery(topic, prefix + value, time_ns=time_ns))
             size_bytes += len(value) + len(headers)

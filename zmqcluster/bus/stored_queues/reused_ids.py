@@ -18,6 +18,7 @@ from typing import Any
 from zmqcluster.bus.message import HANDLED_MESSAGE
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.values import encode_value
+from zmqcluster.core import split_enum_values
 from zmqcluster.errors import DecodeError, EncodeError, KeyReused
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.queues.appending import EarlierMessage
@@ -85,7 +86,8 @@ def has_equal_value(stored: bytes, given: bytes) -> bool:
     try:
         if _are_equal(Encoded(stored), Encoded(given)):
             return True
-        with_new_fields = encode_value(plain(Encoded(stored)))  # its classes may have gained fields with defaults
+        # Its classes may have gained fields with defaults.
+        _, with_new_fields = split_enum_values(encode_value(plain(Encoded(stored))))
         return with_new_fields != stored and _are_equal(Encoded(with_new_fields), Encoded(given))
     except (DecodeError, EncodeError):  # the classes of this program refuse the stored value
         return False

@@ -27,12 +27,22 @@ cdef class BaseDecoder:
         self.fields = fields
         self.reader = [None]
 
-    def decode(self, payload):
-        """Raises only DecodeError."""
-        return decode_payload(self, payload)
+    def decode(self, payload, str enum_values=None):
+        """``enum_values`` is the codec's header, if it was kept apart from the payload. Raises only DecodeError."""
+        if enum_values is None:
+            return decode_payload(self, payload)
+        return decode_bare_value(self, payload, enum_values)
 
 
-cdef object decode_payload(BaseDecoder decoder, object payload):
+cdef inline object decode_payload(BaseDecoder decoder, object payload):
+    """Decode what ``encode_declaring`` has returned."""
+    enum_values = None
+    if is_bytes_with_headers(payload):
+        enum_values, payload = split_enum_values(payload)
+    return decode_bare_value(decoder, payload, enum_values)
+
+
+cdef object decode_bare_value(BaseDecoder decoder, object payload, object enum_values):
     cdef RecordReader reader = <RecordReader>shared_item(decoder.reader, 0)
     try:
         if reader is not None and type(payload) is bytes:
@@ -52,7 +62,7 @@ cdef object decode_payload(BaseDecoder decoder, object payload):
         return decoder.convert(value, payload)
     except Exception:                   # the codec chooses classes by their tags, but the annotations decide
         pass
-    return decoder.decode_by_annotations(payload)
+    return decoder.decode_by_annotations(payload, enum_values)
 
 
 cdef inline object decode_whole(object payload):

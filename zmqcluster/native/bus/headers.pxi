@@ -2,8 +2,12 @@
 #
 #    payload    0xc1 | u16 length | a map of texts | value           or the value alone
 #
-# A subscription's reader decodes them. They are cut off for all others: mailboxes and tools.
+# A subscription's reader decodes them. They are cut off for mailboxes and tools.
+# One header is the codec's, and the program does not see it: see native/encoding/enum_values.pxi. It is the only one
+# that the arguments and results of services have.
 # Rule: a payload whose headers leave no value counts as a value, which nobody can decode.
+
+from zmqcluster.native.codec import ENUM_HEADER
 
 cdef enum:
     HEADERS = 0xc1                      # the only byte with which no value begins
@@ -61,3 +65,22 @@ cdef dict decode_headers(object payload):
         if type(name) is not str or type(text) is not str:
             raise DecodeError(0, "its headers are not all texts")
     return <dict>headers
+
+
+cdef inline bint is_bytes_with_headers(object payload) noexcept:
+    return type(payload) is bytes and <uint8_t>PyBytes_AS_STRING(payload)[0] == HEADERS
+
+
+cpdef tuple split_enum_values(object payload):
+    """Return the codec's header of a payload, or None, and the value without any headers. Raises DecodeError."""
+    cdef dict headers = decode_headers(payload)
+    if headers is None:
+        return None, payload
+    return headers.get(ENUM_HEADER), without_headers(payload)
+
+
+cdef inline object payload_for_peer(PeerConnection connection, object payload):
+    """In any thread: return an argument or a result as the peer can read it. ``connection`` is None for this node."""
+    if is_bytes_with_headers(payload) and connection is not None and not connection.reads_enum_values:
+        return without_headers(payload)
+    return payload

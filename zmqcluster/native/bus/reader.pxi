@@ -80,13 +80,16 @@ cdef inline object message_of(Reader reader, Delivery delivery):
     cdef dict headers = None
     cdef BaseDecoder decoder = reader.decoder
     payload = delivery.payload
+    enum_values = None
     try:
         if may_have_headers(payload):
             headers = decode_headers(payload)
             payload = without_headers(payload)
+            if headers is not None:
+                enum_values = headers.pop(ENUM_HEADER, None)
         if decoder.for_sender is not None:
             decoder = decoder.for_sender(reader.outbox.scheduler, delivery.publisher)
-        value = decode_payload(decoder, payload)
+        value = decode_bare_value(decoder, payload, enum_values)
     except DecodeError as error:
         return reader.block.on_rejected(delivery, error)
     message = PyType_GenericAlloc(<PyTypeObject*>reader.message_class, 0)   # its constructor would be interpreted
@@ -96,7 +99,7 @@ cdef inline object message_of(Reader reader, Delivery delivery):
     zc_set_slot(message, reader.retained_offset, delivery.is_retained)
     zc_set_slot(message, reader.number_offset, <object>delivery.number if delivery.number else None)
     zc_set_slot(message, reader.time_offset, <object>(delivery.time_ns / 1e9) if delivery.number else None)
-    if headers is not None:
+    if headers:
         zc_set_slot(message, reader.headers_offset, headers)
     return message
 

@@ -230,11 +230,12 @@ cdef class PendingRequest(Runnable):
 
     cdef int send(self, MemberLoad member, double now_s) except -1:
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
+        arguments = self.arguments_for(member.pid)
         try:
             if self.span is None:
-                self.call = call_to(self.scheduler, member.pid, self.arguments, timeout_s, None, None, HANDLE_CALL)
+                self.call = call_to(self.scheduler, member.pid, arguments, timeout_s, None, None, HANDLE_CALL)
             else:
-                self.call = call_in_span(self.scheduler, member.pid, self.arguments, timeout_s, self.span)
+                self.call = call_in_span(self.scheduler, member.pid, arguments, timeout_s, self.span)
         except ClusterError as error:
             self.balancer.caller.on_failure(self, member.pid, error)
             return 0
@@ -245,6 +246,13 @@ cdef class PendingRequest(Runnable):
         else:
             enqueue(self)
         return self.balancer.count_call(member, self.arguments, now_s)
+
+    cdef inline tuple arguments_for(self, Pid member):
+        for argument in self.arguments:
+            if is_bytes_with_headers(argument):
+                connection = self.scheduler.connections.get(member.node)
+                return tuple([payload_for_peer(connection, each) for each in self.arguments])
+        return self.arguments
 
     cdef inline Call take_call(self):
         cdef Call call = self.call

@@ -50,8 +50,16 @@ def encode_noted(value):
 
 
 def encode_declaring(value):
-    """Return the bytes of ``value`` with all notes, and declare each class in it that is not declared yet."""
-    return encoded_for(FOR_BUS, value)
+    """Return ``value`` as the payload of a Bus, and declare each class in it that is not declared yet.
+
+    The payload has all notes, and begins with a header if it needs one: see enum_values.pxi.
+    """
+    cdef PyObject* outer_entries = begin_enum_entries()
+    try:
+        content = encoded_for(FOR_BUS, value)
+        return content if enum_entries == NULL else prefix_with_entries(b"", *<dict>enum_entries) + content
+    finally:
+        end_enum_entries(outer_entries)
 
 
 def encode_stored(value):
@@ -661,4 +669,6 @@ cdef int put_enum_member(Buffer* buffer, object value, CompiledType compiled) ex
     if noted:
         put_byte(buffer, 0x90)
         close_extension(buffer, 15, noted, False)
+    if compiled.enum_entries is not None and purpose == FOR_BUS:
+        add_enum_entry(compiled, name, value)
     return 0

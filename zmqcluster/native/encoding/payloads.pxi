@@ -31,15 +31,19 @@ cpdef encode_payload(value, allocate, bytes prefix=None):
     reserve(buffer, 1)
     buffer.room -= 1
     purpose = FOR_BUS
+    cdef PyObject* outer_entries = begin_enum_entries()
     try:
         if prefix is not None:
             put_encoded(buffer, prefix)
         encode_value(buffer, value, 0)
+        if enum_entries != NULL:
+            insert_enum_header(buffer, prefix or b"")
         if buffer.used <= long_bytes:
             return PyBytes_FromStringAndSize(buffer.bytes, buffer.used)
         return take_payload(&target)
     finally:
         purpose = purpose_before
+        end_enum_entries(outer_entries)
         if not FREE_THREADED and kept_buffer.room == 0 and buffer.room < KEPT_BYTES_MAX:
             kept_buffer = Buffer(buffer.bytes, 0, buffer.room + 1)
         else:

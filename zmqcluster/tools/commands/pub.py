@@ -141,7 +141,7 @@ def _publish_lines(bus: CommandBus, lines: Iterable[RecordedLine]) -> None:
                 checked.add(line.topic)
                 _remark_if_unheard(bus, line.topic)
             try:
-                bus.publish(line.topic, Undecoded(line.payload))
+                bus.publish(line.topic, Undecoded(line.payload), headers=line.headers)
             except FrameTooLarge as error:
                 raise ConfigError(f"line {line.number}: {error}") from None
             count += 1

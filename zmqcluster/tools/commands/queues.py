@@ -19,6 +19,7 @@ from zmqcluster.bus.checks import checked_filters
 from zmqcluster.bus.stored_queues.control import cancel_and_warn, finish_backfill
 from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S, node_of_holder
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
+from zmqcluster.native.codec import ENUM_HEADER
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.queues import cancelling, listing, repairs, summary
@@ -228,6 +229,7 @@ async def _show(database: QueueDatabase, options: Options) -> None:
         if content is None:
             raise UsageError(f"the message {task.id!r} has just been handled")
         headers, encoded = content
+        headers.pop(ENUM_HEADER, None)
         try:
             value = shown(masked(readable_value(encoded)))
         except DecodeError as error:

@@ -15,8 +15,9 @@ from functools import partial
 from typing import Any, TextIO
 
 from zmqcluster.bus.checks import checked_topic
+from zmqcluster.bus.headers import checked_headers
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
-from zmqcluster.native.codec import encode, split_parts
+from zmqcluster.native.codec import ENUM_HEADER, encode, split_parts
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.secret_text import MASK
 from zmqcluster.tools.commands.shell_values import STRICT_JSON
@@ -39,6 +40,7 @@ class RecordedLine:
         payload: None where the tap has lost broadcasts.
         time_s: 0 unless the times were asked for.
         is_inexact: a tap has turned its message into JSON.
+        headers: those that the payload needs.
     """
 
     number: int
@@ -46,6 +48,7 @@ class RecordedLine:
     payload: bytes | None = None
     time_s: float = 0.0
     is_inexact: bool = False
+    headers: dict[str, str] | None = None
 
 
 def read_lines(file: TextIO, *, needs_time: bool) -> Iterator[RecordedLine]:
@@ -90,7 +93,8 @@ def _line_of(number: int, fields: dict[str, Any], needs_time: bool) -> RecordedL
     if needs_time:
         time_s = _time_s(fields.get("time"))
     if "payload" in fields:
-        return RecordedLine(number, topic, _payload_of(fields["payload"]), time_s)
+        headers = checked_headers({ENUM_HEADER: fields["enums"]}) if "enums" in fields else None
+        return RecordedLine(number, topic, _payload_of(fields["payload"]), time_s, headers=headers)
     return RecordedLine(number, topic, encode(_value_of(fields["message"])), time_s, is_inexact="time" in fields)
 
 

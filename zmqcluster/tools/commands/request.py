@@ -11,6 +11,7 @@ from __future__ import annotations
 import argparse
 
 from zmqcluster.bus.checks import checked_service_name
+from zmqcluster.core import split_enum_values
 from zmqcluster.errors import ConfigError, NoMember, RemoteError, UsageError
 from zmqcluster.native.codec import encode
 from zmqcluster.tools.commands.command import Command, Options, non_negative, to_json, utf_8_text
@@ -54,7 +55,8 @@ def _perform(options: Options) -> None:
 
 def _json_of(result: bytes) -> str:
     try:
-        return to_json(shown(readable_message(result)))
+        _, value = split_enum_values(result)
+        return to_json(shown(readable_message(value)))
     except UNREADABLE as error:
         raise UsageError(f"the request has run, but its result cannot be shown: {error}") from None
 

@@ -19,11 +19,12 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from zmqcluster.cluster.pubsub.topics import KIND, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
-from zmqcluster.core import Delivery, Gap, Sink, current_scheduler
-from zmqcluster.errors import UsageError
+from zmqcluster.core import Delivery, Gap, Sink, current_scheduler, split_enum_values
+from zmqcluster.errors import DecodeError, UsageError
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 from zmqcluster.runtime.overload import report_overload
@@ -64,9 +65,11 @@ class TapBacklog(Sink):
             self.report_gap(Gap(1, "slow"))
             report_overload(current_scheduler(), "subscriber_lagged", self.scope, 1)
             return
-        payload = bytes(delivery.encoded_value)
-        self._items.append(TappedBroadcast(time.time(), delivery.topic, delivery.publisher, payload))
-        self._size_bytes += len(payload)
+        item = TappedBroadcast(time.time(), delivery.topic, delivery.publisher, bytes(delivery.encoded_value))
+        with suppress(DecodeError):  # the value is shown even if its headers are malformed
+            item.enum_values, _ = split_enum_values(delivery.payload)
+        self._items.append(item)
+        self._size_bytes += len(item.payload)
         self.has_items.set()
 
     def report_gap(self, gap: Gap) -> None:

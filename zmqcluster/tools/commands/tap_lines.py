@@ -42,6 +42,7 @@ class TappedBroadcast:
     topic: str
     publisher: str
     payload: bytes
+    enum_values: str | None = None  # the header of native/encoding/enum_values.pxi
 
 
 @dataclass(slots=True)
@@ -76,7 +77,8 @@ def json_line(item: TappedBroadcast | TappedGap) -> str:
 def exact_line(item: TappedBroadcast | TappedGap) -> str:
     if isinstance(item, TappedGap):
         return json_line(item)
-    return _json_of(item, publisher=item.publisher, payload=b64encode(item.payload).decode())
+    enums = {} if item.enum_values is None else {"enums": item.enum_values.rstrip()}
+    return _json_of(item, publisher=item.publisher, payload=b64encode(item.payload).decode(), **enums)
 
 
 def readable_message(payload: bytes, bytes_max: float = inf) -> Any:

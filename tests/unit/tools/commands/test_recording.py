@@ -5,11 +5,13 @@ from __future__ import annotations
 import io
 import json
 from decimal import Decimal
+from http import HTTPStatus
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
+from zmqcluster.core import split_enum_values
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.codec import encode, encode_declaring
 from zmqcluster.support import secret_text
@@ -35,6 +37,12 @@ def test_only_the_exact_form_replays_what_tap_masks_or_cuts(value: object) -> No
     assert read(exact_line(sent), needs_time=True) == [RecordedLine(1, "t", sent.payload, 1.25)]
     with pytest.raises(ConfigError, match=r"line 1: tap .* --exact"):
         read(json_line(sent))
+
+
+def test_the_exact_form_keeps_the_values_of_enum_members() -> None:
+    enum_values, payload = split_enum_values(encode_declaring(HTTPStatus.OK))
+    (line,) = read(exact_line(TappedBroadcast(1.25, "t", "a@host", payload, enum_values)))
+    assert (line.payload, line.headers) == (payload, {"zc.enums": '{"http:HTTPStatus.OK":200}'})
 
 
 def test_very_long_integer_is_shown_and_replayed() -> None:
