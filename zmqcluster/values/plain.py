@@ -10,14 +10,16 @@ from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from importlib import import_module
+from types import MappingProxyType
 from typing import Any, TypeVar
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import decode, split_parts, split_values
-from zmqcluster.native.declarations import find_by_tag
+from zmqcluster.native.declarations import declare_received, find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG, Number
-from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
+from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG, MessageType
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import COLLECTIONS
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
@@ -50,6 +52,7 @@ CLASS = "$class"  # the key under which the commands print the tag of an object
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 BUILT_IN: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
+STANDARD_TAGS = ("builtins:complex", "fractions:Fraction", "zoneinfo:ZoneInfo")  # a Bus needs no declaration of them
 UNSET_TAG = "msgspec:UnsetType"
 # Set by the gateway, whose values leave the cluster: a plain form lacks the excluded and the unset fields, has the
 # tag of a Struct, and has the name of every member.
@@ -260,7 +263,7 @@ def unknown_record(content: Content) -> dict[str, Any] | None:
         return None
     elements = split_parts(payload)
     tag = _text(elements[0])
-    if tag.startswith((NUMPY_PREFIX, *SENT_AS_TEXT)) or find_by_tag(tag) is not None:
+    if tag.startswith((NUMPY_PREFIX, *SENT_AS_TEXT)) or _known_type(tag) is not None:
         return None
     names = decode(note)
     if type(names) is not list or len(names) != len(elements) - 1 or ENCODED in names:
@@ -271,6 +274,13 @@ def unknown_record(content: Content) -> dict[str, Any] | None:
     if IS_EXPORTING.get() and UNSET_TAG.encode() in bytes(payload):
         return None
     return dict(zip(names, map(decode, elements[1:]), strict=True))
+
+
+def _known_type(tag: str) -> MessageType | None:
+    if tag in STANDARD_TAGS and not IS_EXPORTING.get():
+        module, _, name = tag.partition(":")
+        declare_received(getattr(import_module(module), name))
+    return find_by_tag(tag)
 
 
 def _plain_dict(value: dict[Any, Any], depth: int) -> Any:
@@ -285,11 +295,13 @@ def _plain_dict(value: dict[Any, Any], depth: int) -> Any:
 
 def _plain_object(sent: SentObject, depth: int) -> Any:
     parts = {name: plain(part, depth) for name, part in sent.parts.items()}
-    known = find_by_tag(sent.tag)
+    known = _known_type(sent.tag)
     if known is not None and known.shape is not None:
         try:
             return known.shape.by_name(parts)
         except Exception as error:
+            if known.cls in COLLECTIONS and type(parts.get("items")) in (dict, list):
+                return parts["items"]  # this program lacks the class of its keys, or the factory of a defaultdict
             if known.tag == sent.tag:  # else this program's class only has the same name
                 raise DecodeError(0, known.build_problem(error)) from None
     if ENCODED in parts:
