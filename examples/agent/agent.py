@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Annotated
 
 import pydantic_ai as ai
-from fastapi import Body, FastAPI, Header, responses
+from fastapi import Body, FastAPI, Header, HTTPException, responses
 from scripted import scripted_model
 
 import zmqcluster as zc
@@ -95,7 +95,10 @@ async def status(key: str) -> dict[str, object]:
 
 @app.put("/chats/{key}/questions/{question_id}")
 async def ask(key: str, question_id: str, question: Annotated[str, Body(min_length=1, max_length=2_000)]) -> None:
-    await chats[key].ask.once(question_id)(question)
+    try:
+        await chats[key].ask.once(question_id)(question)
+    except zc.KeyReused:
+        raise HTTPException(409, "another question has this id") from None
 
 
 @app.delete("/chats/{key}/answer")

@@ -217,3 +217,40 @@ def test_stored_queues_open_whole(is_restored: bool, tmp_path: Path) -> None:
     with closing(sqlite3.connect(store)) as database:
         failed = database.execute("SELECT failed_count, error FROM zmqcluster_tasks WHERE state = 'failed'").fetchall()
     assert failed == [(1, "ValueError: no paper")]
+
+
+class Payee(zc.GenServer, durable="saved fingerprints"):
+    calls_count: int = 0
+
+    @zc.call
+    def pay(self, amount: object, details: object = None, *, urgent: bool = False) -> int:
+        self.calls_count += 1
+        return self.calls_count
+
+
+AT = datetime(2027, 3, 22, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+DETAILS = {"at": AT, "tags": {"b", "a"}, "items": [1.5, None, b"x", AT.date()], "for": Transfer("bob", "ada", AT)}
+# Each key, the arguments of its first call, and those of an equal call that has another checksum.
+FINGERPRINTED_CALLS = [
+    ("plain", ((10,), {}), ((), {"amount": 10.0})),
+    ("decimal", ((Decimal("0.10"),), {"urgent": True}), ((Decimal("0.1"), None), {"urgent": True})),
+    ("nested", ((1, DETAILS), {}), ((1,), {"details": dict(reversed(DETAILS.items()))})),
+]
+
+
+@pytest.mark.parametrize("name", ["rows", "state"])
+def test_fingerprints_of_calls_still_tell_equal_calls_from_others(name: str, tmp_path: Path) -> None:
+    """The replies of one server are rows. The other server has run on a store without rows."""
+
+    async def main() -> None:
+        payee = await Payee.start(name=name)
+        for number, (key, _, (arguments, keywords)) in enumerate(FINGERPRINTED_CALLS, 1):
+            assert await payee.pay.once(key)(*arguments, **keywords) == number
+            with pytest.raises(zc.KeyReused):
+                await payee.pay.once(key)(25)
+        await zc.stop(payee)
+
+    store = str(tmp_path / "state.db")
+    with closing(sqlite3.connect(store)) as database:
+        database.executescript((FROZEN / "fingerprints.sql").read_text("utf-8"))
+    run_real(main, store=store)

@@ -189,7 +189,6 @@ def _list_context(filters: dict[str, str], after: str | None) -> dict[str, Any]:
     return {
         "rows": [(task, _arguments_of(task), _last_error_of(task)) for task in page.tasks],
         "columns": ("Id", "Function", "Arguments", "Queue", "Status", "Enqueued", "Tries", "Last error"),
-        "has_skipped_calls": _run(operations.has_skipped_calls, READ_S),
         "queues": sorted(backend.queues),
         "first_page": f"?{urlencode(filters)}" if after else None,
         "next_page": page.cursor and f"?{urlencode(filters | {'after': page.cursor})}",

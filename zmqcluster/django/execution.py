@@ -25,6 +25,7 @@ from django.utils.module_loading import import_string
 from zmqcluster.django.framework import TaskContext, TaskResult, signals, task_backends
 from zmqcluster.django.records import Record, awaiting_retry, now_s, result_of, to_json
 from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.errors import ProcessExit
 from zmqcluster.integrations.sentry import name_work, report_failure
 from zmqcluster.runtime.forked_child import call_or_end_child
 
@@ -147,7 +148,7 @@ class Execution:
             value = to_json(f"the return value of {task.module_path}", returned)
         except BaseException as error:
             is_ctrl_c = isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread()
-            if is_ctrl_c:  # in a test
+            if is_ctrl_c or isinstance(error, ProcessExit):  # in a test; or the task's job is held
                 raise
             return _failed(error)
         return Ending({"status": "SUCCESSFUL", "finished_at": now_s(), "return_value": value})

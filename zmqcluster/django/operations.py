@@ -22,15 +22,13 @@ from typing import Any, NamedTuple
 
 from zmqcluster.django.lookup import find_task, task_in
 from zmqcluster.django.records import ID, Record, errors_of, index_key, time_of
-from zmqcluster.django.worker import KIND, STEP_NAME, TaskWorker
+from zmqcluster.django.worker import KIND, TaskWorker
 from zmqcluster.durable.indexes.index import IndexReader, Query
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker
 from zmqcluster.durable.indexes.keys import encode_value, first_value
 from zmqcluster.durable.jobs.history import ended_jobs
 from zmqcluster.durable.jobs.listing import jobs_in
-from zmqcluster.durable.jobs.tries import RunningStep
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted
-from zmqcluster.durable.mail.skipped_calls import skipped_calls
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.api import Workers
@@ -42,7 +40,7 @@ from zmqcluster.stores.store import Key
 
 __all__ = [
     "LETTERS_MAX", "STATUSES", "TaskInfo", "TaskPage",
-    "cancel_all", "cancel_task", "has_skipped_calls", "list_tasks", "read_task", "retry_all", "retry_task",
+    "cancel_all", "cancel_task", "list_tasks", "read_task", "retry_all", "retry_task",
 ]
 
 STATUSES = ("READY", "RUNNING", "FAILED", "SUCCESSFUL")
@@ -67,7 +65,6 @@ class TaskInfo:
         worker_ids: the node of each try.
         errors: the dotted path of the class and the traceback of each, the oldest first.
         job: the job that runs it, as the dashboard shows that. A listing may lack a job that has ended.
-        skipped_calls: its calls to workers that got the reply of other arguments.
     """
 
     id: str
@@ -85,7 +82,6 @@ class TaskInfo:
     worker_ids: tuple[str, ...]
     errors: tuple[tuple[str, str], ...]
     job: JobInfo | None = None
-    skipped_calls: tuple[str, ...] = ()
 
     @property
     def held_because(self) -> str:
@@ -156,20 +152,17 @@ async def read_task(result_id: str) -> TaskInfo | None:
 
 
 async def _with_job(task: TaskInfo, *, reads_history: bool) -> TaskInfo:
-    """Add what only the job of a task knows. Its history is the jobs that have ended, and the skipped calls."""
+    """Add what only the job of a task knows. Its history is the jobs that have ended."""
     if task.finished_at is not None and not reads_history:
         return task
     writer = current_writer()
     key = Key(KIND, task.id)
     saved = await writer.read(key)
     jobs = jobs_in(saved.state)
-    skipped: list[str] = []
     if reads_history:
         jobs += [ended.info async for ended in ended_jobs(writer.row_store, key, saved.state)]
-        for job_id in sorted({job.id for job in jobs}):
-            skipped += await skipped_calls(writer.row_store, RunningStep(key, job_id, STEP_NAME, 0).key)
     latest = max(jobs, key=lambda job: job.started_ms, default=None)
-    return replace(task, job=latest, skipped_calls=tuple(skipped))
+    return replace(task, job=latest)
 
 
 async def list_tasks(
@@ -200,14 +193,8 @@ async def list_tasks(
     found.update((task.id, task) for task in await index.newest(groups, before, limit + 1))
     tasks = heapq.nlargest(limit + 1, found.values(), key=lambda task: task.position)
     cursor = "{}-{}".format(*tasks[limit - 1].position) if len(tasks) > limit else None
-    reads_history = await has_skipped_calls()
-    infos = await asyncio.gather(*[_with_job(task.info(), reads_history=reads_history) for task in tasks[:limit]])
+    infos = await asyncio.gather(*[_with_job(task.info(), reads_history=False) for task in tasks[:limit]])
     return TaskPage(infos, cursor, omits_letters)
-
-
-async def has_skipped_calls() -> bool:
-    """Return whether the store has a skipped call, of a task or of any other caller."""
-    return bool(await skipped_calls(current_writer().row_store))
 
 
 def _position_of(cursor: str) -> Position:

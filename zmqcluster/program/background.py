@@ -25,7 +25,7 @@ from functools import partial
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from zmqcluster.core import Scheduler
-from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.errors import ConfigError, ProcessExit, UsageError
 from zmqcluster.integrations.django.detection import imported_django
 from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
@@ -493,11 +493,14 @@ def _outside_of_request(function: Callable[[], T]) -> T:
 
 
 async def _called(function: Callable[[], Any]) -> tuple[Any, BaseException | None]:
-    """Return the result of ``function``, and its exception if that would stop the loop and the node."""
+    """Return the result of ``function``, and its exception if that would stop the loop and the node.
+
+    The same goes for the ProcessExit that unwinds a job's step. As a cancellation, it would become an Exception.
+    """
     try:
         result = function()
         return await result if inspect.isawaitable(result) else result, None
-    except (SystemExit, KeyboardInterrupt) as end:
+    except (SystemExit, KeyboardInterrupt, ProcessExit) as end:
         return None, end
 
 

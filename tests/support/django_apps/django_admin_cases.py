@@ -179,40 +179,6 @@ def test_held_task_is_shown_with_its_reason(run, monkeypatch):
     assert "held</strong>: cannot import" in client.get(f"{LIST}{result.id}/change/").text
 
 
-class Ledger(zc.GenServer, durable="ledgers of tasks"):
-    total: int = 0
-
-    @zc.call
-    def book(self, payment: int) -> None:
-        self.total += payment
-
-
-ledgers = zc.Workers(Ledger)
-
-
-@task
-def book_open_payment():
-    broken.add(zc.step_key())
-
-
-def test_task_with_a_skipped_call_is_marked(run):
-    result = book_open_payment.enqueue()
-    charge.enqueue("a")
-    assert statuses(run, result) == ["SUCCESSFUL"]
-
-    async def call_as_two_tries():
-        supervisor = await zc.Supervisor.start([ledgers])
-        book = ledgers["a"].book.once(f"zc.step/{broken.pop()}/1")
-        await book(1)
-        await book(2)
-        await zc.stop(supervisor)
-
-    run(call_as_two_tries)
-    client = staff("view")
-    assert client.get(LIST).text.count("<strong>skipped call") == 1
-    assert "was skipped: book()" in client.get(f"{LIST}{result.id}/change/").text
-
-
 def test_site_of_the_project_links_only_to_itself(run):
     result = remind.enqueue("x")
     client = staff("change")

@@ -557,6 +557,67 @@ def hang():
     return "too late"
 
 
+class Ledger(zc.GenServer, durable="ledgers of tasks"):
+    entries: list[int] = []
+
+    @zc.call
+    def book(self, cents: int) -> list[int]:
+        self.entries.append(cents)
+        return self.entries
+
+
+ledgers = zc.Workers(Ledger)
+open_payments = []
+clusters = []
+
+
+def on_booked():
+    if open_payments.pop(0) == 10:
+        raise ConnectionError
+
+
+@task
+def book_open_payment():
+    try:
+        clusters[-1].run(ledgers["a"].book, open_payments[0])
+    except Exception:
+        runs.append("compensated")
+    on_booked()
+
+
+@task
+async def book_open_payment_on_loop():
+    try:
+        await clusters[-1].arun(ledgers["a"].book, open_payments[0])
+    except Exception:
+        runs.append("compensated")
+    on_booked()
+
+
+@pytest.mark.parametrize("book", [book_open_payment, book_open_payment_on_loop], ids=["plain", "async"])
+@pytest.mark.parametrize(("decision", "entries"), [("accept", [10]), ("retry", [10, 25])])
+def test_task_that_reuses_a_key_is_held_and_sees_no_exception(sent, book, decision, entries):
+    async def serve():
+        result = await book.aenqueue()
+        async with asyncio.timeout(30):
+            while not (info := await operations.read_task(result.id)).held_because:
+                await asyncio.sleep(0.01)
+            assert info.held_because.endswith("book(25)")
+            assert await getattr(WORKERS[result.id].run, decision)(info.job.id)
+            while not result.is_finished:
+                await after(0.01, result)
+        assert await ledgers["a"].book(0) == [*entries, 0]
+
+    open_payments[:] = [10, 25]
+    clusters.append(zc.Background([ledgers, *queue_with(running=1, retries=1)], store=MemoryStore()))
+    try:
+        clusters[-1].run(serve)
+    finally:
+        clusters[-1].stop()
+        BACKGROUNDS.discard(clusters.pop())  # the system check would find it later
+    assert not runs and [status for is_start, status, _ in sent if not is_start] == ["SUCCESSFUL"]
+
+
 @task
 async def hang_on_loop():
     try:

@@ -26,7 +26,7 @@ import pytest
 
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.core import decode, encode
-from zmqcluster.durable.once.kept_replies import hash_of_arguments
+from zmqcluster.durable.once.call_fingerprints import checksum_of
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError
 
 T = TypeVar("T")
@@ -197,7 +197,7 @@ def test_publishing_declares_a_class_and_changes_no_hash() -> None:
     with pytest.raises(EncodeError):
         encode(value)
     assert decode(encode_value([value])) == [value]
-    assert hash_of_arguments((value,), {}) == 0
+    assert checksum_of((value,), {}) == 0
 
 
 def test_damaged_payloads_raise_only_decode_errors(foreign: bytes) -> None:

@@ -12,7 +12,7 @@ import zmqcluster as zc
 from tests.support.program_releases import Releases
 from tests.support.program_releases import release as release
 from zmqcluster.durable.jobs.fingerprints import fingerprint
-from zmqcluster.durable.once.kept_replies import hash_of_arguments
+from zmqcluster.durable.once.call_fingerprints import checksum_of
 
 PARTS = """
 class Deal(enum.Enum):
@@ -62,10 +62,10 @@ def test_once_hashes_a_class_only_if_a_server_declares_it(release: Releases) -> 
     """Release 0.4.0 must find the same hash when the call is repeated there."""
     shop = release(PARTS + ORDER)
     order = shop.Order([shop.Lot(shop.Deal.BUY)])
-    assert hash_of_arguments((order,), {}) == 0
-    assert hash_of_arguments((np.ones(2),), {}) != 0
+    assert checksum_of((order,), {}) == 0
+    assert checksum_of((np.ones(2),), {}) != 0
     exec(SERVER, vars(shop))
-    assert hash_of_arguments((order,), {}) != 0
+    assert checksum_of((order,), {}) != 0
 
 
 def test_a_class_of_a_field_does_not_hide_one_that_has_moved(release: Releases) -> None:

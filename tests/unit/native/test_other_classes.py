@@ -14,7 +14,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.durable.jobs.fingerprints import fingerprint
-from zmqcluster.durable.once.kept_replies import hash_of_arguments
+from zmqcluster.durable.once.call_fingerprints import checksum_of
 from zmqcluster.native.data_copies import copy_data
 
 
@@ -85,7 +85,7 @@ def test_hashes_locks_and_new_fields_are_made_by_the_receiver() -> None:
 @pytest.mark.parametrize("value", [*VALUES, Rivet(1), Ratio(1)])
 def test_hashes_of_arguments_leave_it_out_as_release_0_4_does(value: Any) -> None:
     zc.encode(value)
-    assert hash_of_arguments((value,), {}) == 0
+    assert checksum_of((value,), {}) == 0
     assert fingerprint((value,)) == fingerprint((object(),))
 
 

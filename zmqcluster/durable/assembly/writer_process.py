@@ -21,7 +21,6 @@ from zmqcluster.durable.cleanup.sweeper import Sweeper, SweepRoundDue
 from zmqcluster.durable.commit.committer import Wake
 from zmqcluster.durable.indexes.backfill import NodeIndexes
 from zmqcluster.durable.limits.permits import NodeLimits
-from zmqcluster.durable.mail.skipped_calls import note_skipped_call
 from zmqcluster.durable.server.other_stores import NAME, OtherStores
 from zmqcluster.durable.server.store_upgrade import StoreUpgrade
 from zmqcluster.durable.state.state_writer import LISTENER, StateWriter
@@ -61,7 +60,7 @@ class WriterProcess(StateWriter):
 
     def __init__(self, store: Store) -> None:
         self._node_indexes = NodeIndexes(self, store)
-        super().__init__(store, self._node_indexes, NodeLimits(), note_skipped_call)
+        super().__init__(store, self._node_indexes, NodeLimits())
         self._sweeper = Sweeper(self, RowSweep(self), self._serve)
         self._upgrade = StoreUpgrade(self)
         self._other_stores = OtherStores(store)

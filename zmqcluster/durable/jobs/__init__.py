@@ -38,6 +38,7 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     waits.py             the waits of an attempt, and the suspension of a job that only waits
     replay.py            the saved steps, and the order in which a resumed job gets their results
     fingerprints.py      how a resumed job finds that a step has other arguments, or another callee
+    reused_keys.py       holds a job whose step repeats an idempotency key with other arguments
     awaited_tasks.py     finds out what the tasks of a job await
     timeout_check.py     warns of an asyncio timeout around several steps
     saved_errors/        the stored form of a step's exception

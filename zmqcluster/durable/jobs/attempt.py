@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
-from zmqcluster.durable.jobs.record import JobRecord, Status
+from zmqcluster.durable.jobs.record import JobRecord, ReusedKey, Status
 from zmqcluster.durable.jobs.row_format import Outcome, StepRecord
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
@@ -36,7 +36,9 @@ __all__ = [
     "CALL",
     "CAST",
     "LEND",
+    "NEW_CALL",
     "RELEASE",
+    "REUSED_KEY",
     "SAVE",
     "SAVE_ALL",
     "Attempt",
@@ -67,6 +69,10 @@ RELEASE = "@job release"  # of permits
 LEND = "@job lend"  # the permit of the whole job, until a retry
 IDEMPOTENT = (SAVE, SAVE_ALL, ASK, RELEASE, LEND)
 
+# Parts of the problem of a job that is held for a reused key.
+REUSED_KEY = "KeyReused: "  # its beginning
+NEW_CALL = ". The new call is "  # the rest has values of the program, and is not logged
+
 OVER = Shutdown("the attempt of the job is over")
 RETRY_S = 0.05  # between two tries of a call that the server has not taken
 HELD_CASTS_MAX = 10_000  # that wait while the server restarts
@@ -87,6 +93,7 @@ class AttemptPause(NamedTuple):
     awaited: tuple[str, ...] = ()  # the signals for which the job waits
     number: int = 0  # the highest number of the job's steps
     permits: tuple[str, ...] = ()  # the steps whose permits the job waits for
+    reused_key: ReusedKey | None = None  # the job is held until an operator decides on this call
 
 
 class AttemptFailure(NamedTuple):

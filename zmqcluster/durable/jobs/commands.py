@@ -8,6 +8,7 @@ name of a job's method, or None for any. A command arrives in one of three ways:
     the command line, for any job      an operator's repair uses REPAIR, which every durable class has
 
 A held job is one that the running release cannot run, because its saved steps or arguments do not fit the code.
+A job is also held for a reused key, on which ``accept`` and ``retry`` decide: see reused_keys.py.
 """
 
 from __future__ import annotations
@@ -53,7 +54,16 @@ from zmqcluster.durable.once.once import call_once, refuse_misfit
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import awake_servers
-from zmqcluster.errors import ConfigError, DecodeError, EncodeError, NotSaved, Refusal, TooManyJobs, UsageError
+from zmqcluster.errors import (
+    ConfigError,
+    DecodeError,
+    EncodeError,
+    KeyReused,
+    NotSaved,
+    Refusal,
+    TooManyJobs,
+    UsageError,
+)
 from zmqcluster.native.annotations import signature
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import InboxRange, Letter
@@ -262,9 +272,13 @@ async def _run_cancelled(server: Any, host: ServerJobs, cancellation: Letter) ->
         handler = InboxLetter(server._saved, letter).handler(server)
     except MISFITS:  # the letter was held
         return False
-    reply = handler()
-    if inspect.iscoroutine(reply):
-        await reply
+    try:
+        reply = handler()
+        if inspect.iscoroutine(reply):
+            await reply
+    except Refusal as refusal:
+        if not isinstance(refusal.error, KeyReused):
+            raise
     return body_of(letter).has_once_key and not host.has_started_for(cancellation)
 
 
@@ -320,9 +334,12 @@ def _takes(state: SavedState, job: Job, name: str, now_ms: int) -> bool:
 def accept(state: SavedState, method: str | None, job_id: str | None = None) -> bool:
     """Resume a held job, or all, with the saved results whatever their arguments were; return whether there was one."""
     host = state.feature(ServerJobs)
-    held = [job for job in _unfinished(state, method, job_id) if job.was_held]
+    held = [job for job in _unfinished(state, method, job_id) if job.was_held or job.reused_key is not None]
     for job in held:
-        job.accept_steps()
+        if job.reused_key is None:
+            job.accept_steps()
+        else:
+            job.decide("accept")
         if job.status == "waiting":  # else it is making another try
             host.resume_soon(job)
     host.on_change()
@@ -332,20 +349,36 @@ def accept(state: SavedState, method: str | None, job_id: str | None = None) -> 
 async def retry(
     state: SavedState, method: str | None, job_id: str, from_step: str | None = None, force: bool = False
 ) -> bool:
-    """Continue a failed job; return whether there was one. Raises ConfigError, UsageError and TooManyJobs."""
+    """Continue a job that has failed, or is held for a reused key; return whether there was one.
+
+    Raises ConfigError, UsageError and TooManyJobs.
+    """
     if not isinstance(from_step, str | None) or not isinstance(force, bool):
         raise ConfigError(f"from_step is the name of a step, and force a bool, not {from_step!r:.80} and {force!r:.80}")
-    failed = await _failed(state, method, job_id)
-    if failed is None:
-        return False
-    host = state.feature(ServerJobs)
-    host.check_room()
-    job = await reopen_failed(state, job_id, failed, from_step, force)
+    check_id(job_id)
+    job = next((each for each in _unfinished(state, method, job_id) if each.reused_key is not None), None)
+    if job is None:
+        job = await _reopened(state, method, job_id, from_step, force)
+    elif from_step is not None:
+        raise UsageError("the job is held for a reused key, and was not retried: from_step is for a failed job")
+    else:
+        job.decide("retry")
     if job is None:
         return False
+    host = state.feature(ServerJobs)
     host.resume_soon(job)
     host.on_change()
     return True
+
+
+async def _reopened(
+    state: SavedState, method: str | None, job_id: str, from_step: str | None, force: bool
+) -> Job | None:
+    failed = await _failed(state, method, job_id)
+    if failed is None:
+        return None
+    state.feature(ServerJobs).check_room()
+    return await reopen_failed(state, job_id, failed, from_step, force)
 
 
 async def discard(state: SavedState, method: str | None, job_id: str) -> bool:
@@ -379,8 +412,8 @@ async def _repair(
 ) -> Any:
     """Run a command for an operator, on a job of any method.
 
-    The job may have moved on since it was listed. So ``attempt`` names the failure that is meant, and ``wait`` the
-    number of the wait. If the job has another, nothing is done, and the reply is False.
+    The job may have moved on since it was listed. So ``attempt`` names the failure or the reused key that is meant,
+    and ``wait`` the number of the wait. If the job has another, nothing is done, and the reply is False.
     """
     if not isinstance(command, str) or command not in REPAIRS:
         raise UsageError(f"this release has no repair {command!r:.80} of a job")
@@ -394,10 +427,8 @@ async def _repair(
         signature(function).bind(state, None, job_id=job_id, **keywords)
     except TypeError as error:
         raise UsageError(f"the repair {command!r} of a job did not run: {error}") from None
-    if attempt is not None:
-        failed = await find_failed(state, job_id)
-        if failed is None or failed.record.attempt != attempt:
-            return False
+    if attempt is not None and attempt != await _attempt_to_repair(state, job_id):
+        return False
     if wait is not None:
         name = checked_signal(keywords.get("name"))
         record = record_of(state.extra_fields, job_id)
@@ -405,6 +436,15 @@ async def _repair(
             return False
     reply = function(state, None, job_id=job_id, **keywords)
     return await reply if inspect.iscoroutine(reply) else reply
+
+
+async def _attempt_to_repair(state: SavedState, job_id: str) -> int | None:
+    """Return the number of the attempt in which a job has failed, or was held for a reused key."""
+    record = record_of(state.extra_fields, job_id)
+    if record is not None and record.reused_key is not None:
+        return record.attempt
+    failed = await find_failed(state, job_id)
+    return None if failed is None else failed.record.attempt
 
 
 def _cancel(server: Any, name: str, job_id: str | None) -> Any:

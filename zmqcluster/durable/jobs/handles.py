@@ -31,6 +31,7 @@ from zmqcluster.durable.jobs.host import RESULT, ServerJobs
 from zmqcluster.durable.jobs.listing import infos_of
 from zmqcluster.durable.jobs.outcomes import POLL_S
 from zmqcluster.durable.jobs.pool import node_jobs
+from zmqcluster.durable.jobs.reused_keys import KeyedCall, call_with_key
 from zmqcluster.durable.jobs.row_format import check_id
 from zmqcluster.durable.jobs.steps import STEPS, Steps
 from zmqcluster.durable.jobs.tries import STEP, StepFunction
@@ -89,7 +90,7 @@ DROPPED = (
 )
 STREAMS = (
     "%s.%s: a step calls %s() again and again. Each call in a step counts once, so a later attempt with other "
-    "arguments fails. If this streams tokens or progress, make the method a @zc.cast"
+    "arguments holds the job. If this streams tokens or progress, make the method a @zc.cast"
 )
 NO_STATE = (
     "the job {0} gets a handle to its worker, not its state, because it runs beside the handlers: {1} {2!r} in a "
@@ -193,6 +194,9 @@ class BoundJob(Generic[P, R_co]):
         """Resume a job that is held because the arguments of a finished step have changed. The job keeps its saved
         results.
 
+        If the job is held because a step has reused an idempotency key, the call counts as a repetition of the first
+        call with that key: the method does not run, and the step gets the stored reply.
+
         Args:
             job_id: The id of the job. The default, None, selects all jobs of this method.
         Returns:
@@ -204,13 +208,16 @@ class BoundJob(Generic[P, R_co]):
     def retry(self, job_id: str, *, from_step: str | None = None, force: bool = False) -> Awaitable[bool]:
         """Resume a failed job. This method must also be awaited in a handler.
 
+        This method also resumes a job that is held because a step has reused an idempotency key. The call that has
+        reused the key then runs under a new key.
+
         Args:
             job_id: The id of the job.
             from_step: The name of the step from which the job runs again. It is required if other steps have finished
                 after the failed one.
             force: If True, retry even though the idempotency key of a step may have expired. Defaults to False.
         Returns:
-            False if there is no such failed job.
+            False if there is no such job.
         Raises:
             UsageError: The retry needs ``from_step`` or ``force``. The job stays failed.
         """
@@ -590,7 +597,7 @@ class JobCall:
             key = step.key_by_order(attempt.key, name, arguments, keywords)
             if key is not None and step.retry:
                 keywords[TRY] = (0, STEP_RETRY)
-        return await attempt.call(CALL, (name, key, *arguments), keywords or None, self._timeout_s)
+        return await _call_own_server(attempt, name, key, arguments, keywords, self._timeout_s)
 
 
 class JobCast(partial[None]):
@@ -614,7 +621,21 @@ class JobCast(partial[None]):
         attempt, name = self.args
         step = STEP.get()
         key = None if step is None else step.key_by_order(attempt.key, name, arguments, keywords)
-        await attempt.call(CALL, (name, key, *arguments), keywords or None)
+        await _call_own_server(attempt, name, key, arguments, keywords, None)
+
+
+def _call_own_server(
+    attempt: Attempt,
+    name: str,
+    key: str | None,
+    arguments: tuple[Any, ...],
+    keywords: dict[str, Any],
+    timeout_s: float | None,
+) -> Awaitable[Any]:
+    def send(key: str | None) -> Awaitable[Any]:
+        return attempt.call(CALL, (name, key, *arguments), keywords or None, timeout_s)
+
+    return send(key) if key is None else call_with_key(KeyedCall(attempt.key, name, key, arguments, keywords), send)
 
 
 def _cast(attempt: Attempt, name: str, /, *arguments: Any, **keywords: Any) -> None:

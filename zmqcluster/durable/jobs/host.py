@@ -4,8 +4,9 @@ The host keeps the record of each unfinished job in its state, and begins an att
 job's function. The attempt calls the host to save each step, and the host commits how it has ended.
 
 A job's *record* is its status in the server's state. Its *rows* are its arguments and its saved steps. A *permit* is a
-limit's permission to run a step or a whole job. A *held* job waits for a release of the program that can run it. An
-*instance* is one running process of the server, and its *agenda* is the timer that calls ``run_due``.
+limit's permission to run a step or a whole job. A *held* job waits for a release of the program that can run it, or
+for an operator. An *instance* is one running process of the server, and its *agenda* is the timer that calls
+``run_due``.
 
 Rules:
 - Only the host's handlers run this code, so each change commits with the server's state.
@@ -28,6 +29,7 @@ from zmqcluster.core import CallMethod, current_scheduler, hash64
 from zmqcluster.durable.jobs.attempt import (
     ASK,
     LEND,
+    NEW_CALL,
     RELEASE,
     SAVE,
     SAVE_ALL,
@@ -97,6 +99,7 @@ WATCH = "@job watch"  # a job that is about to be suspended asks to be woken at 
 WAKE = "@job wake"  # that job has ended, and the waiter is a job of this host
 
 HELD = "%s %r: the job %s (%s) waits for a release that can run it: %s"
+UNDECIDED = "%s %r: the job %s (%s) is held until an operator decides: %s. The command `jobs` shows the new arguments"
 LOST = "%s %r: the job %s (%s) was lost %d times without finishing a step, and may be the cause. It waits %d s or more"
 KILLS = "it was lost with its worker or node %d times without finishing a step, and may be what kills them"
 GIVEN_UP = "%s %r: the job %s (%s) has failed, and is kept for a retry: " + KILLS
@@ -526,7 +529,7 @@ class ServerJobs(Feature):
                 self._lose(job, now_ms, may_count=not agenda.has_rival)
                 if self.find(job.id) is None:  # it was given up
                     continue
-            may_fit_now = is_new and job.status == "waiting"  # this instance may be of another release
+            may_fit_now = is_new and job.status == "waiting" and job.reused_key is None  # on another release
             if job.wake_ms <= now_ms or may_fit_now:
                 self._resume_in_turn(job, now_ms)
         self.on_change()
@@ -568,6 +571,10 @@ class ServerJobs(Feature):
             misses_permit = self._permits_with(job, None).on_pause(pause)
         if pause.status == "interrupted":
             job.interrupt(pause.wake_ms)
+        elif pause.reused_key is not None:
+            job.hold_call(pause.problem, pause.reused_key)
+            self._node_jobs.count(self._state.store_key.kind, "waiting")
+            self._warn(UNDECIDED, job, pause.problem.partition(NEW_CALL)[0])
         elif pause.status == "waiting":
             job.hold(pause.problem, pause.number, self._now_ms())
             self._node_jobs.count(self._state.store_key.kind, "waiting")

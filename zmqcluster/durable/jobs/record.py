@@ -13,6 +13,7 @@ Only these methods of ``Job`` change the status. "-" is a job without a record i
     interrupt  running; a suspect that is due              interrupted                       a stop, a move, no room
     lose       running                                     interrupted                       the attempt has vanished
     hold       any                                         waiting                           this release cannot run it
+    hold_call  running                                     waiting                           a step has reused a key
     wake       sleeping, suspended, interrupted, waiting   interrupted                       it need wait no longer
     finish     any                                         -                                 done, failed or cancelled
     retry      -                                           interrupted                       a failed job continues
@@ -65,7 +66,7 @@ from zmqcluster.runtime.backoff import backoff_ms
 __all__ = [
     "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS", "WAITERS_MAX",
     "WHOLE_JOB",
-    "FailedJob", "Job", "JobRecord", "LastError", "Permit", "RetryPlan", "Status",
+    "FailedJob", "Job", "JobRecord", "LastError", "Permit", "RetryPlan", "ReusedKey", "Status",
     "all_just_run", "checked_records_in", "first_due_ms", "first_wake_ms", "listed_jobs", "record_of", "records_in",
     "records_of",
 ]
@@ -96,6 +97,9 @@ _RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 _RETRIED = "retried"  # the same, after that step has ended
 _HELD_AT = "held_at"  # the highest number of its steps when it was held, until it makes progress
 _ACCEPTED = "accepted"  # up to this number, saved steps need not fit the code
+_REUSED = "reused"  # [the attempt that was held for it, *ReusedKey]
+_DECISIONS = "decisions"  # {ReusedKey.call_id: "retry", or the number of the try for which it is accepted}
+_WAS_CUT = "was_cut"  # True once an attempt may have ended in the middle of a step
 _REPEATS = "repeats"  # {encoded name of a step: how often a retry has repeated it on purpose}
 _FIRST_RUNS = "first_runs"  # {encoded name of a step that a retry has removed: Unix time in ms of its first try}
 _WAITERS = "waiters"  # [[kind, key, id]] of the suspended jobs that wait for its result
@@ -121,6 +125,13 @@ class RepeatedLosses(NamedTuple):
     longest_ms: int  # the same for the longest of these attempts
     second_longest_ms: int = 0  # release 0.4 saves neither this nor the next
     excused_count: int = 0  # how many of these attempts were excused
+
+
+class ReusedKey(NamedTuple):
+    """A call of a step that has repeated an idempotency key with other arguments: see reused_keys.py."""
+
+    call_id: str
+    retry: int  # how many tries of its step had failed
 
 
 class JobRecord:
@@ -223,7 +234,7 @@ class JobRecord:
 
     @property
     def is_plain(self) -> bool:
-        """Whether it has never had a permit, signal, waiter, trace, hold or retry. Most jobs have not."""
+        """Whether it has never had a permit, signal, waiter, trace, hold, retry or interruption, like most jobs."""
         return len(self._fields) <= _DETAILS
 
     @property
@@ -240,6 +251,24 @@ class JobRecord:
     def accepted_number(self) -> int:
         """The number up to which an operator has accepted its saved steps, whatever their arguments were."""
         return int(self._details.get(_ACCEPTED, 0))
+
+    @property
+    def reused_key(self) -> ReusedKey | None:
+        """The call on which an operator must decide. Release 0.9 resumes such a job, and leaves the detail behind."""
+        reused = self._details.get(_REUSED)
+        if reused is None or self.status != "waiting" or reused[0] != self.attempt:
+            return None
+        return ReusedKey(*reused[1:3])
+
+    def decision_on(self, reused: ReusedKey) -> Literal["accept", "retry"] | None:
+        """An acceptance covers one try of the step, because the next try may make yet another call with that key."""
+        decision = self._details.get(_DECISIONS, {}).get(reused.call_id)
+        return "retry" if decision == "retry" else "accept" if decision == reused.retry else None
+
+    @property
+    def was_cut(self) -> bool:
+        """Whether an earlier attempt may have begun a step without saving it. Release 0.9 notes only losses."""
+        return _WAS_CUT in self._details or self.losses > 0
 
     @property
     def repeats(self) -> Mapping[bytes, int]:
@@ -484,6 +513,7 @@ class Job(JobRecord):
 
     def interrupt(self, wake_ms: int) -> None:
         """End an attempt on purpose, or put the next one off. That does not count as a loss."""
+        self._own_details()[_WAS_CUT] = True
         self._set_status("interrupted", wake_ms, "")
 
     def lose(self, now_ms: int, *, is_counted: bool = True) -> None:
@@ -497,6 +527,7 @@ class Job(JobRecord):
             self._fields[_LOSSES] += 1
         if self.losses > ORDINARY_LOSSES:
             self._note_repeated_loss(earlier or RepeatedLosses(0, 0, 0), now_ms)
+        self._own_details()[_WAS_CUT] = True
         self._set_status("interrupted", now_ms + spread_backoff_ms(self.losses, self.id), "")
 
     def _note_repeated_loss(self, earlier: RepeatedLosses, now_ms: int) -> None:
@@ -507,9 +538,16 @@ class Job(JobRecord):
 
     def hold(self, problem: str, step_number: int, now_ms: int) -> None:
         """Leave the job to a release that can run it, and try again after a growing delay."""
-        self._own_details()[_HELD_AT] = step_number
+        self._own_details().update({_HELD_AT: step_number, _WAS_CUT: True})
         self._fields[_HOLDS] += 1
         self._set_status("waiting", now_ms + backoff_ms(self.holds + 1), problem)
+
+    def hold_call(self, problem: str, reused: ReusedKey) -> None:
+        """Leave the job to an operator. It is not tried again, because each try would repeat the effects of a step."""
+        details = self._own_details()
+        details.pop(_HELD_AT, None)
+        details.update({_REUSED: [self.attempt, *reused], _WAS_CUT: True})
+        self._set_status("waiting", NEVER_MS, problem)
 
     def wake(self, now_ms: int) -> None:
         """Make a job without an attempt due."""
@@ -546,7 +584,10 @@ class Job(JobRecord):
             Signals(details).reset(step)
         if _ACCEPTED in details:  # the numbers of the removed steps are used again
             details[_ACCEPTED] = min(details[_ACCEPTED], plan.last_number)
+        if _DECISIONS in details:  # so are the numbers of their tries
+            details[_DECISIONS] = {call_id: each for call_id, each in details[_DECISIONS].items() if each == "retry"}
         details[_FIRST_RUNS] = plan.first_runs
+        details[_WAS_CUT] = True
         details.pop(_HELD_AT, None)
         errors = details.setdefault(_ERRORS, [])
         errors.append([failed.failed_ms, failed.error_type, failed.text])
@@ -603,6 +644,12 @@ class Job(JobRecord):
         """Let a job that ``was_held`` use the steps that it had then, whatever their arguments were."""
         details = self._own_details()
         details[_ACCEPTED] = max(details[_HELD_AT], self.accepted_number)
+
+    def decide(self, decision: Literal["accept", "retry"]) -> None:
+        """Note an operator's decision on the ``reused_key`` of the job."""
+        details = self._own_details()
+        _, call_id, retry = details.pop(_REUSED)[:3]
+        details.setdefault(_DECISIONS, {})[call_id] = retry if decision == "accept" else decision
 
     def set_title(self, title: str) -> None:
         self._own_details()[_TITLE] = title
@@ -712,10 +759,11 @@ def first_due_ms(entries: Mapping[str, Any], is_awake: bool) -> int:
     """Return when the first job is due, or NEVER_MS.
 
     A held job stays due while its server is awake: if that moves, the next node may have a release that can run it.
+    That does not help a job that is held for an operator, which is never due.
     """
     first_ms = NEVER_MS
     for fields in entries.get(JOBS, {}).values():
-        stays_due = is_awake and fields[_STATUS] == "waiting"
+        stays_due = is_awake and fields[_STATUS] == "waiting" and fields[_WAKE_MS] != NEVER_MS
         due_ms = fields[_STARTED_MS if stays_due else _WAKE_MS]
         if due_ms < first_ms:
             first_ms = due_ms

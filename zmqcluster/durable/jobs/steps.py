@@ -6,7 +6,8 @@
 
 An *attempt* is one run of the job's function. A *step* is found again in later attempts by its name; a sleep and a wait
 for a signal are steps without a function. A *try* is one call of a step's function. Ends are delivered in *turns*, in
-the same order on each attempt. A job is *held* when the deployed code cannot continue it.
+the same order on each attempt. A job is *held* when the deployed code cannot continue it, or when a step
+reuses a key.
 
 Rules:
 
@@ -35,7 +36,7 @@ from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, Ope
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, has_same_arguments, step_fingerprints
-from zmqcluster.durable.jobs.record import JobRecord, LastError
+from zmqcluster.durable.jobs.record import JobRecord, LastError, ReusedKey
 from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory
 from zmqcluster.durable.jobs.row_format import SLEEP, WAIT, StepRecord, Tries, encode_name, encode_result
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
@@ -90,6 +91,7 @@ class Steps:
     last_error: LastError | None = None  # that a step has raised to the job, which may handle it
     _timeout_check: TimeoutCheck | None = None
     _first_cleanup = ""  # the first step that a task has begun while it handled its cancellation
+    _is_past_cut = False  # this attempt has saved a lone step, so no earlier attempt has begun the following ones
     _has_warned = False  # of the job's size, in this attempt or an earlier one
 
     def __init__(
@@ -166,6 +168,8 @@ class Steps:
                 await self.order.save_end(step, status, value, further)
                 if not self.order.deliver_if_alone(step):
                     await self.order.take_turn(step)
+                elif self._record is not None:
+                    self._is_past_cut = True
             if status == "failed":
                 self.open.forget_task(step)
                 if WORK_SCOPE.get() is None:  # else Sentry may report the locals
@@ -230,8 +234,13 @@ class Steps:
             try:
                 # The permit of a whole job stands for one try at a time.
                 has_permit = call.terms is not None or (self._has_job_permit and self.open.working_count == 1)
-                return await call.try_once(running, has_permit)
+                result = await call.try_once(running, has_permit)
+                if running.is_held:
+                    await self.wait_for_end(step)
+                return result
             except Exception as error:
+                if running.is_held:  # such as by the step's timeout, while other steps were finishing
+                    await self.wait_for_end(step)
                 if find_process_exit(error) is not None or not call.is_retried(error, running.retry + 1):
                     if scope is not None:
                         scope.keep_for_report(step.name)
@@ -282,9 +291,14 @@ class Steps:
         self.open.start_work(step)
         self.attempt.on_try_begins()
         retry = 0 if tries is None else tries.failed_count
-        repeat = 0 if self._record is None else self._record.repeats.get(encode_name(step.name), 0)
         attempt = self.attempt
-        return RunningStep(attempt.key, attempt.id, step.name, retry, repeat, is_resumed=attempt.number > 1)
+        record = self._record
+        if record is None:
+            return RunningStep(attempt.key, attempt.id, step.name, retry)
+        name = encode_name(step.name)
+        is_new = self._is_past_cut and step.task is self.open.process
+        may_have_run = name in record.first_runs or (record.was_cut and not is_new)
+        return RunningStep(attempt.key, attempt.id, step.name, retry, record.repeats.get(name, 0), may_have_run)
 
     def _count_failed_try(self, step: OpenStep, call: StepFunction, earlier: Tries | None, error: Exception) -> Tries:
         """Log a try that will be repeated, and return what to save of it."""
@@ -545,6 +559,19 @@ class Steps:
         """Hold the job until a deploy. Its other steps may finish first, or each retry would begin them again."""
         self.attempt.end_after_steps(held(problem), AWAKE_S_MAX)
         await self.wait_for_end(self._running_step())
+
+    def decision_on(self, reused: ReusedKey) -> Literal["accept", "retry"] | None:
+        return None if self._record is None else self._record.decision_on(reused)
+
+    async def hold_for_decision(self, running: RunningStep, reused: ReusedKey, problem: str) -> NoReturn:
+        """Hold the job until an operator has decided on a call of the running try. Other steps may finish first."""
+        running.hold()
+        self.attempt.end_after_steps(held(problem)._replace(reused_key=reused), AWAKE_S_MAX)
+        try:
+            await self.wait_for_end(self._running_step())
+        except asyncio.CancelledError:
+            self.attempt.check()  # a thread that waits for the call would get a plain cancellation as an Exception
+            raise
 
     async def wait_for_end(self, step: OpenStep | None) -> NoReturn:
         """Keep a step of a closing attempt waiting until the attempt ends."""

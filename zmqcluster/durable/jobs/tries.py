@@ -53,12 +53,15 @@ UNORDERED = (
 class RunningStep(NamedWork):
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
 
-    __slots__ = ("_counts", "_is_resumed", "_job_id", "_repeat", "_senders", "_server", "is_running", "name", "retry")
+    __slots__ = (
+        "_counts", "_job_id", "_may_have_run", "_repeat", "_senders", "_server", "is_held", "is_running", "name",
+        "retry",
+    )
 
     def __init__(
-        self, server: Key, job_id: str, name: str, retry: int, repeat: int = 0, *, is_resumed: bool = False
+        self, server: Key, job_id: str, name: str, retry: int, repeat: int = 0, may_have_run: bool = False
     ) -> None:
-        self._is_resumed = is_resumed  # an earlier attempt of its job may have begun the step, which is not saved
+        self._may_have_run = may_have_run  # in an earlier attempt of its job
         self._repeat = repeat  # how often ``retry(from_step=...)`` has run it again after its success
         self._server = server
         self._job_id = job_id
@@ -67,16 +70,20 @@ class RunningStep(NamedWork):
         self.name = name
         self.retry = retry  # how many tries have failed before this one
         self.is_running = True
+        self.is_held = False  # one of its calls has reused a key, so its result and its error do not count
 
     def __str__(self) -> str:
         return f"the step {self.name!r} of the job {self._job_id} of {self._server.kind} {self._server.name!r}"
+
+    def hold(self) -> None:
+        self.is_held = True
 
     def end(self) -> None:
         self.is_running = False
 
     @property
     def runs_again(self) -> bool:
-        return self.is_running and (self.retry > 0 or self._is_resumed)
+        return self.is_running and (self.retry > 0 or self._may_have_run)
 
     @property
     def key(self) -> str:

@@ -15,5 +15,5 @@ operator.
     transactional/     inserts a letter in a transaction of the user
     inbox.py           reads the letters of a running server, and delivers each to its handler
     inbox_removal.py   empties the inbox of a server that is forgotten
-    skipped_calls.py   parks a notice of a call that got the reply of other arguments
+    skipped_calls.py   names the reports of skipped calls, which releases before 0.10 park
 """

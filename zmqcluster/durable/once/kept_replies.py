@@ -5,10 +5,14 @@ for as long as it is of format 1.
 
     "zc.replies"   {key: reply}, the latest last. A second method that is called with a key has "key\\0method"
     "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its stamp
+    "zc.once.fingerprints"   bytes: for the last records, a hash of the record and the fingerprint of its call
     "zc.dropped"   the highest stamp of a reply that was dropped
 
 A *stamp* is the time of a call on the caller's clock. ``Workers`` send the same stamp with each retry. If a stamp is
 above those of all dropped replies, the reply to its call was not among them, whatever the clock skew.
+
+Releases before 0.10 leave the fingerprints as they are, also when they replace a reply. So a fingerprint is found by
+the hash of its whole record.
 
 Release 0.1.0 writes only the first entry. A reply without a record comes from that release and, as it did there,
 applies to every method. It gets a record with ANY_METHOD when it is copied to a row.
@@ -20,11 +24,8 @@ import struct
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from zmqcluster.core import copy_value, encode, hash64
+from zmqcluster.core import copy_value, hash64
 from zmqcluster.durable.state.state_format import REPLIES
-from zmqcluster.errors import EncodeError
-from zmqcluster.native.declarations import without_undeclared
-from zmqcluster.native.newer_types import without_field_classes
 
 __all__ = [
     "ANY_METHOD",
@@ -36,15 +37,15 @@ __all__ = [
     "KeptReplies",
     "ReplyRecord",
     "encoded_text",
-    "full_hash_of_arguments",
-    "hash_of_arguments",
     "hash_of_method",
 ]
 
 RECORDS = "zc.once"
+FINGERPRINTS = "zc.once.fingerprints"
 DROPPED = "zc.dropped"
 REPLIES_MAX = 1_000
 RECORD = struct.Struct(">QIIq")
+FINGERPRINT = struct.Struct(">QI")
 MISSING: Final = object()
 ANY_METHOD = 0
 REFUSED = "\0\0refused"  # ends the key under which a refusal is stored
@@ -52,12 +53,13 @@ STEP_KEY = "zc.step/"  # begins the key of a call that a job's step makes
 
 
 class ReplyRecord(NamedTuple):
-    """Hashes and stamp of a call whose reply is stored. ``arguments`` and ``stamp`` are 0 if they are unknown."""
+    """Hashes and stamp of a call whose reply is stored. Each of the last three is 0 if it is unknown."""
 
     key: int
     method: int
-    arguments: int
+    checksum: int
     stamp: int
+    fingerprint: int = 0
 
 
 Found = tuple[Any, ReplyRecord | None]  # a reply or MISSING, and its record
@@ -65,22 +67,6 @@ Found = tuple[Any, ReplyRecord | None]  # a reply or MISSING, and its record
 
 def hash_of_method(name: str) -> int:
     return crc32(encoded_text(name))
-
-
-def hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
-    try:
-        return crc32(without_field_classes(encode, (arguments, sorted(keywords.items()))))
-    except EncodeError:
-        return 0
-
-
-def full_hash_of_arguments(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
-    """As ``hash_of_arguments``, also for the classes that release 0.4.0 cannot encode."""
-    try:
-        encoded, _ = without_undeclared(lambda: encode((arguments, sorted(keywords.items()))))
-    except EncodeError:
-        return 0
-    return crc32(encoded)
 
 
 def encoded_text(text: str) -> bytes:
@@ -115,7 +101,7 @@ class KeptReplies:
     def __len__(self) -> int:
         return len(self._entries.get(REPLIES, ()))
 
-    def keep(self, method: str, key: str, arguments: int, stamp: int, reply: Any) -> int:
+    def keep(self, method: str, key: str, record: ReplyRecord, reply: Any) -> int:
         """Keep a copy of the reply, which may be a part of the state, and drop the oldest above REPLIES_MAX.
 
         Return the highest stamp of those that were dropped, or 0.
@@ -129,8 +115,11 @@ class KeptReplies:
         replies[key] = copy_value(reply, may_be_partial=True)
         while len(replies) > REPLIES_MAX:
             dropped.append(self._drop(next(iter(replies))))
-        record = RECORD.pack(hash64(encoded_text(key)), hash_of_method(method), arguments, stamp)
-        self._entries[RECORDS] = self._records + record
+        packed = RECORD.pack(hash64(encoded_text(key)), record.method, record.checksum, record.stamp)
+        self._entries[RECORDS] = self._records + packed
+        if record.fingerprint:
+            fingerprints = self._entries.get(FINGERPRINTS, b"") + FINGERPRINT.pack(hash64(packed), record.fingerprint)
+            self._entries[FINGERPRINTS] = fingerprints[-REPLIES_MAX * FINGERPRINT.size :]
         while len(self._entries[RECORDS]) > REPLIES_MAX * RECORD.size:  # 0.1.0 has dropped their replies
             dropped.append(self._drop_record(0))
         return max(dropped)
@@ -139,6 +128,7 @@ class KeptReplies:
         """Remove all replies, because rows have them."""
         self._entries.pop(REPLIES, None)
         self._entries.pop(RECORDS, None)
+        self._entries.pop(FINGERPRINTS, None)
 
     def record_dropped(self, stamp: int) -> None:
         """Record that a reply with this stamp is stored nowhere any more."""
@@ -177,11 +167,11 @@ class KeptReplies:
             key_hash = hash64(encoded_text(key))
             is_copied = key_hash in found and not is_first
             record = found.pop(key_hash, None) or ReplyRecord(key_hash, ANY_METHOD, 0, 0)
-            records.append(RECORD.pack(*record))
+            records.append(RECORD.pack(*record[:4]))
             if not is_copied:
                 bare, separator, method = key.rpartition("\0")
                 has_method_suffix = bool(separator) and hash_of_method(method) == record.method
-                uncopied.append((bare if has_method_suffix else key, record, reply))
+                uncopied.append((bare if has_method_suffix else key, self._with_fingerprint(record), reply))
         if is_first:  # 0.1.0 has dropped the replies of the remaining records
             self.record_dropped(max((record.stamp for record in found.values()), default=0))
         self._entries[RECORDS] = b"".join(records)
@@ -200,7 +190,14 @@ class KeptReplies:
 
     def _record_of(self, key: str) -> ReplyRecord | None:
         start = self._start_of_record(key)
-        return None if start is None else ReplyRecord(*RECORD.unpack_from(self._entries[RECORDS], start))
+        return None if start is None else self._with_fingerprint(ReplyRecord(*RECORD.unpack_from(self._records, start)))
+
+    def _with_fingerprint(self, record: ReplyRecord) -> ReplyRecord:
+        fingerprints = self._entries.get(FINGERPRINTS, b"")
+        start = fingerprints.rfind(hash64(RECORD.pack(*record[:4])).to_bytes(8))
+        if start < 0 or start % FINGERPRINT.size:
+            return record
+        return record._replace(fingerprint=FINGERPRINT.unpack_from(fingerprints, start)[1])
 
     def _start_of_record(self, key: str) -> int | None:
         """Return the offset of the record of ``key``, if it has one."""

@@ -1,6 +1,6 @@
 """Idempotent calls (``once``): the method runs once per key, and its change is committed together with its reply.
 
-    call_once ──> a refusal or a reply is stored for the key ──> repeat it
+    call_once ──> a refusal or a reply is stored for the key ──> repeat it, or raise KeyReused for another call
              ├──> this is a retry, and its reply may have been dropped ──> refuse it
              └──> run the method ──> store its reply with its change
 
@@ -9,9 +9,7 @@ whether this is a *retry*: an earlier try may have run. A retry runs only if it 
 has changed the state and then refused the call, the retry gets the same refusal.
 
 A job's step numbers its calls, and the number is part of their keys. With such a key a refusal is stored too. If the
-key comes again with other arguments, the step may have changed the order of its calls, so that one call would be lost
-and another doubled. The call with the next number is then refused. With any key, operators see such a call: see
-mail/skipped_calls.py.
+key has a reply for other arguments, the step's node holds the job: see jobs/reused_keys.py.
 
 A Bus adds a key to each stored message that it passes to a method. The method has not asked for that key, so it may
 still return an action or call ``saved()``. If it hits a capacity limit, the message waits for room, as a letter does.
@@ -35,10 +33,12 @@ from zmqcluster.core import (
     NoReply,
     Reply,
     ServerAction,
+    copy_value,
     failure_code,
     failure_error,
 )
 from zmqcluster.core import self as current_pid
+from zmqcluster.durable.once.call_fingerprints import hashes_of
 from zmqcluster.durable.once.kept_replies import (
     MISSING,
     REFUSED,
@@ -46,33 +46,41 @@ from zmqcluster.durable.once.kept_replies import (
     Found,
     KeptReplies,
     ReplyRecord,
-    full_hash_of_arguments,
-    hash_of_arguments,
     hash_of_method,
 )
 from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
 from zmqcluster.durable.state.agenda import FULL, FullForNow, is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.errors import CallTimeout, ConfigError, NoSuchMethod, ProcessExit, Refusal, UsageError
+from zmqcluster.errors import (
+    CallTimeout,
+    ConfigError,
+    DecodeError,
+    KeyReused,
+    NoSuchMethod,
+    ProcessExit,
+    Refusal,
+    UsageError,
+)
 from zmqcluster.native.handler_refusals import REFUSAL_LABELS, NoRoom
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.server.handler_calls import STORED_KEY, attach_traceback, unpacked_arguments, with_reply
 from zmqcluster.stores.row_store import Stage
 
-__all__ = ["STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
+__all__ = ["FIRST_TRY", "RETRY", "STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
 
 log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
-STEP_RETRY = None  # in TRY, in place of False: the calling step has failed before. Release 0.2 takes it for False
+# The second field of TRY. Only RETRY is true. Release 0.9 sends False, True and None, and reads these by their truth.
+FIRST_TRY = 0
+RETRY = 1
+STEP_RETRY = ""  # a first try, whose step has failed before
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
-OTHER_ARGUMENTS = "%s %r: %s.once(%.100r) came again with other arguments. It did not run, and got the first reply"
-REORDERED = (
-    "a step has run again, and has called {0}() of {1} {2!r} with other arguments than before. Its calls may be in "
-    "another order, so this one did not run. Make them in the same order with the same arguments, or name each call: "
-    '.once(f"{{zc.step_key()}} {{item_id}}")'
+# Release 0.9 holds a job whose call is refused for an unknown tag.
+UNKNOWN_TO_STEP = (
+    "unknown tag 'KeyReused': a step has repeated an idempotency key with other arguments, and the call did not run. "
+    "The job waits for a node of zmqcluster 0.10"
 )
 FROM_STORE = (
     "%s %r: the retry of a step has called %s() again. It did not run, and got the stored answer, because a step's "
@@ -87,26 +95,19 @@ DEFERRED = (
     "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
     "it as a signal to zc.wait; if the method only waits, make it read_only=True"
 )
-CHANGED_AND_RAISED = (
-    "%s %r: %s() has changed the state and then raised %s for a stored message. The change is committed, and every "
-    "retry of the message repeats it. Raise before any change, or set `roll_back_refusals = True` in the class"
-)
 NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
-
-# Release 0.4.0 must find the hash 0 for arguments that it cannot encode. Their real hash is in a second record of the
-# key, whose method has this suffix.
-FULL_HASH = "\0arguments"
 
 Run = partial[Any]  # of ``_run``
 
 
 class OnceCall(NamedTuple):
-    """What is stored of a call beside its reply. ``arguments`` is their hash, or their negated FULL_HASH."""
+    """What is stored of a call beside its reply."""
 
     method: str
     key: str
-    arguments: int
+    checksum: int
+    fingerprint: int
     stamp: int
     new_message_id: str | None = None  # of a stored message that its queue passes on for the first time
 
@@ -114,16 +115,16 @@ class OnceCall(NamedTuple):
 def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *arguments: Any, **keywords: Any) -> Any:
     """Call a method, unless it has replied to a call with this key already. The result may be a coroutine."""
     state: SavedState = server._saved
-    stamp, is_retry = keywords.pop(TRY, (0, False))
+    stamp, is_retry = keywords.pop(TRY, (0, FIRST_TRY))
     new_message_id = None
+    checksum = fingerprint = 0  # a stored message is not compared, because a redelivered one has another ``tries``
     if name.startswith(HANDLER_PREFIX):
         name, arguments = name.removeprefix(HANDLER_PREFIX), unpacked_arguments(arguments)
-        hashed = 0  # the arguments are not compared, because a redelivered message has another ``tries``
         if key.startswith(STORED_KEY) and arguments[0].tries == 1 and not is_retry:
             new_message_id = arguments[0].id
-    else:
-        hashed = hash_of_arguments(arguments, keywords) or -full_hash_of_arguments(arguments, keywords)
-    call = OnceCall(name, key, hashed, stamp, new_message_id)
+    elif name in calls and not key.startswith(STORED_KEY):
+        checksum, fingerprint = hashes_of(type(server), name, arguments, keywords)
+    call = OnceCall(name, key, checksum, fingerprint, stamp, new_message_id)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)
     if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
@@ -131,11 +132,13 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     return _answer(state, call, is_retry, run, found, NO_REPLY_ROWS)
 
 
-def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, found: Found, rows: RowsOfKey) -> Any:
+def _answer(state: SavedState, call: OnceCall, is_retry: object, run: Run, found: Found, rows: RowsOfKey) -> Any:
     """Repeat the stored refusal or reply. Else run the method, unless an earlier reply may have been dropped."""
     has_reply = found[0] is not MISSING
     refusal = _stored_refusal(state, call, bool(is_retry) and not has_reply, rows)
-    is_of_step_retry = is_retry is STEP_RETRY and call.key.startswith(STEP_KEY)
+    if refusal is None and has_reply:
+        _check_reply(call, is_retry, found)
+    is_of_step_retry = is_retry == STEP_RETRY and call.key.startswith(STEP_KEY)
     if is_of_step_retry and (refusal or has_reply) and _may_log(state, call, FROM_STORE):
         log.warning(FROM_STORE, *state.store_key, call.method)
     if refusal is not None:
@@ -143,7 +146,7 @@ def _answer(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run, 
     if has_reply:
         if call.new_message_id is not None and _may_log(state, call, ALREADY_HANDLED):
             log.warning(ALREADY_HANDLED, *state.store_key, call.method, call.new_message_id)
-        return _repeat_reply(state, call, found, run, rows)
+        return found[0]
     if is_retry and KeptReplies(state.extra_fields).may_have_dropped(call.stamp):
         raise Refusal(CallTimeout(TOO_LATE, None))
     return run()
@@ -153,7 +156,7 @@ def _may_log(state: SavedState, call: OnceCall, text: str) -> bool:
     return state.writer.may_log((state.store_key.kind, call.method, text))
 
 
-async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: bool | None, run: Run) -> Any:
+async def _answer_after_query(state: SavedState, call: OnceCall, is_retry: object, run: Run) -> Any:
     rows = await _read_rows(state, call.key)
     reply = _answer(state, call, is_retry, run, rows.find(call.method, call.key), rows)
     return await reply if inspect.iscoroutine(reply) else reply
@@ -175,31 +178,19 @@ async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
     return RowsOfKey()
 
 
-def _repeat_reply(state: SavedState, call: OnceCall, found: Found, run: Run, rows: RowsOfKey) -> Any:
-    """Return the stored reply of an earlier call with this key."""
+def _check_reply(call: OnceCall, is_retry: object, found: Found) -> None:
+    """Raise a Refusal unless the stored reply can be repeated for this call."""
     reply, record = found
-    is_other = record is not None and record.arguments not in (0, call.arguments)
-    if is_other or (record is not None and not record.arguments and _has_other_full_hash(call, rows)):
-        _report_skipped(state, call, *run.args[-2:])
-    if is_other and call.key.startswith(STEP_KEY):
-        _refuse_next_of_step(state, call)
     if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
         raise Refusal(reply.error)
-    return reply
-
-
-def _has_other_full_hash(call: OnceCall, rows: RowsOfKey) -> bool:
-    _, record = rows.find(call.method + FULL_HASH, call.key)
-    return record is not None and call.arguments != 0 and record.arguments not in (0, abs(call.arguments))
-
-
-def _report_skipped(state: SavedState, call: OnceCall, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
-    """A step has few tries. Other callers may repeat a key without end, so their notices have the rate of the log."""
-    may_log = state.writer.may_log((state.store_key.kind, call.method))
-    if may_log:
-        log.warning(OTHER_ARGUMENTS, *state.store_key, call.method, call.key)
-    if may_log or call.key.startswith(STEP_KEY):
-        current_writer().note_skipped_call(state, call.method, call.key, arguments, keywords)
+    if record is None or not (record.fingerprint and call.fingerprint):
+        return
+    if record.fingerprint == call.fingerprint or (call.checksum and record.checksum == call.checksum):
+        return
+    is_of_old_step = is_retry is None or (type(is_retry) is bool and call.key.startswith(STEP_KEY))
+    if is_of_old_step:  # it would pass KeyReused to its job, which might then undo what has succeeded
+        raise Refusal(DecodeError(0, UNKNOWN_TO_STEP))
+    raise Refusal(KeyReused(call.key, copy_value(reply, may_be_partial=True)))
 
 
 def _run(
@@ -233,14 +224,6 @@ def _stored_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: Row
     if record is not None and (is_of_step or record.stamp == call.stamp):
         return Refusal(failure_error(refused[0], refused[1], current_pid()))
     return None
-
-
-def _refuse_next_of_step(state: SavedState, call: OnceCall) -> None:
-    """Store a refusal for the next call of a step that may have changed the order of its calls."""
-    step, _, number = call.key.rpartition("/")
-    if number.isdecimal():
-        refused = failure_code(UsageError(REORDERED.format(call.method, *state.store_key)), True)
-        _keep(state, call._replace(key=f"{step}/{int(number) + 1}{REFUSED}"), refused)
 
 
 async def _keep_later(
@@ -336,9 +319,6 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
     """Store a refusal that followed a change: the program may repeat the call, but an automatic retry must not."""
     state: SavedState = server._saved
     if state.has_changed(server):
-        counts_again = call.key.startswith(STORED_KEY) and not state.fields.roll_back_refusals
-        if counts_again and _may_log(state, call, CHANGED_AND_RAISED):
-            log.warning(CHANGED_AND_RAISED, *state.store_key, call.method, type(refusal.error).__name__)
         refused = failure_code(refusal.error, True, is_declared=refusal.is_declared)
         _keep(state, call._replace(key=call.key + REFUSED), refused)
     state.resume_settling()
@@ -346,19 +326,14 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
     """Store a reply as a row, in the state, or in both ways, depending on the stage of the store."""
-    if call.arguments < 0:
-        _keep(state, call._replace(arguments=0), reply)
-        if state.writer.stage is Stage.UPGRADED and not call.key.endswith(REFUSED):
-            _keep(state, call._replace(method=call.method + FULL_HASH, arguments=-call.arguments), None)
-        return
     in_state = KeptReplies(state.extra_fields)
+    record = ReplyRecord(0, hash_of_method(call.method), call.checksum, call.stamp, call.fingerprint)
     stage = state.writer.stage
     if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
-        in_state.record_dropped(in_state.keep(call.method, call.key, call.arguments, call.stamp, reply))
+        in_state.record_dropped(in_state.keep(call.method, call.key, record, reply))
         return
-    record = ReplyRecord(0, hash_of_method(call.method), call.arguments, call.stamp)
     state.feature(ReplyRows).keep(call.key, record, reply)
     if stage is Stage.UPGRADED:
         in_state.clear()
     else:
-        in_state.keep(call.method, call.key, call.arguments, call.stamp, reply)
+        in_state.keep(call.method, call.key, record, reply)

@@ -1,11 +1,12 @@
 """Replies of ``once`` calls as rows, in the collection "zc.replies" of their server.
 
     key     generation (4 bytes), digest of the idempotency key (16), CRC-32 of the method (4), "r" for a refusal
-    value   CRC-32 of the arguments (4), stamp or position (8), the encoded reply
+    value   checksum of the arguments (4), stamp or fingerprint and position (8), the encoded reply
 
 A *stamp* is the time of a call on the caller's clock. Only the stamp of a refusal is ever compared. Any other row has
-its position in its generation instead, negated, which tells expiry which replies are the last ones. Release 0.2 writes
-a stamp in each row.
+``-(fingerprint << 32 | position)`` instead. call_fingerprints.py explains the fingerprint and the checksum. The
+position of the row in its generation tells expiry which replies are the last ones. Release 0.2 writes a stamp instead.
+Releases before 0.10 write no fingerprint, and take one for a high position, so they keep the row for longer.
 
 A *generation* is a group of replies that expire together:
 
@@ -75,6 +76,7 @@ DIGEST_BYTES = 16
 DIGEST = slice(4, 4 + DIGEST_BYTES)  # of a row's key
 AFTER_ALL = b"\xff" * 32  # appended to a prefix, it is above each key with that prefix
 HEADER = struct.Struct(">Iq")
+POSITION_BITS = 32
 PREFETCH_MAX = 256  # calls in the mailbox whose keys are looked up together
 ROWS_PER_QUERY = 64  # reading this many rows costs about as much as one query
 
@@ -100,7 +102,7 @@ def window_s_of(fields: Any) -> float:
 
 def position_of(value: bytes) -> int:
     """Return the position of a row in its generation, from 1; 0 if it is unknown."""
-    return max(0, -int(HEADER.unpack_from(value)[1]))
+    return max(0, -int(HEADER.unpack_from(value)[1])) % (1 << POSITION_BITS)
 
 
 def _digest_of(key: str) -> bytes:
@@ -125,7 +127,9 @@ class RowsOfKey(dict[bytes, bytes]):
         for method_hash in (hash_of_method(method), ANY_METHOD):
             value = self.get(_suffix_of(key, method_hash))
             if value is not None:
-                return decode_or_keep(value[HEADER.size :]), ReplyRecord(0, method_hash, *HEADER.unpack_from(value))
+                checksum, number = HEADER.unpack_from(value)
+                record = ReplyRecord(0, method_hash, checksum, max(0, number), max(0, -number) >> POSITION_BITS)
+                return decode_or_keep(value[HEADER.size :]), record
         return MISSING, None
 
 
@@ -213,7 +217,8 @@ class ReplyRows(Feature):
         digest = _digest_of(key)
         row_key = prefix_of(generations.number) + digest + _suffix_of(key, record.method)
         generations.add(record.stamp)
-        header = HEADER.pack(record.arguments, record.stamp if key.endswith(REFUSED) else -generations.count)
+        number = record.stamp if key.endswith(REFUSED) else -(record.fingerprint << POSITION_BITS | generations.count)
+        header = HEADER.pack(record.checksum, number)
         self._rows.writes().put(REPLIES, row_key, header + encoded)
         self._known.add(digest)
         self._prefetched.pop(digest, None)

@@ -155,13 +155,10 @@ class StateWriter(Committer):
         orphaned_casts: the casts that crashed servers have left for their restarts.
     """
 
-    def __init__(
-        self, store: Store, indexes: HostedIndexes, limits: Limits, note_skipped_call: Callable[..., None]
-    ) -> None:
+    def __init__(self, store: Store, indexes: HostedIndexes, limits: Limits) -> None:
         super().__init__(store, indexes, self.awake, self._tell_problem)
         self.indexes = indexes
         self.limits = limits
-        self.note_skipped_call = note_skipped_call  # of mail/skipped_calls.py, for once/, which is below mail
         self.gate = StartGate(self)
         self.forgotten_s = -math.inf
         self.refused: dict[Key, SavedState] = {}

@@ -61,9 +61,10 @@ from zmqcluster.durable.jobs.api import JobMethod
 from zmqcluster.durable.jobs.handles import BoundJob
 from zmqcluster.durable.jobs.host import WAKE
 from zmqcluster.durable.jobs.record import JobRecord, checked_records_in
+from zmqcluster.durable.jobs.reused_keys import KeyedCall, key_after_reuse
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.jobs.tries import STEP
-from zmqcluster.durable.once.once import STEP_RETRY, TOO_LATE, TRY
+from zmqcluster.durable.once.once import FIRST_TRY, RETRY, STEP_RETRY, TOO_LATE, TRY
 from zmqcluster.durable.state.agenda import is_misfit_error, misfit, spread_backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_any
 from zmqcluster.durable.state.state_writer import current_writer
@@ -87,6 +88,7 @@ from zmqcluster.errors import (
     ClusterError,
     ConnectionFailed,
     DecodeError,
+    KeyReused,
     LinkBusy,
     LocalProtocolError,
     MailboxFull,
@@ -192,6 +194,12 @@ async def call_worker(request: WorkerRequest) -> Any:
     while True:
         try:
             return await (request if retries is None else await retries.send())
+        except KeyReused as error:
+            if retries is None:
+                raise
+            retries = await retries.after_reuse(error)
+            if retries is None:
+                return error.reply
         except (ClusterError, TypeError) as error:
             if retries is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
                 raise
@@ -369,6 +377,18 @@ class CallRetries:
             raise CallTimeout(via, timeout_s) from error
         return False
 
+    async def after_reuse(self, error: KeyReused) -> CallRetries | None:
+        """Return the tries under a new key, or None if the call gets the stored reply: see ``key_after_reuse``."""
+        method = self._method
+        if method.once_key is None:
+            raise error
+        worker = Key(method.dest.scope, method.dest.key)
+        call = KeyedCall(worker, method.name, method.once_key, self._arguments, self._keywords)
+        key = await key_after_reuse(call, error)
+        if key is None:
+            return None
+        return CallRetries(request_of(WorkerCall(self._starter, method.once(key)), self._arguments, self._keywords))
+
     async def _waits_out(self, error: Overloaded, is_ours: bool) -> bool:
         """In a job's step, pause after Overloaded. Return whether to try again.
 
@@ -416,9 +436,9 @@ class CallRetries:
         keywords = self._keywords
         if self._stamp and place is not None:
             is_step_retry = self._step is not None and self._step.retry
-            first_try = STEP_RETRY if is_step_retry else False
-            keywords = {**keywords, TRY: (self._stamp, self._unsure is not None or first_try)}
-        return self._method(*self._arguments, **keywords)
+            first_try = STEP_RETRY if is_step_retry else FIRST_TRY
+            keywords = {**keywords, TRY: (self._stamp, first_try if self._unsure is None else RETRY)}
+        return self._method._send(self._arguments, keywords)
 
     async def _send_in_turn(self) -> tuple[Place, Any]:
         """Have the route send the call behind the earlier messages. Return the instance that got it, and the call."""

@@ -111,7 +111,9 @@ cdef PyObject* fast_call(PyObject* module, PyObject** arguments, Py_ssize_t coun
 # Typed methods. Their ``__call__`` makes a dict for the keywords, also if there are none.
 
 cdef object fast_typed_call(BoundCall bound, tuple arguments, PyObject* keywords):
-    return bound.send(arguments, None) if keywords == NULL else slow_typed_call(bound, arguments, keywords)
+    if keywords == NULL and bound.once_key is None:
+        return bound.send(arguments, None)
+    return slow_typed_call(bound, arguments, keywords)
 
 
 cdef object fast_typed_cast(BoundCast bound, tuple arguments, PyObject* keywords):

@@ -16,6 +16,15 @@ cdef object coroutine_marker():
     return None if mark is None else mark(lambda: None)._is_coroutine_marker
 
 
+cdef object send_keyed_call = None
+
+
+def route_keyed_calls(function):
+    """Let a ``BoundCall`` with an idempotency key return ``function(call, arguments, keywords)``, for jobs."""
+    global send_keyed_call
+    send_keyed_call = function
+
+
 @cython.final
 @cython.freelist(1024)             # a call to a worker holds one until its reply
 cdef class BoundCall:
@@ -33,6 +42,12 @@ cdef class BoundCall:
 
     def __call__(self, *arguments, **keywords):
         """Send the request; await the reply. Raises ServerExited, NoProcessError, NoConnectionError, CallTimeout."""
+        if self.once_key is not None and send_keyed_call is not None:
+            return send_keyed_call(self, arguments, keywords)
+        return self.send(arguments, keywords if keywords else None)
+
+    def _send(self, tuple arguments not None, dict keywords):
+        """As ``__call__``, without the function of ``route_keyed_calls``."""
         return self.send(arguments, keywords if keywords else None)
 
     cdef inline Call send(self, tuple arguments, dict keywords):
@@ -51,7 +66,8 @@ cdef class BoundCall:
     def once(self, str key not None):
         """Return the same method with an idempotency key: a durable server runs it once, and stores the reply.
 
-        A caller that got no reply can safely retry with the same ``key``. A server stores such replies for a day.
+        A caller that got no reply can safely retry with the same ``key``. A server stores such replies for a day. A call
+        with a used key and other arguments does not run, and raises ``KeyReused``.
         """
         return self._with(self.dest, self.name, self.timeout_s, key)
 

@@ -76,6 +76,8 @@ class JobRepairs:
         if self._options.repair == "cancel":
             await self._cancel_unstarted(selection)
         async for job in selection.held() if self._options.repair == "accept" else selection.saved():
+            if self._options.repair == "retry" and job.failure is None and job.record.reused_key is None:
+                continue
             if (job.key, job.info.id) not in self._seen:
                 self._seen.add((job.key, job.info.id))
                 await self._add(job)
@@ -129,7 +131,8 @@ class JobRepairs:
 
     def _repair_of(self, job: SavedJob) -> JobRepair:
         options, command = self._options, self._options.repair
-        keywords: dict[str, Any] = {} if job.failure is None else {"attempt": job.record.attempt}
+        is_decision = command in ("accept", "retry") and job.record.reused_key is not None
+        keywords: dict[str, Any] = {"attempt": job.record.attempt} if job.failure is not None or is_decision else {}
         if command == "retry":
             keywords.update(from_step=options.from_step, force=options.force)
         elif command == "signal":

@@ -19,10 +19,9 @@ from zmqcluster.durable.indexes.job_search import SHOWN_STATUSES, JobFilter
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.mail.letter import short_id
-from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS, skipped_calls
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
-from zmqcluster.stores.row_store import RowStore, row_store_of
+from zmqcluster.stores.row_store import row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.commands.chosen_store import add_store, check_kind, run_with_store
@@ -59,7 +58,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("--json", action="store_true", help="print a line of JSON for each job")
     repairs = options.add_mutually_exclusive_group()
     for name, about in (
-        ("retry", "continue the failed jobs that match"),
+        ("retry", "continue the failed jobs that match; with --status held or --id, run a call that has reused a key"),
         ("cancel", "cancel the jobs that match; with --status failed or --id, delete failed ones"),
         ("accept", "resume the held jobs that match with their saved results"),
     ):
@@ -105,6 +104,8 @@ def _filter(options: Options) -> JobFilter:
         if wanted.signal not in (None, options.send):
             raise ConfigError("--send reaches the jobs that wait for its signal: leave out --signal")
         return wanted._replace(signal=checked_signal(options.send))
+    if options.repair == "retry" and (wanted.status == "waiting" or (wanted.status is None and options.id is not None)):
+        return wanted  # a job that is held for a reused key can be retried too
     status = REPAIRED_STATUS.get(options.repair, options.status)
     if options.status not in (None, status):
         raise ConfigError(f"--{options.repair} is for {status} jobs, not for {options.status} ones")
@@ -125,18 +126,7 @@ async def _with_store(wanted: JobFilter, any_store: Store, options: Options) -> 
     selection = JobSelection(store, wanted, options, now_ms())
     if options.repair is not None:
         return await JobRepairs(store, options).run(selection)
-    exit_code = await _list(selection, options)
-    await _remark_on_skipped_calls(store)
-    return exit_code
-
-
-async def _remark_on_skipped_calls(store: RowStore) -> None:
-    """Their jobs may have succeeded, and are then in no listing."""
-    problems = await skipped_calls(store)
-    if problems:
-        print_remark(f"calls were skipped, of this kind or another. `mail {SKIPPED_CALLS}` lists all, with arguments:")
-    for problem in problems:
-        print_remark(f"    {problem}")
+    return await _list(selection, options)
 
 
 async def _list(selection: JobSelection, options: Options) -> int:

@@ -64,7 +64,7 @@ def test_redelivery_after_a_lost_acknowledgement_changes_nothing(world, caplog):
     consume(world, ledger.book, "a")
     world.pass_s(40)
     assert (world.store.tasks(), world.run("c", ledger.read)) == ({}, 1)
-    assert "other arguments" not in caplog.text and "skips the stored message" not in caplog.text
+    assert "skips the stored message" not in caplog.text
 
 
 def test_messages_that_a_deleted_queue_replays_are_skipped_with_a_warning(world, caplog):

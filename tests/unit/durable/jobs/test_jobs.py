@@ -341,6 +341,8 @@ async def test_a_step_that_calls_workers_counts_once(desk):
 
     job_id = await begin(body)
     await kill()
+    await asyncio.sleep(10)
+    assert await desk.work.accept(job_id)
     assert await desk.work.result(job_id) == [1, 2, 2, 3]
     await asyncio.sleep(10)
     assert [await desks[key].read() for key in ("d", "other", "third")] == [[0, 2, 2], [1, 1, 3], [0]]

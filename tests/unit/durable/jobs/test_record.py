@@ -63,6 +63,7 @@ CALLS: dict[str, list[Callable[[Entries], object]]] = {
     "interrupt": [lambda entries: job_in(entries).interrupt(NOW_MS)],
     "lose": [lambda entries: job_in(entries).lose(NOW_MS)],
     "hold": [lambda entries: job_in(entries).hold("it does not fit", 0, NOW_MS)],
+    "hold_call": [lambda entries: job_in(entries).hold_call("a reused key", record.ReusedKey("call", 1))],
     "wake": [lambda entries: job_in(entries).wake(NOW_MS)],
     "finish": [lambda entries: job_in(entries).finish(entries)],
     "retry": [lambda entries: Job.retry(entries, "id", failure(plain("running")), NO_CHANGE, NOW_MS)],
@@ -125,7 +126,7 @@ def test_fields_and_details_of_a_later_release_are_kept() -> None:
     job.put_permit("step", Permit("asked", "ticket", 0, 0, "limit", "", 0, 1))
     job.pop_permit("step")
     job.note_progress()
-    assert fields[9:] == [0, {"later": 1}, "new field"]
+    assert fields[9:] == [0, {"later": 1, "was_cut": True}, "new field"]
 
 
 def test_failed_job_is_saved_with_all_known_fields() -> None:

@@ -15,7 +15,6 @@ import pytest
 import zmqcluster as zc
 from tests.support.program_releases import release as release
 from zmqcluster.durable.jobs import fingerprints, steps
-from zmqcluster.durable.mail.skipped_calls import skipped_calls
 from zmqcluster.native.codec import encode_declaring
 from zmqcluster.stores.memory import MemoryStore
 
@@ -236,7 +235,7 @@ async def test_a_declaration_alone_does_not_hold_the_job(node, release, declarat
 
 @pytest.mark.parametrize("price", [int, np.int64, AttrsPrice, StructPrice])
 @pytest.mark.parametrize("change", [0, 1])
-async def test_a_call_that_is_retried_with_another_value_is_reported(node, price, change):
+async def test_a_call_that_is_retried_with_another_value_holds_the_job(node, price, change):
     async def book():
         retry = zc.current_job().retry
         reply = await sales["b"].book(price(retry * change))
@@ -245,8 +244,9 @@ async def test_a_call_that_is_retried_with_another_value_is_reported(node, price
 
     await zc.Supervisor.start_link([sales])
     BODIES[:] = [lambda: zc.step("book", book, retries=1)]
-    assert await sales["a"].pay.result(await sales["a"].pay.start()) == "booked"
-    assert len(await skipped_calls(node.store)) == change
+    await sales["a"].pay.start()
+    await asyncio.sleep(10)
+    assert [job.status for job in await sales["a"].pay.list()] == ["held"] * change
 
 
 @pytest.mark.parametrize("options", [{}, {"timeout_s": 60, "retries": 1}])

@@ -56,6 +56,15 @@ async def run(body):
     await asyncio.sleep(1)
 
 
+async def unfinished(body):
+    BODIES[:] = [body]
+    await zc.Supervisor.start_link([tills])
+    await tills["own"].begin()
+    await asyncio.sleep(100)
+    [job] = await tills["own"].work.list()
+    return job
+
+
 def racing(send):
     """Return a step that fails once, and whose two tasks swap their order in the retry."""
 
@@ -70,12 +79,15 @@ def racing(send):
     return body
 
 
-@pytest.mark.parametrize(
-    "send", [lambda n: tills["b"].pay(n), lambda n: tills["b"].tip.enqueue(n), lambda n: tills["b"].pay(np.int64(n))]
-)
-async def test_messages_whose_order_is_a_race_are_refused(node, send):
+@pytest.mark.parametrize("send", [lambda n: tills["b"].pay(n), lambda n: tills["b"].pay(np.int64(n))])
+async def test_calls_whose_order_is_a_race_are_refused_and_their_retry_is_held(node, send):
+    job = await unfinished(racing(send))
+    assert job.status == "held" and "several tasks of the step 'pay'" in job.error
+
+
+async def test_messages_whose_order_is_a_race_are_refused(node):
     with pytest.raises(zc.JobFailed, match="several tasks of the step 'pay'"):
-        await run(racing(send))
+        await run(racing(lambda n: tills["b"].tip.enqueue(n)))
 
 
 @pytest.mark.parametrize(
@@ -87,19 +99,16 @@ async def test_racing_calls_with_own_keys_or_equal_arguments_count_once(node, se
     assert await tills["b"].read() == paid
 
 
-@pytest.mark.parametrize("stage", [Stage.SHARED, Stage.UPGRADED])
 @pytest.mark.parametrize("first", [[1], [1, 2]])
-async def test_a_step_that_changes_the_order_of_its_calls_fails(node, stage, first):
+async def test_a_step_that_changes_the_order_of_its_calls_is_held(node, first):
     """Numbered alone, the retry's call with 2 would be skipped, and that with 1 would count again."""
-    node.store.present_stage = stage
 
     async def body(_):
         for amount in [2, 1] if zc.current_job().retry else first:
             await tills["b"].pay(amount)
         assert zc.current_job().retry
 
-    with pytest.raises(zc.JobFailed, match="with other arguments than before"):
-        await run(body)
+    assert (await unfinished(body)).status == "held"
     assert await tills["b"].read() == first
 
 

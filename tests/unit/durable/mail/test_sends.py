@@ -193,10 +193,10 @@ async def test_enqueued_letters_share_commits_and_keep_their_order(node: zc.Node
     store = await start(node)
     await asyncio.gather(*(gates["x"].enter.enqueue() for _ in range(1_500)))
     assert store.commits_count == 2
-    await asyncio.gather(*(purses["b"].put.enqueue.once(str(number % 20))(number) for number in range(30)))
+    await asyncio.gather(*(purses["b"].put.enqueue.once(str(number % 20))(number % 20) for number in range(30)))
     await asyncio.sleep(1)
     assert await purses["b"].read() == tuple(range(20))
-    assert metric("sent_total") == {"test gates": 1_500, "test purses": 30, "skipped.calls": 0}
+    assert metric("sent_total") == {"test gates": 1_500, "test purses": 30}
 
 
 async def test_a_lost_answer_inserts_no_letter_again_that_is_consumed(node: zc.Node) -> None:

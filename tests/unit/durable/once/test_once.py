@@ -82,13 +82,6 @@ async def test_a_reply_of_the_last_release_counts_for_any_method(store: SlowStor
     assert [await wallet.debit.once("t1")(30), await wallet.refund.once("t1")(30)] == [70, 70]
 
 
-async def test_other_arguments_get_the_first_reply_and_a_warning(store: SlowStore, caplog) -> None:
-    wallet = await Wallet.start_link(name="x")
-    assert [await wallet.debit.once("t1")(30) for _ in range(2)] == [70, 70] and not caplog.records
-    assert await wallet.debit.once("t1")(45) == 70
-    assert "debit.once('t1') came again with other arguments" in caplog.text
-
-
 async def test_a_reply_in_the_middle_leaves_when_the_whole_call_is_committed(store: SlowStore) -> None:
     store.present_stage = Stage.NO_ROWS  # so that the reply is in the state
     wallet = await Wallet.start_link(name="x")

@@ -198,7 +198,8 @@ async def test_methods_arguments_and_refusals_are_told_apart_in_rows(store: Coun
     for _ in range(2):
         assert [await till.add.once("k")(30), await till.take.once("k")(10)] == [30, 20] and not caplog.records
         till = await restarted(till)
-    assert await till.add.once("k")(45) == 30 and "came again with other arguments" in caplog.text
+    with pytest.raises(zc.KeyReused):
+        await till.add.once("k")(45)
     for attempt, total in [((7, False), 21), ((7, True), 21), ((8, False), 22), ((8, True), 22)]:
         with pytest.raises(ValueError, match="declined"):
             await till.decline.once("k")(**{TRY: attempt})

@@ -245,12 +245,11 @@ def test_only_a_store_finds_an_undeclared_class_and_nothing_is_imported(release:
             decode_stored(stored)
 
 
-async def test_the_check_of_a_repeated_call_ignores_a_published_class(
-    node: zc.Node, release: Releases, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_repeated_call_is_compared_by_the_fields_of_a_published_class(node: zc.Node, release: Releases) -> None:
     program = release(PROGRAM)
     encode_declaring(program.Paid(1))
     await zc.Supervisor.start_link([boxes])
-    for cents in (1, 2):
-        await boxes["a"].ignore.once("key")(program.Paid(cents))
-    assert "other arguments" not in caplog.text
+    for _ in range(2):
+        await boxes["a"].ignore.once("key")(program.Paid(1))
+    with pytest.raises(zc.KeyReused):
+        await boxes["a"].ignore.once("key")(program.Paid(2))

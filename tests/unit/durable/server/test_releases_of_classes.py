@@ -69,7 +69,7 @@ async def test_fields_are_found_by_name_also_in_a_kept_reply(store: SlowStore, r
     second = release(source(kind, "payee: str", "payer: str", "note: str = 'none'"))
     read = await run(second, "read")
     assert store.rows[KEY] == saved  # a read is no write
-    for entry in (read, await run(second, "put", None, once="k")):  # other arguments, so this stores a notice
+    for entry in (read, await run(second, "put", second.Entry(payer="ada", payee="bob"), once="k")):
         assert (entry.payer, entry.payee, entry.note) == ("ada", "bob", "none")
 
 

@@ -124,7 +124,7 @@ def test_jobs_whose_method_is_gone_are_cancelled_and_failed_ones_only_by_name(sh
 
 
 @pytest.mark.parametrize(
-    "wrong", ["--cancel", "--force", "--value 1", "--retry --status held", "--send a --value False", "--method="]
+    "wrong", ["--cancel", "--force", "--value 1", "--retry --status running", "--send a --value False", "--method="]
 )
 def test_wrong_arguments_change_nothing(shop, wrong):
     shop.start("failed")
@@ -209,3 +209,48 @@ def test_secrets_in_a_result_are_masked():
     result = encode({"receipt": 7, "api_key": "hunter2", "url": "https://ann:hunter2@example.org"})
     fields = ended_fields(EndedJob(zc.JobInfo("1", "pay", "done", 1, 1), "pay", 2, result))
     assert fields["result"]["receipt"] == 7 and "hunter2" not in str(fields)
+
+
+class Payer(zc.GenServer, durable="payers with reused keys"):
+    paid: list[int] = []
+
+    @zc.call
+    def book(self, cents):
+        self.paid.append(cents)
+        return self.paid
+
+    @zc.job
+    async def pay(payer):
+        async def book():
+            await payer.book(10 + zc.current_job().retry)
+            assert zc.current_job().retry
+
+        await zc.step("book", book, retries=1)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "paid"),
+    [(["--accept"], [10]), (["--status", "held", "--retry"], [10, 11]), (["--retry", "--id"], [10, 11])],
+)
+def test_a_job_that_is_held_for_a_reused_key_is_shown_and_decided(shop, terminal, monkeypatch, arguments, paid):
+    payers, store = zc.Workers(Payer), terminal.stores["shop"]
+
+    def serve(work):
+        async def main():
+            await zc.Supervisor.start_link([payers])
+            result = await work()
+            await asyncio.sleep(30)
+            return result
+
+        return run(main, store=store)
+
+    def command(*arguments):
+        return terminal.run("jobs", "payers with reused keys", *arguments, "--timeout", "0", store="shop")
+
+    monkeypatch.setattr(chosen_store, "asyncio", SimpleNamespace(run=lambda action: run(lambda: action, store=store)))
+    job_id = serve(lambda: payers["a"].pay.start())
+    assert command() == 0 and "The new call is book(11)" in terminal.out
+    assert command("--retry") == 0 and "no job matches" in terminal.err  # it is for failed jobs
+    assert command(*arguments, *[job_id] * ("--id" in arguments)) == 0 and "1 queued" in terminal.err
+    serve(lambda: payers["a"].pay.result(job_id))
+    assert serve(lambda: payers["a"].book(0)) == [*paid, 0]

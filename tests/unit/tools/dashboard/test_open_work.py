@@ -11,6 +11,8 @@ import zmqcluster as zc
 from tests.support.durable.checkouts import ERROR, KIND, PLANS, checkouts, start, world
 from tests.unit.tools.dashboard.test_workers import ask, view_of
 from zmqcluster.__main__ import main
+from zmqcluster.durable.mail.letter import new_body, new_letter
+from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands import chosen_store
@@ -66,23 +68,9 @@ def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, has_index)
     assert headline(cluster)[:4] == expected
 
 
-class Book(zc.GenServer, durable="books of payments"):
-    total: int = 0
-
-    @zc.call
-    def add(self, cents: int) -> None:
-        self.total += cents
-
-
-def test_the_headline_names_a_skipped_call(cluster):
-    async def program():
-        books = zc.Workers(Book)
-        await zc.Supervisor.start_link([books])
-        for cents in (1, 2):
-            await books["a"].add.once("payment")(cents)
-        await zc.forever()
-
-    cluster.spawn("a", program)
+def test_the_headline_names_a_call_that_an_earlier_release_has_skipped(cluster):
+    report = new_letter(Key("books", "a"), 1, [0, 0], Key(SKIPPED_CALLS, "once"), new_body("add", (2,), {}), 0)
+    cluster.store.mail_table.write(report.to, (), [report._replace(due_ms=None)])
     cluster.run_ms(20_000)
     assert headline(cluster) == ["One call was skipped:"]
 

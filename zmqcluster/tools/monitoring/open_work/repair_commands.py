@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from zmqcluster.durable.jobs.attempt import REUSED_KEY
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
 from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
@@ -26,6 +27,8 @@ def job_commands(key: Key, job: JobInfo) -> Commands:
     """
     repair = REPAIRS.get(job.status)
     flags = [[repair, f"--{repair}"]] if repair else []
+    if job.problem.startswith(REUSED_KEY):
+        flags.append(["retry", "--retry"])
     flags += [["signal", f"--send={name}", "--value=JSON"] for name in job.signals[:SIGNALS_MAX]]
     flags.append(["discard" if job.status == "failed" else "cancel", "--status", job.status, "--cancel"])
     return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
