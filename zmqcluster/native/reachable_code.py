@@ -7,16 +7,14 @@ from __future__ import annotations
 
 import dis
 from collections.abc import Iterable, Iterator
-from functools import cached_property, lru_cache, partialmethod, singledispatchmethod
+from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import Any
 
-__all__ = ["assigned_names", "may_change", "mentioned_names", "names_in"]
+__all__ = ["assigned_names", "mentioned_names", "names_in"]
 
 SETTERS = frozenset(("__setattr__", "setattr", "__dict__"))
-OF_ATTRIBUTES = frozenset(("LOAD_ATTR", "LOAD_METHOD", "STORE_ATTR", "DELETE_ATTR"))
-UNREAD = (property, cached_property, partialmethod, singledispatchmethod)
 
 
 def assigned_names(cls: type[Any], hooks: Iterable[Any]) -> frozenset[str]:
@@ -36,33 +34,6 @@ def names_in(cls: type[Any], functions: Iterable[Any]) -> frozenset[str]:
     found = [each for code in codes for each in (*code.co_names, *code.co_consts)]
     found += [part for each in found if isinstance(each, tuple | frozenset) for part in each]
     return frozenset(each for each in found if isinstance(each, str))
-
-
-def may_change(cls: Any, method: str, names: Iterable[str]) -> bool:
-    """Whether a method may change one of these attributes: it names one, or ``self`` gets to code that is not read.
-
-    Nodes and clients compare the answer, so it must not depend on the version of Python.
-    """
-    mentioned, function = mentioned_names(cls, method), getattr(cls, method)
-    if not isinstance(function, FunctionType) or not mentioned.isdisjoint({*names, *SETTERS}):
-        return True
-    members = [vars(owner)[name] for owner in _own_classes(cls) for name in mentioned & vars(owner).keys()]
-    if any(isinstance(each, UNREAD) or hasattr(each, "__wrapped__") for each in members):
-        return True
-    codes = [each.__code__ for each in (function, *members) if isinstance(each, FunctionType)]
-    return any(_passes_on(part, own) for code in codes for own in code.co_varnames[:1] for part in _with_inner(code))
-
-
-def _passes_on(code: CodeType, own: str) -> bool:
-    """Whether the variable ``own`` is used for more than its attributes and ``super()``."""
-    loading = "DEREF" if own in code.co_cellvars + code.co_freevars else "LOAD_FAST"
-    instructions = (each for each in dis.get_instructions(code) if each.opname not in ("EXTENDED_ARG", "COPY"))
-    for load, use in pairwise(instructions):
-        loaded = load.argval if isinstance(load.argval, tuple) else (load.argval,)
-        is_bare_super = use.opname == "LOAD_SUPER_ATTR" and not (use.arg or 0) & 2
-        if loading in load.opname and own in (loaded[:-1] if is_bare_super or use.opname in OF_ATTRIBUTES else loaded):
-            return True
-    return False
 
 
 def _own_classes(cls: type[Any]) -> list[type[Any]]:

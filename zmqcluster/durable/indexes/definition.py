@@ -4,7 +4,7 @@ An *entry* is a key, which is made of the indexed attributes, and a JSON object 
 ``stored`` form of a definition, by which nodes compare theirs during a deploy.
 
 Invariant: two classes with equal stored definitions give each saved state the same entry. The stored form therefore has
-a *fingerprint* of the defaults, and of the version of the class if its ``code_change`` may set one of the attributes.
+a *fingerprint* of the defaults, and of the version of the class, whose ``code_change`` may set any attribute.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import COLUMN_TYPES, TYPE_NAMES, encode_value, json_of, type_name
 from zmqcluster.errors import ConfigError, StateNotEncodable
 from zmqcluster.native.annotations import Scope, named_by
-from zmqcluster.native.reachable_code import may_change, mentioned_names
 
 __all__ = ["NO_COLUMNS", "Hints", "IndexDefinition"]
 
@@ -142,7 +141,7 @@ class IndexDefinition:
         return classes
 
     def _fingerprint(self) -> str:
-        """Return a text that changes with the defaults, and with a version that may change an entry."""
+        """Return a text that changes with the defaults, and with the version of the class."""
         fields = self.fields
         try:
             self.entries_of(fields.defaults)
@@ -155,9 +154,7 @@ class IndexDefinition:
                     f"{self.place} needs the same default of {name!r} on all nodes, and {default} looks like the time "
                     "of the import: use None, whole seconds, or dataclasses.field(default_factory=zc.now)"
                 )
-        sets_state = MACHINE_STATE in self.names and "Next" in mentioned_names(fields.cls, "code_change")
-        version = fields.version if sets_state or may_change(fields.cls, "code_change", self.names) else 1
-        return f"{version}-{crc32(json_of(defaults).encode()):08x}"
+        return f"{fields.version}-{crc32(json_of(defaults).encode()):08x}"
 
 
 def _type_of_values(cls: type[Any]) -> type[Any]:

@@ -67,22 +67,14 @@ def test_default_that_differs_each_time_is_none_until_it_is_saved(shop: Shop) ->
     assert len(shop.ask(keys_of, cls, None)) == shop.ask(cls.index.count, None) == SAVED_COUNT - 1
 
 
-def test_version_builds_it_again_only_if_code_change_names_its_attribute(shop: Shop) -> None:
-    class Doubled(Base):
-        version = 2
-
-        def code_change(self, old_version: int, extra: object) -> None:
-            self.cents = 2 * self.cents
-
+def test_new_version_builds_it_again(shop: Shop) -> None:
     class Sent(Base):
-        version = 3
+        version = 2
 
         def code_change(self, old_version: int, extra: object) -> None:
             self.status = "sent"
 
     deployed(shop, "status", Base)
-    shop.deploy(release("status", base=Doubled), "a")
-    assert shop.ask(INDEXED.index.count) == SAVED_COUNT
     assert len(shop.ask(keys_of, deployed(shop, "status", Sent), "sent")) == SAVED_COUNT
 
 

@@ -37,43 +37,9 @@ def test_each_spelling_of_a_type_is_the_same_index(hint):
     assert define(hint) == define(str)
 
 
-def test_only_a_version_that_may_change_the_attribute_is_another_index():
-    def unrelated(self, old_version, extra):
-        self.other = [each.lower() for each in self.former]
-
-    def direct(self, old_version, extra):
-        self.status = "new"
-
-    def indirect(self, old_version, extra):
-        vars(self).update(extra)
-
-    assert define(version=2) == define(version=2, code_change=unrelated) == define()
-    assert define() not in [define(version=2, code_change=each) for each in (direct, indirect)]
+def test_another_version_or_default_is_another_index():
+    assert define(version=2) != define()
     assert define(status="open") != define(status="new")
-
-
-def test_a_change_through_a_handler_or_a_closure_is_noticed():
-    @zc.call
-    def pay(self):
-        self.status = "paid"
-
-    def through_handler(self, old_version, extra):
-        self.pay()
-
-    def through_closure(self, old_version, extra):
-        any(step(self) for step in extra)
-
-    assert define() not in [define(version=2, pay=pay, code_change=each) for each in (through_handler, through_closure)]
-
-
-def test_code_that_pythons_compile_differently_is_the_same_index():
-    class Migrations:
-        def code_change(self, old_version, extra):
-            super().code_change(old_version, extra)
-            self.prices = sorted([each * self.rate for each in self.prices], key=lambda each: abs(each - self.mean))
-            self.count += 1
-
-    assert define(version=2, code_change=Migrations.code_change) == define()
 
 
 @pytest.mark.parametrize("defaults", [(date.min, date.max), (datetime.min, datetime.max), (UUID(int=1), UUID(int=2))])
