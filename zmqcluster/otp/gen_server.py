@@ -281,7 +281,7 @@ class GenServer(Starter):
         hint = misspelt(self, "handle_undelivered", GenServer)
         raise Refusal(UsageError(f"{type(self).__name__} has no handle_undelivered for {undelivered.error!r}{hint}"))
 
-    if TYPE_CHECKING:  # a program of 0.2 may have a typed method with this name
+    if TYPE_CHECKING:  # only a class that has this method, perhaps from a mixin, gets letters about its jobs
 
         def handle_job_ended(self, job: JobInfo, /) -> Any:
             """Called once for each job of this worker that fails or is cancelled, like the handler of a letter."""

@@ -274,10 +274,7 @@ def hint_own_inbox(state: SavedState) -> None:
 
 
 def warn_of_unusable_handler(cls: type[Any], base: type[Any]) -> None:
-    """Log if ``handle_job_ended`` does not fit, or seems misspelled.
-
-    A class that was written before that callback existed may use the name for something else, so this is no error.
-    """
+    """Log if ``handle_job_ended`` does not fit, or seems misspelled."""
     if cls._handles_job_ends():
         problem = misfit(cls.handle_job_ended, 1)
         if problem:

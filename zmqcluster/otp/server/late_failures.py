@@ -1,8 +1,8 @@
 """Exceptions in a server's method for a *late* publication: one that it handles after step 1 of a graceful shutdown.
 
 A server that moves keeps its subscriptions until its turn: see bus/handlers/handler.py. Its method may then fail
-because ``main`` has closed a resource. Release 0.8 did not deliver such a message, and its programs rely on it that
-``terminate`` gets ``Shutdown`` and the server's state. So the subscriptions end, and the server does not crash.
+because ``main`` has closed a resource. A crash would keep ``terminate`` from getting ``Shutdown`` and the server's
+state. So the subscriptions end, and the server does not crash.
 
 A durable server still crashes, because that undoes the method's change, and its state is in the store. Any server
 still crashes on a stored message, because a reply would acknowledge that message.
