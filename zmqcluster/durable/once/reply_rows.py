@@ -53,8 +53,6 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import REPLIES, decode_or_keep
 from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
 from zmqcluster.native.codec import encode_stored
-from zmqcluster.native.notes import warn_once
-from zmqcluster.runtime.process import is_duration
 from zmqcluster.support.constants import STATE_BYTES_MAX
 from zmqcluster.support.node_local import NodeKey
 
@@ -89,15 +87,8 @@ FINGERPRINT_BYTES = 4
 
 
 def window_s_of(fields: Any) -> float:
-    """Return for how long a class keeps its replies at least.
-
-    A class of release 0.1.0 may use the name ``once_window_s`` for something else, so a wrong value is no error.
-    """
-    window_s = fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S))
-    if is_duration(window_s):
-        return float(window_s)
-    warn_once(f"{fields.cls.__qualname__}.once_window_s is not a number of seconds, so replies are stored for a day")
-    return WINDOW_S
+    """Return for how long a class keeps its replies at least."""
+    return float(fields.defaults.get("once_window_s", getattr(fields.cls, "once_window_s", WINDOW_S)))
 
 
 def position_of(value: bytes) -> int:

@@ -113,6 +113,7 @@ class DurableFields:
         self.forget_after_s = _forget_after_s(cls, (*names, *collections))
         self.roll_back_refusals = _roll_back_refusals(cls, names)
         self.defaults, self.factories = _take_defaults(cls, names)
+        _check_once_window(cls, self.defaults)
         self._has_mutable_defaults = any(type(value) not in IMMUTABLE for value in self.defaults.values())
         self.first_state = self._encoded_defaults() if len(self.defaults) == len(names) else b""
         self.version = _version(cls)
@@ -324,15 +325,21 @@ def _sleep_after_s(cls: type[Any]) -> float | None:
 
 
 def _forget_after_s(cls: type[Any], names: tuple[str, ...]) -> float | None:
-    """Return the setting. A class of an earlier release may have a field of this name, which must delete nothing."""
     if "forget_after_s" in names:
-        text = "%s.forget_after_s is a saved attribute, so nothing is forgotten. The setting is `forget_after_s = ...`"
-        log.warning(text + ", without an annotation or with ClassVar", cls.__qualname__)
-        return None
+        raise ConfigError(
+            f"{cls.__qualname__}.forget_after_s is a setting, and cannot be a saved attribute: write it without an "
+            "annotation, or give the attribute another name"
+        )
     period_s: float | None = getattr(cls, "forget_after_s", None)
     if period_s is not None and not (is_duration(period_s) and period_s > 0):
         raise ConfigError(f"{cls.__qualname__}.forget_after_s is None or a number of seconds above 0, not {period_s!r}")
     return period_s
+
+
+def _check_once_window(cls: type[Any], defaults: Mapping[str, Any]) -> None:
+    window_s = defaults.get("once_window_s", getattr(cls, "once_window_s", 0))
+    if not is_duration(window_s):
+        raise ConfigError(f"{cls.__qualname__}.once_window_s is a number of seconds, not {window_s!r}")
 
 
 def _roll_back_refusals(cls: type[Any], names: tuple[str, ...]) -> bool:

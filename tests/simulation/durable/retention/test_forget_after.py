@@ -301,8 +301,8 @@ def test_a_wrong_setting_is_refused_when_the_class_is_defined(value: Any) -> Non
             total: int = 0
 
 
-def test_an_attribute_of_that_name_is_no_setting(caplog) -> None:
-    class Own(zc.GenServer, durable="expiring by itself"):
-        forget_after_s: float = 5
+def test_a_saved_attribute_of_that_name_is_refused() -> None:
+    with pytest.raises(zc.ConfigError, match="write it without an annotation"):
 
-    assert Own._durable.forget_after_s is None and "nothing is forgotten" in caplog.text
+        class Own(zc.GenServer, durable="expiring by itself"):
+            forget_after_s: float = 5

@@ -62,10 +62,6 @@ class EndlessTill(Till, durable="test endless tills"):
     once_window_s = math.inf
 
 
-class OddTill(Till, durable="test odd tills"):
-    once_window_s: str = "an attribute of a released class"
-
-
 class CountingStore(SlowStore):
     def __init__(self) -> None:
         super().__init__()
@@ -147,7 +143,7 @@ async def test_a_quiet_server_keeps_its_last_replies_for_years(store: CountingSt
         assert await add(till, [str(oldest)]) == [oldest + 1]
 
 
-@pytest.mark.parametrize(("cls", "window_s"), [(Till, WINDOW_S), (HourTill, 3_600), (OddTill, WINDOW_S)])
+@pytest.mark.parametrize(("cls", "window_s"), [(Till, WINDOW_S), (HourTill, 3_600)])
 async def test_expired_rows_are_deleted_and_their_keys_run_again(store: CountingStore, cls: Any, window_s: int) -> None:
     till = await cls.start_link(name="x")
     for day in range(5):
@@ -155,6 +151,13 @@ async def test_expired_rows_are_deleted_and_their_keys_run_again(store: Counting
         await asyncio.sleep(window_s + 1)
     assert store.rows_count() == 4 * LAST
     assert await add(till, ["3 0", "2 0"]) == [6 * LAST + 1, 10 * LAST + 1]
+
+
+def test_a_window_that_is_no_number_is_refused() -> None:
+    with pytest.raises(zc.ConfigError, match="once_window_s is a number of seconds, not '7d'"):
+
+        class OddTill(Till, durable="test odd tills"):
+            once_window_s = "7d"
 
 
 async def test_an_infinite_window_deletes_nothing(store: CountingStore) -> None:
