@@ -233,6 +233,8 @@ class PostgresProgress(ProgressCampaign):
     def at_any_byte(self, data: bytes, is_request: bool) -> int | None:
         if not is_request or self.random.random() > 0.1:
             return None
+        if is_append(data):
+            return 0  # its last write arrives whole or not at all: see stores/postgres/queue_connection.py
         first = self.random.choice([0, max(0, len(data) - TAIL_BYTES)])
         return self.random.randrange(first, len(data))
 
@@ -286,6 +288,11 @@ class PostgresProgress(ProgressCampaign):
         self.check_throughput(1)
         self.heal()
         self.stop(victim)
+
+
+def is_append(request: bytes) -> bool:
+    """It is a pipeline, which ends with a Sync, and names a prepared statement of queues or takes the shared lock."""
+    return request.endswith(b"S\0\0\0\4") and (b"zmqcluster_queues_" in request or b"xact_lock_shared" in request)
 
 
 def in_large_value(data: bytes, _: bool) -> int | None:

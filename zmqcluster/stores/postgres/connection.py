@@ -34,6 +34,7 @@ __all__ = [
     "Rejected",
     "Statement",
     "error_of",
+    "first_error",
     "is_about_policies",
     "transfer_s",
 ]
@@ -160,7 +161,7 @@ class Connection:
         transaction = [BEGIN, *settings, *statements, *_ending_of(statements)]
         self.warning_sources.clear()
         results = await self._exchange(transaction, bytes_max)
-        if failed := _failed(results):
+        if failed := first_error(results):
             error = error_of(failed)
             if self.pq.transaction_status == pq.TransactionStatus.INERROR:
                 await self._exchange([ROLLBACK])
@@ -174,7 +175,7 @@ class Connection:
 
     async def execute(self, statement: Statement) -> None:
         """Run a statement that cannot be part of a transaction. Raises as ``transact``."""
-        if failed := _failed(await self._exchange([statement])):
+        if failed := first_error(await self._exchange([statement])):
             raise error_of(failed)
 
     async def fetch(self, *statements: Statement) -> list[Row]:
@@ -336,7 +337,7 @@ def _field(result: PGresult, field: pq.DiagnosticField) -> str:
     return (result.error_field(field) or b"").decode(errors="replace")
 
 
-def _failed(results: list[PGresult]) -> PGresult | None:
+def first_error(results: list[PGresult]) -> PGresult | None:
     for result in results:
         if result.status == FATAL_ERROR:
             return result

@@ -1,11 +1,12 @@
 """Values in the text format of PostgreSQL, for its simple query protocol: see queue_connection.py.
 
-A literal means the same whatever the server's settings are. The client's encoding is UTF-8.
+The user's data never becomes a literal: see bound_values.py. A literal means the same whatever the server's settings
+are. The client's encoding is UTF-8.
 """
 
 from __future__ import annotations
 
-from binascii import b2a_base64, unhexlify
+from binascii import unhexlify
 from collections.abc import Callable
 from functools import cache
 from typing import Any
@@ -16,7 +17,7 @@ from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import BIGINT, BOOLEAN, BYTEA, INTEGER, SMALLINT, Row
 from zmqcluster.stores.queues.database import TextList
 
-__all__ = ["literal", "text_rows", "type_name", "typed_literal"]
+__all__ = ["literal", "text_form", "text_rows", "type_name", "typed_literal"]
 
 TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", bytes: b"bytea"}
 DECODERS: dict[int, Callable[[bytes], Any]] = {
@@ -36,23 +37,28 @@ def typed_literal(value: object) -> bytes:
 
 
 def literal(value: Any) -> bytes:
-    """Return an argument of EXECUTE. Raises Rejected for a text that PostgreSQL cannot store."""
+    """Return an argument of EXECUTE. Raises as ``text_form``."""
     if isinstance(value, int):
         return b"'%d'" % value
+    return b"E'%b'" % text_form(value).replace(b"\\", b"\\\\").replace(b"'", b"''")
+
+
+def text_form(value: Any) -> bytes:
+    """Return a value as PostgreSQL reads it. Raises Rejected for a text that it cannot store."""
+    if isinstance(value, int):
+        return b"%d" % value
     if isinstance(value, str):
-        return _quoted(value)
-    if isinstance(value, bytes):
-        return b"decode('%b','base64')" % b2a_base64(value, newline=False)
-    if isinstance(value, TextList):
+        text = value
+    elif isinstance(value, bytes):
+        text = "\\x" + value.hex()
+    elif isinstance(value, TextList):
         items = ['"' + each.replace("\\", "\\\\").replace('"', '\\"') + '"' for each in value]
-        return _quoted("{" + ",".join(items) + "}")
-    return b"'{%b}'" % b",".join([b"%d" % each for each in value])
-
-
-def _quoted(text: str) -> bytes:
-    if "\0" in text:  # it would end the request
+        text = "{" + ",".join(items) + "}"
+    else:
+        return b"{%b}" % b",".join([b"%d" % each for each in value])
+    if "\0" in text:  # in a literal, it would end the request
         raise Rejected("a text has the character NUL, which PostgreSQL cannot store", "")
-    return b"E'%b'" % text.replace("\\", "\\\\").replace("'", "''").encode()
+    return text.encode()
 
 
 def text_rows(result: PGresult) -> list[Row]:

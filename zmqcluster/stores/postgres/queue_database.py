@@ -38,7 +38,8 @@ class PostgresQueueDatabase:
     async def write(self, *queries: Query) -> list[Rows]:
         return await self._in_thread(lambda transact: transact(*queries))
 
-    read = write
+    async def read(self, *queries: Query) -> list[Rows]:
+        return await self._in_thread(lambda transact: transact(*queries, in_one_trip=True))
 
     async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._in_thread(transaction.run_on_postgres)
@@ -87,10 +88,10 @@ class PostgresQueueDatabase:
             self._was_connected = True
         return self._connection
 
-    def _transact(self, *queries: Query) -> list[Rows]:
+    def _transact(self, *queries: Query, in_one_trip: bool = False) -> list[Rows]:
         connection = self._connected()
         try:
-            return connection.transact(queries)
+            return connection.transact(queries, in_one_trip=in_one_trip)
         except Rejected as error:
             raise ConfigError(f"{self._url}: {error}") from None
         except RolledBack as error:

@@ -66,7 +66,7 @@ WITH new AS (
 SELECT number FROM new
 """
 # The server holds the lock while it sends the answer, which therefore stays small: it names the dropped messages by
-# their positions. The values come joined together, because the server takes long to parse a thousand literals.
+# their positions. The values come joined together, because the server takes long to parse a thousand parameters.
 POSTGRES_APPEND = f"""
 WITH head AS (
     SELECT ({POSTGRES_VERSION}) = :version AS is_current, {NOW_MS} AS now_ms
@@ -111,7 +111,7 @@ WITH messages AS (INSERT INTO zmqcluster_messages (id) SELECT '' WHERE false),
 def append_probe(scope: str) -> Query:
     """Return a statement that changes nothing, and fails if PostgreSQL is read-only or an append cannot get its locks.
 
-    The server logs a failed statement with its values, so a producer sends this one before it repeats an append.
+    A producer sends it before it repeats an append, so that an outage does not make it upload its messages repeatedly.
     """
     return Sql(sqlite="", postgres=POSTGRES_APPEND_NOTHING), {"key": scope_lock_key(scope)}
 
@@ -197,13 +197,13 @@ class MessageBatch(NamedTuple):
         lock: Query = (POSTGRES_SHARE_LOCK, {"key": scope_lock_key(self.scope)})
         if len(self.messages) == 1:
             [message] = self.messages
-            _, rows = transact(lock, (POSTGRES_APPEND_ONE, self._parameters_of_one(message)))
+            _, rows = transact(lock, (POSTGRES_APPEND_ONE, self._parameters_of_one(message)), in_one_trip=True)
             if rows:
                 return Appended([(message.id, message.topic)], rows[0][0], {})
         return self._append_all(transact, lock, (POSTGRES_APPEND, self._parameters_of_all()))
 
     def _append_all(self, transact: Transact, *queries: Query) -> Appended | None:
-        _, [(is_current, first_number, has_standbys, dropped)] = transact(*queries)
+        _, [(is_current, first_number, has_standbys, dropped)] = transact(*queries, in_one_trip=True)
         if is_current and has_standbys and not first_number:
             # The standbys may still lack the messages that it has found, and there may be a failover meanwhile.
             _, [(is_current, first_number, _, dropped)], _ = transact(*queries, (POSTGRES_WRITE_TO_LOG, {}))
@@ -228,7 +228,7 @@ class MessageBatch(NamedTuple):
             "sizes_max": list(sizes_max.values()),
         }
         try:
-            [rows] = transact((POSTGRES_EARLIER, wanted))
+            [rows] = transact((POSTGRES_EARLIER, wanted), in_one_trip=True)
         except (NotCommitted, ConfigError) as error:
             raise OSError(str(error)) from None
         if len(rows) < len(keys):

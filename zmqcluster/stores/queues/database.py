@@ -63,7 +63,7 @@ Rows = list[tuple[Any, ...]]
 SHORT_LOCK_S = 1.0
 STEP_BYTES_MAX = 16 * 2**20
 
-NOW_MS = "(date_part('epoch', statement_timestamp()) * 1000)::bigint"  # for PostgreSQL
+NOW_MS = "(date_part('epoch', transaction_timestamp()) * 1000)::bigint"  # for PostgreSQL
 LOCK = Sql(sqlite="", postgres="SELECT pg_advisory_xact_lock(:key)")  # SQLite has only one writer
 # Held by whatever deletes messages, or adds tasks to existing ones. So no task loses its message.
 MAINTENANCE: Query = (LOCK, {"key": queue_id("", "")})
@@ -99,11 +99,15 @@ class StatementTimeout(NotCommitted):
 
 
 class Transact(Protocol):
-    def __call__(self, *queries: Query) -> list[Rows]:
-        """Commit the statements together in one round trip to PostgreSQL, and return the rows of each. It blocks.
+    def __call__(self, *queries: Query, in_one_trip: bool = False) -> list[Rows]:
+        """Commit the statements together, and return the rows of each. It blocks.
 
         The server takes no lock before it has the whole request. It does hold its locks while it sends the rows, so
         read large values in a second call, which takes none.
+
+        Args:
+            in_one_trip: save the second round trip that a transaction with the user's data otherwise takes. Only for
+                statements without exclusive locks: see stores/postgres/queue_connection.py.
         """
         ...
 

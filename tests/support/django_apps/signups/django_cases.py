@@ -57,6 +57,14 @@ def view(given: object = connection, alias: str = "default") -> None:
     connections.close_all()
 
 
+def test_arguments_are_not_in_the_text_of_the_statement() -> None:
+    with transaction.atomic():
+        welcome.using(connection)("hunter2")
+        [(text,)] = sql(URL, f"SELECT query FROM pg_stat_activity WHERE pid = {connection.connection.info.backend_pid}")
+        transaction.set_rollback(True)
+    assert "INSERT" in text and "ada" not in text and b"hunter2".hex() not in text
+
+
 def take_seen() -> list[object]:
     background.run(eventually, lambda: not sql(URL, "SELECT 1 FROM zmqcluster_mail"))
     seen = background.run(mailers["ada"].get)

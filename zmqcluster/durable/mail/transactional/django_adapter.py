@@ -53,6 +53,10 @@ class DjangoTransaction(SyncTransaction):
         self._connection.ensure_connection()  # in async code it raises, as a query does
 
     def execute(self, insert: InsertStatement) -> bool:
+        import psycopg  # the store is in PostgreSQL, so the extra is installed
+
+        from zmqcluster.durable.mail.transactional.psycopg_adapter import PsycopgTransaction
+
         try:
             with self._connection.cursor() as cursor:
                 if self._connection.alias not in PROBED:
@@ -60,8 +64,14 @@ class DjangoTransaction(SyncTransaction):
                     if cursor.fetchone() is None:
                         return False
                     PROBED.add(self._connection.alias)
-                cursor.execute(*insert)
-                return cursor.fetchone() is not None
+                driver = self._connection.connection
+                if not isinstance(driver, psycopg.Connection):  # psycopg2
+                    cursor.execute(*insert)
+                    return cursor.fetchone() is not None
+                # By default, Django's cursor puts the values into the statement's text, which monitoring roles see.
+                self._connection.validate_no_broken_transaction()
+                with self._connection.wrap_database_errors:
+                    return PsycopgTransaction(driver).execute(insert)
         except Exception:
             if is_in_atomic(self._connection):  # as after a failed ``save``, so that no hook runs
                 self._connection.set_rollback(True)
