@@ -84,7 +84,7 @@ def test_frozen_jobs_continue(key: str, tmp_path: Path) -> None:
         settle, (ids, (failure,)) = claims[key].settle, await claims[key].read()
         await asyncio.sleep(1)
         assert (failure.step, failure.error) == ("charge", "declined")
-        assert [job.status for job in await settle.list()] == ["suspended", "retrying", "held"]
+        assert [job.status for job in await settle.list()] == ["suspended", "retrying", "waiting"]
         assert all([await settle.retry(failure.id), await settle.signal("late", 2), await settle.accept()])
         return [await settle.result(each, timeout_s=500) for each in ids.values()]
 
@@ -98,13 +98,6 @@ def test_a_job_info_has_the_bytes_of_0_2_and_keeps_its_later_fields() -> None:
     assert (zc.encode(job).hex(), zc.decode(bytes.fromhex(INFO_0_2))) == (INFO_0_2, job)
     failed = replace(job, signals=("paid",), tries=3, earlier_errors=((1, "KeyError", "é"),))
     assert zc.decode(zc.encode(failed)) == failed
-
-
-def test_a_held_job_is_stored_sent_and_imported_as_waiting() -> None:
-    job = zc.JobInfo("a", "pay", "held", 1, 2)
-    encoded = bytes.fromhex(INFO_0_2).replace(b"running", b"waiting")
-    assert (zc.encode(job), zc.decode(encoded)) == (encoded, job)
-    check_unedited("row", repr(job).replace("held", "waiting"), job, "")
 
 
 def test_a_job_info_as_0_2_exports_it_is_no_edit() -> None:

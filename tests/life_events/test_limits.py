@@ -154,7 +154,7 @@ def test_limit_that_leaves_only_the_tree_holds_its_jobs_until_the_rollback(queue
     queue.fill()
     queue.deploy(queue.limit, children=[])
     queue.run(25)
-    assert [job.status for _, job in queue.collect(queue.tasks.jobs)] == ["held"] * len(KEYS)
+    assert [job.status for _, job in queue.collect(queue.tasks.jobs)] == ["waiting"] * len(KEYS)
     queue.deploy(zc.Limit("q", running=1))
     queue.finish(60)
 

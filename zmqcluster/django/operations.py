@@ -86,7 +86,7 @@ class TaskInfo:
     @property
     def held_because(self) -> str:
         """Why the task cannot run; "" unless it is held."""
-        if self.job is None or self.job.status != "held":
+        if self.job is None or self.job.status != "waiting":
             return ""
         return self.job.problem
 

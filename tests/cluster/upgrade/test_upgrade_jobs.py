@@ -45,7 +45,7 @@ def test_jobs_survive_a_rollback_and_the_next_upgrade(run: Any, tmp_path: Path) 
         assert ask(new, "result", "failed") == {"JobFailed"}
     (tmp_path / "reworded").touch()
     with run(NEW, new_name) as new:
-        until(lambda: statuses(new, "held") == {"held"})
+        until(lambda: statuses(new, "held") == {"waiting"})
     for name in ("reworded", "failed is down", "retrying is down"):
         (tmp_path / name).unlink()
     (tmp_path / "open").touch()

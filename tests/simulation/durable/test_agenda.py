@@ -181,7 +181,7 @@ def test_a_held_step_backs_off_cannot_be_caught_and_lets_the_others_finish():
         cluster.run_on("a", orders["x"].place)
         cluster.run_ms(40_000)
         (job,) = cluster.run_on("a", lambda: orders["x"].checkout.list())
-    assert job.status == "held" and "reserve" in job.problem
+    assert job.status == "waiting" and "reserve" in job.problem
     assert events == ["paid"]
     assert [round(later - earlier) for earlier, later in pairwise(tried_s)] == [3 + 2, 4, 8, 16]
 
@@ -308,7 +308,7 @@ def test_a_sleeping_worker_is_started_for_held_work_with_the_backoff(entry):
         assert 2 <= len(starts) <= 8 and change.key in cluster.store.alarms
 
 
-@pytest.mark.parametrize(("method", "statuses"), [("refund", ["held"]), ("charge", [])])
+@pytest.mark.parametrize(("method", "statuses"), [("refund", ["waiting"]), ("charge", [])])
 def test_a_new_keyword_holds_a_job_and_a_type_error_of_the_handler_does_not(method, statuses):
     def logged(function):
         return wraps(function)(lambda *arguments, **keywords: function(*arguments, **keywords))

@@ -204,7 +204,7 @@ async def test_another_prompt_or_a_removed_tool_holds_the_job(job, tool, prompt)
     await job.deploy(lambda: answer_and_wait(agent_with(tool), prompt))
     assert await job.work.signal("go", None)
     await asyncio.sleep(1)
-    assert (await job.info()).status == "held"
+    assert (await job.info()).status == "waiting"
     await job.work.accept()
     assert await job.work.result(job.id) == "QUICK"
     assert called() == ["request", "quick", "request"]

@@ -36,7 +36,7 @@ from zmqcluster.durable.rows.collection import RowReader
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import DecodeError, IndexNotReady, UsageError
-from zmqcluster.otp.server.job_info import JobInfo, shown_status, stored_status
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
@@ -44,14 +44,14 @@ from zmqcluster.stores.row_store import Page, RowStore, row_store_of
 from zmqcluster.stores.store import Key, Saved, Store
 
 __all__ = [
-    "ALL_IDS", "SHOWN_STATUSES", "JobFilter", "JobIndex", "JobSearch", "SavedJob", "find_jobs", "jobs_of_worker",
+    "ALL_IDS", "STATUSES", "UNSTARTED_STATUSES", "JobFilter", "JobIndex", "JobSearch", "SavedJob",
+    "find_jobs", "jobs_of_worker", "shown_status",
 ]
 
 log = logging.getLogger("zmqcluster.durable")
 
 STATUSES = ("failed", "interrupted", "retrying", "running", "sleeping", "suspended", "waiting")  # in the index's order
 UNSTARTED_STATUSES = ("pending", "delayed", "parked")  # only a start that is still a letter has one of these
-SHOWN_STATUSES = (*UNSTARTED_STATUSES, *map(shown_status, STATUSES))
 ALL_IDS = (b"", b"\x80")  # the range of the keys of failed jobs, which are ASCII
 AFTER_ALL = b"\xff" * (2 * HASH_BYTES + 1)  # after a prefix, it sorts behind all keys that have this prefix
 SKEW_MS = 300_000  # a running job is due by the clock of its host, which may be ahead
@@ -71,11 +71,13 @@ Visit = tuple[Position, Saved]
 JobPage = tuple[list[tuple[str, JobInfo]], Position | None]  # with the keys of their workers; None after the last page
 
 
-class JobFilter(NamedTuple):
-    """Which jobs a listing has. An empty field matches each job.
+def shown_status(status: str) -> str:
+    """Return a status as people see it. They would take "waiting" for a job in ``zc.wait``."""
+    return "held" if status == "waiting" else status
 
-    ``status`` is in its stored form. ``methods`` has the former names of a job too.
-    """
+
+class JobFilter(NamedTuple):
+    """Which jobs a listing has. An empty field matches each job. ``methods`` has the former names of a job too."""
 
     status: str | None = None
     methods: tuple[str, ...] = ()
@@ -84,12 +86,13 @@ class JobFilter(NamedTuple):
     @classmethod
     def of(cls, status: str | None, method: str | None = None, signal: str | None = None) -> JobFilter:
         """Return the filter for a user's arguments. Raises UsageError."""
-        if status not in (None, *SHOWN_STATUSES):
-            raise UsageError(f"the status of a job is one of {', '.join(SHOWN_STATUSES)}, not {status!r:.80}")
+        statuses = (*UNSTARTED_STATUSES, *STATUSES)
+        if status not in (None, "held", *statuses):
+            raise UsageError(f"the status of a job is one of {', '.join(statuses)} (or held), not {status!r:.80}")
         for what, name in (("method", method), ("signal", signal)):
             if name is not None and not (isinstance(name, str) and name):
                 raise UsageError(f"jobs are found by the name of a {what}, a str, not by {name!r:.80}")
-        return cls(status and stored_status(status), () if method is None else (method,), signal)
+        return cls("waiting" if status == "held" else status, () if method is None else (method,), signal)
 
     @property
     def statuses(self) -> list[str]:
@@ -110,7 +113,7 @@ class JobFilter(NamedTuple):
     def matches(self, job: JobInfo, method: str = "") -> bool:
         """``method`` is that of the job, whose name may be a title."""
         is_method = not self.methods or job.name in self.methods or method in self.methods
-        return is_method and self.status in (None, stored_status(job.status)) and self.signal in (None, *job.signals)
+        return is_method and self.status in (None, job.status) and self.signal in (None, *job.signals)
 
 
 class SavedJob(NamedTuple):
@@ -263,7 +266,7 @@ class JobSearch:
         try:
             async for job in jobs_of_worker(self._store, Key(self._kind, name), saved.state, wanted):
                 signal = wanted.signal or min(job.info.signals, default="")
-                if key in (SCANNED, RUNNING, entry_key(stored_status(job.info.status), job.record.name, signal)):
+                if key in (SCANNED, RUNNING, entry_key(job.info.status, job.record.name, signal)):
                     yield job
         except DecodeError as error:
             log.warning("%s %r is corrupt, and its jobs are not listed: %s", self._kind, name, error)

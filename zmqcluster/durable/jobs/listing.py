@@ -13,7 +13,7 @@ from typing import Any
 from zmqcluster.durable.jobs.record import JOBS, NEVER_MS, FailedJob, JobRecord, records_in, records_of
 from zmqcluster.durable.jobs.row_format import StepRecord, decode_name, row_range, step_name
 from zmqcluster.durable.rows.collection import RowReader
-from zmqcluster.otp.server.job_info import JobInfo, StepInfo, shown_status
+from zmqcluster.otp.server.job_info import JobInfo, StepInfo
 
 __all__ = [
     "info_of",
@@ -32,7 +32,7 @@ def info_of(job_id: str, record: JobRecord) -> JobInfo:
     job = JobInfo(
         id=job_id,
         name=record.shown_name,
-        status=shown_status(record.shown_status),
+        status=record.shown_status,
         attempt=record.attempt,
         started_ms=record.started_ms,
         wake_ms=record.wake_ms if has_wake_time else None,
@@ -45,7 +45,7 @@ def info_of(job_id: str, record: JobRecord) -> JobInfo:
         return job
     step, tries = record.retrying
     job = replace(job, step=step, tries=tries.failed_count, error_type=tries.error_type, error=tries.text)
-    return job if job.status == "held" else replace(job, wake_ms=tries.retry_ms)
+    return job if job.status == "waiting" else replace(job, wake_ms=tries.retry_ms)
 
 
 def info_of_failed(job_id: str, failed: FailedJob) -> JobInfo:

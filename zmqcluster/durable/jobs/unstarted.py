@@ -17,13 +17,13 @@ has the same method and key. The cancellation may overtake that letter, whose jo
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from zmqcluster.core import hash64
 from zmqcluster.durable.mail.letter import Body, body_of, describe, letter_id, new_body, short_id, time_of
 from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import DecodeError
-from zmqcluster.otp.server.job_info import JobInfo, shown_status
+from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key
 from zmqcluster.support.secret_text import masked_text
@@ -101,7 +101,7 @@ class Unstarted(NamedTuple):
 
     def info(self, job_name: str) -> JobInfo:
         """Describe the job that it will start. That has no attempt, and counts as started when it is due."""
-        status = shown_status(self.status)
+        status: Any = self.status
         wake_ms = self.due_ms if status == "delayed" else self.retry_ms or None
         return JobInfo(self.job_id, job_name, status, 0, self.due_ms, wake_ms, masked_text(self.problem))
 

@@ -192,7 +192,8 @@ class Workers(HandleSource, Generic[S]):
         snapshot: a job whose status changes meanwhile may be missed, or appear twice.
 
         Args:
-            status: Only list jobs with this ``JobInfo.status``. By default jobs of any status are listed.
+            status: Only list jobs with this ``JobInfo.status``. ``"held"`` is another name for ``"waiting"``. By
+                default jobs of any status are listed.
             method: Only list jobs of the method with this name. The class need not have that method any more.
             signal: Only list jobs that wait for the signal with this name.
         Returns:

@@ -3,7 +3,7 @@
 It is plain data. It is defined here because ``GenServer`` names it, and must not import the code of durable servers.
 
 A program may return one from a call, or keep it in its state. Stores and nodes of release 0.3 have this format: eight
-fields, and the later ones as JSON in the name of a further step. The status "held" is stored and sent as "waiting".
+fields, and the later ones as JSON in the name of a further step.
 """
 
 from __future__ import annotations
@@ -15,18 +15,9 @@ from typing import Any, Literal
 from zmqcluster.core import message
 from zmqcluster.native.message_types import register_stand_in
 
-__all__ = ["LATER", "JobInfo", "StepInfo", "shown_status", "stored_status"]
+__all__ = ["LATER", "JobInfo", "StepInfo"]
 
 DETAILS = "details"  # the status of that step
-
-
-def shown_status(stored: str) -> Any:
-    """Return the ``JobInfo.status`` for a status in a record, a letter or an index."""
-    return "held" if stored == "waiting" else stored
-
-
-def stored_status(shown: str) -> str:
-    return "waiting" if shown == "held" else shown
 
 
 @message(tag="durable.step")
@@ -49,14 +40,14 @@ class JobInfo:
         id: The id that ``start`` returned.
         name: The name of the job's method. For a Django task, the path of its function.
         status: ``"running"``, ``"sleeping"`` in ``zc.sleep``, ``"suspended"`` in ``zc.wait`` or for a limit,
-            ``"retrying"`` a step, ``"interrupted"`` by a crash or a shutdown, ``"held"`` until a release can run the
-            job, or ``"failed"``. ``handle_job_ended`` can also get ``"cancelled"``. While the job's start is still
+            ``"retrying"`` a step, ``"interrupted"`` by a crash or a shutdown, ``"waiting"`` for a release that can run
+            the job, or ``"failed"``. ``handle_job_ended`` can also get ``"cancelled"``. While the job's start is still
             a stored message, the status is ``"pending"``, ``"delayed"`` or ``"parked"``. Only the command
             ``zmqcluster jobs`` shows ``"done"`` and ``"discarded"``.
         attempt: Starts at 1, and increases each time that the job resumes.
         started_ms: When the job was started.
         wake_ms: When the job resumes or retries next. None while it runs, or if no such time is set.
-        problem: For the status ``"held"``, why this release cannot run the job.
+        problem: For the status ``"waiting"``, why this release cannot run the job.
         steps: The finished steps. Only listings that are read from the store include them.
         signals: The names of the signals for which the job waits.
         step: The name of the step that is being retried, or that has failed the job.
@@ -72,7 +63,7 @@ class JobInfo:
     id: str
     name: str
     status: Literal[
-        "running", "sleeping", "suspended", "interrupted", "held", "retrying", "failed", "cancelled",
+        "running", "sleeping", "suspended", "interrupted", "waiting", "retrying", "failed", "cancelled",
         "pending", "delayed", "parked", "done", "discarded",
     ]
     attempt: int
@@ -90,10 +81,6 @@ class JobInfo:
     limits: tuple[str, ...] = ()
 
     @property
-    def _sent_status(self) -> str:
-        return stored_status(self.status)
-
-    @property
     def _sent_steps(self) -> tuple[StepInfo, ...]:
         details = {name: value for name, default in LATER.items() if (value := getattr(self, name)) != default}
         return (*self.steps, StepInfo(json.dumps(details), DETAILS, 0, 0)) if details else self.steps
@@ -106,7 +93,7 @@ class SentJobInfo:
 
     id: str
     name: str
-    _sent_status: str
+    status: str
     attempt: int
     started_ms: int
     wake_ms: int | None
@@ -114,14 +101,14 @@ class SentJobInfo:
     _sent_steps: tuple[StepInfo, ...]
 
     def __new__(
-        cls, id: str, name: str, _sent_status: str, attempt: int, started_ms: int, wake_ms: int | None, problem: str,
+        cls, id: str, name: str, status: Any, attempt: int, started_ms: int, wake_ms: int | None, problem: str,
         _sent_steps: tuple[StepInfo, ...],
     ) -> Any:
         steps, details = _sent_steps, {}
         if steps and steps[-1].status == DETAILS:
             details = {key: _tuples(value) for key, value in json.loads(steps[-1].name).items() if key in LATER}
             steps = steps[:-1]
-        return JobInfo(id, name, shown_status(_sent_status), attempt, started_ms, wake_ms, problem, steps, **details)
+        return JobInfo(id, name, status, attempt, started_ms, wake_ms, problem, steps, **details)
 
 
 def _tuples(value: Any) -> Any:

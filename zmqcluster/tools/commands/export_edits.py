@@ -85,11 +85,8 @@ def _is_same(found: Any, exported: Any) -> bool:
 
 
 def _forms_of(text: str) -> list[str]:
-    """Return a ``repr`` as this release and earlier ones write it.
-
-    Their JobInfo has the stored form of its status, and may lack its last fields.
-    """
-    forms = [text, text.replace("status='held', attempt=", "status='waiting', attempt=")]
+    """Return a ``repr`` as this release and earlier ones write it: their JobInfo lacks its last fields."""
+    forms = [text]
     for name, default in reversed(LATER.items()) if "JobInfo(" in text else ():
         forms.append(forms[-1].replace(f", {name}={default!r})", ")"))
     return forms

@@ -15,7 +15,7 @@ from dataclasses import asdict
 from functools import partial
 from typing import Any
 
-from zmqcluster.durable.indexes.job_search import SHOWN_STATUSES, JobFilter
+from zmqcluster.durable.indexes.job_search import STATUSES, UNSTARTED_STATUSES, JobFilter, shown_status
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.mail.letter import short_id
@@ -44,14 +44,15 @@ from zmqcluster.tools.commands.selection import check_selection
 
 __all__ = ["JOBS"]
 
-REPAIRED_STATUS = {"retry": "failed", "accept": "held"}
+REPAIRED_STATUS = {"retry": "failed", "accept": "waiting"}
 ENDED_MAX = 1_000  # in a listing without --status
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("kind", type=utf_8_text, help='durable="KIND" of the class')
     options.add_argument("key", nargs="?", type=utf_8_text, help="key of one worker; adds its ended jobs")
-    options.add_argument("--status", choices=(*SHOWN_STATUSES, *ENDED_STATUSES), help="only these jobs")
+    statuses = (*UNSTARTED_STATUSES, *STATUSES, "held", *ENDED_STATUSES)
+    options.add_argument("--status", choices=statuses, help="only these jobs; waiting is the same as held")
     options.add_argument("--method", type=utf_8_text, help="only the jobs that were started under this name")
     options.add_argument("--signal", type=utf_8_text, help="only the jobs that wait for this signal")
     options.add_argument("--id", type=utf_8_text, help="only this job, with its steps; an ended one needs the key")
@@ -106,10 +107,10 @@ def _filter(options: Options) -> JobFilter:
         return wanted._replace(signal=checked_signal(options.send))
     if options.repair == "retry" and (wanted.status == "waiting" or (wanted.status is None and options.id is not None)):
         return wanted  # a job that is held for a reused key can be retried too
-    status = REPAIRED_STATUS.get(options.repair, options.status)
-    if options.status not in (None, status):
-        raise ConfigError(f"--{options.repair} is for {status} jobs, not for {options.status} ones")
-    return JobFilter.of(status, options.method, options.signal)
+    status = REPAIRED_STATUS.get(options.repair, wanted.status)
+    if wanted.status not in (None, status):
+        raise ConfigError(f"--{options.repair} is for {shown_status(str(status))} jobs, not for {options.status} ones")
+    return wanted._replace(status=status)
 
 
 async def _with_store(wanted: JobFilter, any_store: Store, options: Options) -> int:
@@ -174,7 +175,7 @@ class Listing:
 
     def add(self, key: Key, job: JobInfo, lines: list[str], **fields: Any) -> None:
         """Print the lines of a job, or its JSON with further ``fields``."""
-        self.counts[job.status] += 1
+        self.counts[shown_status(job.status)] += 1
         if self._is_json:
             print(to_json({"kind": key.kind, "key": key.name, **asdict(job), **fields}))
         else:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
-from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker
+from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
 from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in
@@ -107,7 +107,7 @@ def ended_lines(key: str, job: JobInfo, fields: dict[str, Any]) -> list[str]:
 
 
 def _lines(key: str, job: JobInfo, facts: list[str], details: list[str]) -> list[str]:
-    head = f"{key!r}  {job.id}  {job.name}  {job.status}  {', '.join(facts)}"
+    head = f"{key!r}  {job.id}  {job.name}  {shown_status(job.status)}  {', '.join(facts)}"
     return [head, *(f"    {each}" for each in details if each)]
 
 

@@ -224,7 +224,7 @@ async def test_jobs_whose_method_is_gone_are_repaired_and_held(desk, monkeypatch
         assert not await repair("signal", waiting, name="yes", wait=2)
         assert await repair("signal", waiting, name="yes", value=1, wait=1)
         assert await repair("signal", failed, name="yes", value=2)
-        assert [job.status for job in await desk.former_approve.list()] == ["held"] * 2
+        assert [job.status for job in await desk.former_approve.list()] == ["waiting"] * 2
     assert [await end_of(desk, each) for each in (waiting, failed)] == [1, 2]
 
 

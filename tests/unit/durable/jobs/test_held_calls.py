@@ -66,7 +66,7 @@ async def start(body):
 async def held():
     await asyncio.sleep(100)
     [job] = await ledgers["a"].settle.list()
-    assert job.status == "held" and job.wake_ms is None
+    assert job.status == "waiting" and job.wake_ms is None
     return job
 
 

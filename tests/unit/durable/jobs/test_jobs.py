@@ -385,7 +385,7 @@ async def test_a_job_that_a_release_cannot_run_waits_and_says_so(desk, node, mon
         await kill()
         await asyncio.sleep(100)
         (job,) = await saved_jobs(node)
-        assert job.status == "held"
+        assert job.status == "waiting"
         assert text in job.problem
         assert text in caplog.text
     assert await desk.work.result(job_id) is None

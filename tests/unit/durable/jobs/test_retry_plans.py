@@ -194,7 +194,7 @@ async def test_an_accept_does_not_cover_the_steps_of_a_later_retry(pay):
     await asyncio.sleep(1)
     BODIES.append(lambda: body(3))
     await asyncio.sleep(110)
-    assert [job.status for job in await pay.list()] == ["held"]
+    assert [job.status for job in await pay.list()] == ["waiting"]
 
 
 async def test_bad_and_stale_repairs_change_nothing(pay):

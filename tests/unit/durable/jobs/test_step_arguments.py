@@ -124,7 +124,7 @@ async def test_another_value_holds_the_job_until_a_rollback(node, form):
     job_id = await begin(form)
     BODIES.append(partial(body, form, 2))
     await asyncio.sleep(110)
-    assert [job.status for job in await sales["a"].pay.list()] == ["held"]
+    assert [job.status for job in await sales["a"].pay.list()] == ["waiting"]
     BODIES.pop()
     assert await sales["a"].pay.result(job_id, timeout_s=200) == "charged"
 
@@ -153,7 +153,7 @@ async def is_held(first, second):
     BODIES.append(partial(run, second))
     await asyncio.sleep(110)
     statuses = [job.status for job in await sales["a"].pay.list()]
-    assert statuses in ([], ["held"])
+    assert statuses in ([], ["waiting"])
     return bool(statuses)
 
 
@@ -246,7 +246,7 @@ async def test_a_call_that_is_retried_with_another_value_holds_the_job(node, pri
     BODIES[:] = [lambda: zc.step("book", book, retries=1)]
     await sales["a"].pay.start()
     await asyncio.sleep(10)
-    assert [job.status for job in await sales["a"].pay.list()] == ["held"] * change
+    assert [job.status for job in await sales["a"].pay.list()] == ["waiting"] * change
 
 
 @pytest.mark.parametrize("options", [{}, {"timeout_s": 60, "retries": 1}])

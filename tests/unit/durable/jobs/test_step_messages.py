@@ -82,7 +82,7 @@ def racing(send):
 @pytest.mark.parametrize("send", [lambda n: tills["b"].pay(n), lambda n: tills["b"].pay(np.int64(n))])
 async def test_calls_whose_order_is_a_race_are_refused_and_their_retry_is_held(node, send):
     job = await unfinished(racing(send))
-    assert job.status == "held" and "several tasks of the step 'pay'" in job.error
+    assert job.status == "waiting" and "several tasks of the step 'pay'" in job.error
 
 
 async def test_messages_whose_order_is_a_race_are_refused(node):
@@ -108,7 +108,7 @@ async def test_a_step_that_changes_the_order_of_its_calls_is_held(node, first):
             await tills["b"].pay(amount)
         assert zc.current_job().retry
 
-    assert (await unfinished(body)).status == "held"
+    assert (await unfinished(body)).status == "waiting"
     assert await tills["b"].read() == first
 
 

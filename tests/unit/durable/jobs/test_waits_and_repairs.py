@@ -140,7 +140,7 @@ async def test_other_arguments_hold_a_job_past_its_except(pay, repair):
     job_id = await begin(pay, lambda: body("hello"))
     BODIES.append(lambda: body("welcome"))
     await asyncio.sleep(110)
-    assert [job.status for job in await pay.list()] == ["held"]
+    assert [job.status for job in await pay.list()] == ["waiting"]
     assert BODIES.pop() if repair == "rollback" else await pay.accept()
     assert (await pay.result(job_id), ran()) == ("hello", ["hello"])
 

@@ -181,7 +181,7 @@ async def test_a_limit_that_is_in_no_tree_holds_the_job():
     await chats["a"].free.start()
     await asyncio.sleep(1)
     (job,) = await chats["a"].free.list()
-    assert job.status == "held" and "children of its supervisor" in job.problem
+    assert job.status == "waiting" and "children of its supervisor" in job.problem
 
 
 @pytest.mark.parametrize("settings", [{"running": -1}, {"running": True}, {"rate": 10}, {"rate": (0, 1)}, {"run": 1}])

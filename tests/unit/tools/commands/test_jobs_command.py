@@ -107,7 +107,7 @@ def test_held_jobs_are_accepted(shop):
         await asyncio.sleep(110)
         return await listed(status="held")
 
-    assert shop.serve(deploy) == [("napping", "held")]
+    assert shop.serve(deploy) == [("napping", "waiting")]
     assert shop.jobs("--accept", "--timeout", "0") == 0 and shop.serve(wait_s=300) == []
 
 

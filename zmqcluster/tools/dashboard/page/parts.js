@@ -11,7 +11,7 @@ export const HIDDEN = {
 const LEVELS = { parked: "bad", failed: "bad", held: "bad", retrying: "look", waiting: "look", interrupted: "look", running: "good", done: "good", stalled: "bad", paused: "look", active: "good" }
 
 export const jobEntry = (job, when) => [
-  element("p", {}, status(job.status), " "),
+  element("p", {}, status(job.status === "waiting" ? "held" : job.status), " "),
   value(`${job.name}(${job.arguments ?? "…"})`),
   note(job.step && `step “${job.step}” has failed ${count(job.tries, "time")}`, ...(job.signals ?? []).map(name => `waits for “${name}”`),
     ...(job.limits ?? []).map(name => `waits for the limit “${name}”`),

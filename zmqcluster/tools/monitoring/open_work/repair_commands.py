@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.attempt import REUSED_KEY
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
@@ -25,12 +26,13 @@ def job_commands(key: Key, job: JobInfo) -> Commands:
 
     A signal is refused until its value is filled in: any default would approve or reject something.
     """
-    repair = REPAIRS.get(job.status)
+    status = shown_status(job.status)
+    repair = REPAIRS.get(status)
     flags = [[repair, f"--{repair}"]] if repair else []
     if job.problem.startswith(REUSED_KEY):
         flags.append(["retry", "--retry"])
     flags += [["signal", f"--send={name}", "--value=JSON"] for name in job.signals[:SIGNALS_MAX]]
-    flags.append(["discard" if job.status == "failed" else "cancel", "--status", job.status, "--cancel"])
+    flags.append(["discard" if status == "failed" else "cancel", "--status", status, "--cancel"])
     return [[label, _command("jobs", _names(key), "--id", job.id, *words)] for label, *words in flags]
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
 from zmqcluster.durable.indexes.hosts import wanted_here
-from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob
+from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob, shown_status
 from zmqcluster.durable.indexes.server_entries import job_entries_in
 from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.jobs.suspects import LENDING_LOSSES
@@ -152,8 +152,8 @@ class Survey:
         for status in LISTED:
             self.counts[status], self.jobs[status] = 0, []
         async for job in JobSearch(store, self.kind, JobFilter(), self.at_ms, may_use_index=False).jobs():
-            if job.info.status in COUNTED:
-                self._add(job.info.status, job)
+            if (status := shown_status(job.info.status)) in COUNTED:
+                self._add(status, job)
             self._note_losses(job)
             await asyncio.sleep(0)
 
