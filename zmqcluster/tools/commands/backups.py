@@ -113,8 +113,8 @@ def _name_of_store(options: Options) -> str:
         raise ConfigError("which store? write --store state.db or --store postgresql://..., or set ZMQCLUSTER_STORE")
     if name == COPIES:
         raise ConfigError(
-            "copies in the memory of nodes have no common point in time. Export each kind with: states KIND --node "
-            "NAME, and import it with: states --import FILE --node NAME"
+            "copies in the memory of nodes have no common point in time. Export each kind with: states KIND --all "
+            "--node NAME, and import it with: states --import FILE --node NAME"
         )
     return name
 

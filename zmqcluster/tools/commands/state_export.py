@@ -29,7 +29,7 @@ from zmqcluster.tools.commands.command import DONE, FAILED, print_remark, to_jso
 from zmqcluster.tools.commands.readable_jobs import jobs_with_rows, jobs_with_steps, readable_jobs
 from zmqcluster.tools.commands.readable_letter import readable_letter
 from zmqcluster.tools.commands.readable_rows import ReadableRows
-from zmqcluster.tools.monitoring.readable_state import is_internal, readable_state, shown
+from zmqcluster.tools.monitoring.readable_state import is_internal, may_have_secret, readable_state, shown
 
 __all__ = ["export_states", "state_line"]
 
@@ -146,6 +146,8 @@ class StateExport:
             if whole is not None:
                 return whole
             omitted.append("rows of jobs" if JOBS_COUNT in entries else "replies of once")
+        if may_have_secret(saved.state) and "encoded" in line:
+            omitted.append("secrets")
         if omitted:
             line.pop("encoded", None)
             line |= {"messages": letters_count} if letters_count else {}
@@ -155,16 +157,19 @@ class StateExport:
         return line
 
     async def _with_rows(self, name: str) -> Line | None:
-        """Return the one line of a server without a Log or a Table: release 0.1.0 had its replies there."""
+        """Return the one line of a server without a Log or a Table: release 0.1.0 had its replies there.
+
+        Returns None if that line would be too long, or would contain a secret.
+        """
         for _ in range(ATTEMPTS_MAX):
             saved = await self._load(name)
-            if self._rows is None or saved.state is None:
+            if self._rows is None or saved.state is None or may_have_secret(saved.state):
                 return None
             rows, size_bytes = [], 0
             async for row in self._rows.rows_of(Key(self._kind, name), _life_with_rows(_entries(saved))):
                 rows.append(row)
                 size_bytes += len(row.key) + len(row.value)
-                if size_bytes > INLINE_BYTES_MAX:
+                if size_bytes > INLINE_BYTES_MAX or may_have_secret(row.value):
                     return None
             if (await self._load(name)).revision == saved.revision:
                 line = state_line(self._kind, name, saved) | {"encoded_rows": _encoded([[*row] for row in rows])}

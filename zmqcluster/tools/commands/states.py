@@ -26,7 +26,7 @@ __all__ = ["STATES"]
 def _configure(options: argparse.ArgumentParser) -> None:
     options.add_argument("kind", nargs="?", type=utf_8_text, help='durable="KIND" of the class')
     options.add_argument("name", nargs="?", type=utf_8_text, help="name of one server")
-    options.add_argument("--all", action="store_true", help="print all rows of Logs and Tables, and stored messages")
+    options.add_argument("--all", action="store_true", help="export everything: rows, stored messages and secrets")
     options.add_argument("--import", dest="file", type=Path, help="import the states in this file; - is standard input")
     add_store(options)
 

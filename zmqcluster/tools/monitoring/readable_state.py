@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from zmqcluster.core import decode
+from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import split_parts, split_values
@@ -21,6 +21,7 @@ __all__ = [
     "KeyText",
     "has_member",
     "is_internal",
+    "may_have_secret",
     "readable_state",
     "readable_value",
     "shown",
@@ -43,6 +44,11 @@ def readable_state(encoded: bytes) -> dict[str, Any]:
 def is_internal(name: str) -> bool:
     """Whether an entry of a state, or a collection of rows, is that of zmqcluster and not of the program."""
     return name.startswith("zc.")
+
+
+def may_have_secret(encoded: bytes) -> bool:
+    """Whether a secret of pydantic may be anywhere in these bytes, also in a part that has no readable form."""
+    return encode(SECRET) in encoded
 
 
 def readable_value(encoded: bytes) -> Any:

@@ -127,7 +127,7 @@ def test_a_file_that_is_no_whole_backup_is_refused(
         ("backup other.db --store state.db", "overwrites nothing"),
         ("backup missing/monday.db --store state.db", "no folder"),
         ("backup monday.db", "which store?"),
-        ("backup monday.db --store copies", "states KIND --node"),
+        ("backup monday.db --store copies", "states KIND --all --node"),
         ("backup postgresql://app:secret@db/shop", "name a file"),
         ("restore state.db --store state.db --replace", "the store itself"),
         ("restore other.db --store state.db --replace", "no tables of zmqcluster"),

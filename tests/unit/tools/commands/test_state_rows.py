@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+from base64 import b64decode
 from collections.abc import AsyncIterator, Callable
 from decimal import Decimal
 from itertools import count
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import SecretStr
 
 import zmqcluster as zc
 from tests.support.durable.accounts import KIND, LATER_S, Entry, accounts, balances, run_accounts
@@ -313,6 +315,37 @@ def test_the_one_line_omits_replies_on_a_terminal_and_above_a_bound(
         monkeypatch.setattr(state_export, "INLINE_BYTES_MAX", 0)
     (line,) = terminal.lines("states", "state_rows.counters", store="first")
     assert line["omitted"] == "replies of once"
+
+
+class Vault(zc.GenServer, durable="state_rows.vaults"):
+    kept: SecretStr | None = None
+
+    @zc.call
+    def keep(self) -> None:
+        self.kept = SecretStr("sesame")
+
+    @zc.call
+    def issue(self) -> SecretStr:
+        return self.kept or SecretStr("sesame")
+
+
+@pytest.mark.parametrize("place", ["attribute", "reply of once"])
+def test_only_an_export_has_a_secret(terminal: Terminal, place: str) -> None:
+    async def use() -> None:
+        vault = await Vault.start(name="ada")
+        await (vault.keep() if place == "attribute" else vault.issue.once("card 1")())
+
+    def has_secret(lines: list[dict[str, Any]]) -> bool:
+        exact_forms = [b64decode(text) for line in lines for name, text in line.items() if name.startswith("encoded")]
+        return "sesame" in terminal.out or any(b"sesame" in each for each in exact_forms)
+
+    terminal.stores["first"].present_stage = Stage.UPGRADED
+    run(use, store=terminal.stores["first"])
+    overview = terminal.lines("states", "state_rows.vaults", store="first")
+    assert not has_secret(overview) and "add --all" in terminal.err
+    assert terminal.load(overview) == 2
+    export = terminal.lines("states", "state_rows.vaults", "--all", store="first")
+    assert has_secret(export) and terminal.load(export) == 0
 
 
 def test_json_for_a_terminal_has_no_control_characters(terminal: Terminal, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -100,7 +100,7 @@ def test_values_of_classes_are_shown_by_field_without_the_classes_and_secrets(
     for store in ("a.db", "b.db"):  # the second gets what the first has printed
         (tmp_path / "states.jsonl").write_text(json.dumps(line))
         assert main(["states", "--import", str(tmp_path / "states.jsonl"), "--store", str(tmp_path / store)]) == 0
-        assert main(["states", "donors", "--store", str(tmp_path / store)]) == 0
+        assert main(["states", "donors", "--all", "--store", str(tmp_path / store)]) == 0
         line = json.loads(capsys.readouterr().out)
         assert line["encoded"] == b64encode(state).decode()
         assert line["state"] == {
