@@ -21,10 +21,11 @@ from zmqcluster.native.declarations import declare_received, find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG, Number
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG, MessageType
 from zmqcluster.native.shapes.custom_shape import ENCODED
-from zmqcluster.native.shapes.library_shape import COLLECTIONS
+from zmqcluster.native.shapes.library_shape import COLLECTIONS, SECRET
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import EXCLUDED, MISSING, STRUCT_TAG
 from zmqcluster.support.constants import DEPTH_MAX
+from zmqcluster.support.secret_text import MASK
 
 __all__ = [
     "CLASS",
@@ -55,7 +56,7 @@ SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of 
 STANDARD_TAGS = ("builtins:complex", "fractions:Fraction", "zoneinfo:ZoneInfo")  # a Bus needs no declaration of them
 UNSET_TAG = "msgspec:UnsetType"
 # Set by the gateway, whose values leave the cluster: a plain form lacks the excluded and the unset fields, has the
-# tag of a Struct, and has the name of every member.
+# tag of a Struct, has the name of every member, and has a mask for each secret of pydantic.
 IS_EXPORTING = ContextVar("zmqcluster.exporting", default=False)
 
 
@@ -271,7 +272,7 @@ def unknown_record(content: Content) -> dict[str, Any] | None:
     for name in names:
         if type(name) is not str or not name.isidentifier():
             return None
-    if IS_EXPORTING.get() and UNSET_TAG.encode() in bytes(payload):
+    if IS_EXPORTING.get() and (SECRET in names or UNSET_TAG.encode() in bytes(payload)):
         return None
     return dict(zip(names, map(decode, elements[1:]), strict=True))
 
@@ -294,6 +295,8 @@ def _plain_dict(value: dict[Any, Any], depth: int) -> Any:
 
 
 def _plain_object(sent: SentObject, depth: int) -> Any:
+    if IS_EXPORTING.get() and list(sent.parts) == [SECRET]:
+        return MASK
     parts = {name: plain(part, depth) for name, part in sent.parts.items()}
     known = _known_type(sent.tag)
     if known is not None and known.shape is not None:

@@ -232,7 +232,7 @@ class SingleConverter(Converter):
         return found.pop() if found else self._of_form(value, bytes)
 
     def _is_sent_secret(self, outer: Any) -> bool:
-        """Whether an opened value is a secret as the gateway sends it."""
+        """Whether an opened value is the plain form of a secret."""
         return self._secret is not None and type(outer) is dict and list(map(opened, outer)) == [SECRET]
 
     @cached_property

@@ -1,10 +1,12 @@
 """What a peer of the gateway sends back is equal, or is refused with its cause. Nested libraries keep their code."""
 
 import base64
+from contextvars import copy_context
 from dataclasses import dataclass, make_dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from itertools import product
 from typing import Annotated, Any
 
@@ -16,9 +18,13 @@ from pydantic import BaseModel, BeforeValidator, Field, RootModel
 
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
-from zmqcluster.bus.values import encode_value
+from zmqcluster.bus.values import Decoder, encode_value
+from zmqcluster.support.secret_text import MASK
+from zmqcluster.tools.commands.tap_lines import TappedBroadcast, json_line, text_line
 from zmqcluster.tools.gateway.counts import MessageRefused
 from zmqcluster.tools.gateway.formats import Json
+from zmqcluster.tools.monitoring.shown_values import ShownValues
+from zmqcluster.values.plain import IS_EXPORTING
 
 FORMATS = pytest.mark.parametrize("format_name", ["json", "msgpack"])
 
@@ -172,8 +178,6 @@ MIDNIGHT = datetime(2030, 1, 31)
         Due(first=MIDNIGHT, second=MIDNIGHT.date()),
         Shifted(new=1, newer=2),
         Script([Start(), Stop(), Start(1)]),
-        Login(word="sesame", key=b"\xff", born=MIDNIGHT.date()),
-        Token(pydantic.SecretStr("sesame")),
         Wait(duration=timedelta(days=90_000, microseconds=1)),
         Wait(duration=timedelta(days=900_000, seconds=1)),
         Tables({"root": {"a": 1}}),
@@ -181,8 +185,50 @@ MIDNIGHT = datetime(2030, 1, 31)
     ids=lambda value: type(value).__name__,
 )
 def test_value_comes_back_equal(value: Any, format_name: str) -> None:
-    secrets = (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)
-    assert sent_back(value, format_name, Start, Stop, *secrets) == value
+    assert sent_back(value, format_name, Start, Stop) == value
+
+
+SECRETS = (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)
+LOGIN = Login(word="sesame", key=b"\xff", born=MIDNIGHT.date())
+
+
+@FORMATS
+@pytest.mark.parametrize("lacked", [SECRETS, ()], ids=["without the classes", "with them"])
+def test_gateway_masks_a_secret(format_name: str, lacked: tuple[type, ...]) -> None:
+    def seen(value: Any) -> Any:
+        return imported(None, exported(foreign(value, Login, Token, *lacked), format_name), format_name)
+
+    assert seen(LOGIN) == {"word": MASK, "key": MASK, "born": MASK}
+    assert seen([Token(LOGIN.word), {"a": LOGIN.key}]) == [{"text": MASK}, {"a": MASK}]
+    assert seen(LOGIN.word) == MASK
+
+
+def test_gateway_masks_a_secret_after_another_unknown_class() -> None:
+    context = copy_context()
+    context.run(IS_EXPORTING.set, True)
+    decode = partial(context.run, Decoder().decode)
+    assert decode(foreign(Token(None), Token)) == {"text": None}
+    assert decode(foreign(LOGIN.word, *SECRETS)) == MASK
+
+
+def test_mask_that_comes_back_is_refused() -> None:
+    with pytest.raises(zc.DecodeError, match="takes the secret itself"):
+        sent_back(LOGIN, "json", *SECRETS)
+
+
+def test_program_gets_a_secret_whole() -> None:
+    assert received(Login, LOGIN) == LOGIN
+    forwarded = Decoder().decode(foreign(LOGIN, Login, *SECRETS))
+    assert forwarded["word"] == {"secret_value": "sesame"}
+    assert received(Login, forwarded) == LOGIN
+
+
+@pytest.mark.parametrize("value", [LOGIN, [Token(LOGIN.word)], {LOGIN.word: 1}], ids=["model", "list", "key"])
+def test_tap_and_dashboard_mask_a_secret(value: Any) -> None:
+    tapped = TappedBroadcast(0, "t", "a@host", encode_value(value))
+    on_dashboard = ShownValues(zc.GenServer, is_allowed=True).value(tapped.payload, "kept")
+    for text in (text_line(tapped), json_line(tapped), on_dashboard):
+        assert text is not None and MASK in text and "sesame" not in text and "xff" not in text
 
 
 def test_code_that_decodes_a_text_itself_gets_that_text() -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from zmqcluster.native.json_number import sendable_number
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_plain
+from zmqcluster.support.secret_text import MASK
 from zmqcluster.tools.gateway.counts import MessageRefused
 
 __all__ = ["FORMATS", "Format"]
@@ -78,6 +79,8 @@ class Format:
             return list(value)
         if isinstance(value, Enum):
             return value.name
+        if hasattr(value, "get_secret_value"):
+            return MASK
         if module in MODULES_OF_TEXTS:
             return str(value)
         if module == "numpy" and hasattr(value, "tolist"):
