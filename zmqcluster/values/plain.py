@@ -20,6 +20,7 @@ from zmqcluster.native.codec import decode, split_parts, split_values
 from zmqcluster.native.declarations import declare_received, find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG, Number
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG, MessageType
+from zmqcluster.native.shapes.base64_fields import BASE64, in_base64
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, SECRET
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
@@ -55,8 +56,8 @@ BUILT_IN: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EX
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
 STANDARD_TAGS = ("builtins:complex", "fractions:Fraction", "zoneinfo:ZoneInfo")  # a Bus needs no declaration of them
 UNSET_TAG = "msgspec:UnsetType"
-# Set by the gateway, whose values leave the cluster: a plain form lacks the excluded and the unset fields, has the
-# tag of a Struct, has the name of every member, and has a mask for each secret of pydantic.
+# Set by the gateway, whose values leave the cluster. A plain form then lacks the excluded and the unset fields. It has
+# the tag of a Struct, the name of every member, a mask for each secret of pydantic, and the Base64 of a ``Base64Str``.
 IS_EXPORTING = ContextVar("zmqcluster.exporting", default=False)
 
 
@@ -313,6 +314,8 @@ def _plain_object(sent: SentObject, depth: int) -> Any:
         return parts["text"]
     if not IS_EXPORTING.get():
         return {name: parts[name] for name in sent.fields()}
+    for name, format_name in parts.get(BASE64, {}).items():
+        parts[name] = in_base64(parts.get(name), format_name)
     excluded = parts.get(EXCLUDED, ())
     names = [name for name, part in sent.fields().items() if name not in excluded and not _is_unset(part)]
     return {**parts.get(STRUCT_TAG, {}), **{name: parts[name] for name in names}}

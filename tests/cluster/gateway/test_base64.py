@@ -66,3 +66,27 @@ def test_text_of_a_gateway_is_base64_only_in_json(
     assert site.request(b"a.run " + frame)[0].startswith(b"ok ")
     site.connect(zmq.PUSH).send(b"a.command " + frame)
     assert receiver.communicate("\n")[0] == 2 * line
+
+
+ACCOUNTS = """
+import enum, pydantic, zmqcluster as zc
+
+class Plan(enum.StrEnum):
+    FREE = "free"
+
+class Account(pydantic.BaseModel):
+    word: pydantic.SecretStr
+    motto: pydantic.Base64Str
+    plan: Plan
+
+with zc.Bus("factory") as bus:
+    bus.serve("a.account", lambda: Account(word="sesame", motto="aGk=", plan="free"))
+    print("ready")
+    bus.wait()
+"""
+
+
+def test_reply_has_a_mask_the_base64_of_a_text_and_the_name_of_a_member(site: Site) -> None:
+    assert site.python("-c", ACCOUNTS).stdout.readline() == "ready\n", site.log.read_text()
+    site.start()
+    assert site.request(b"a.account", b"[]")[-1] == b'{"word":"**********","motto":"aGk=","plan":"FREE"}'

@@ -122,6 +122,22 @@ class Attachment(BaseModel):
     content: pydantic.Base64Bytes
 
 
+class Letter(BaseModel):
+    body: pydantic.Base64Str
+    links: dict[str, list[pydantic.Base64UrlStr]]
+    reply: pydantic.Base64Str | None
+    subject: str = "aGk="
+
+
+@dataclass
+class Postcard:
+    body: "pydantic.Base64Str"
+
+
+class Telegram(msgspec.Struct, tag=True):
+    body: pydantic.Base64Str
+
+
 class Due(BaseModel):
     first: date | datetime
     second: datetime | date
@@ -175,6 +191,9 @@ MIDNIGHT = datetime(2030, 1, 31)
         Hashes(one=b"\xff", many=[b"\xfe"]),
         Blob(b"\0\0\0"),
         Attachment(content=base64.b64encode(b"hello, world")),
+        Letter(body=base64.b64encode(b"aGk="), links={"aGk=": [base64.urlsafe_b64encode(b"???")]}, reply=None),
+        Postcard("aGk="),
+        Telegram("aGk="),
         Due(first=MIDNIGHT, second=MIDNIGHT.date()),
         Shifted(new=1, newer=2),
         Script([Start(), Stop(), Start(1)]),

@@ -9,6 +9,7 @@ native/encoding handle only the usual values, and leave all others and all error
     record_shapes.py    attrs classes, and the Structs of msgspec
     record_fields.py    the fields of dataclasses, attrs classes and Structs, in one form
     model_shape.py      models of pydantic
+    base64_fields.py    the fields with pydantic's ``Base64Str``, which the gateway encodes again
     tuple_shape.py      named tuples
     library_shape.py    classes without fields, such as a deque, a path or a URL
     numpy_shapes.py     the arrays and scalars of numpy

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
+from zmqcluster.native.shapes.base64_fields import annotations_of_fields, base64_pairs
 from zmqcluster.native.shapes.record_fields import init_name, record_fields
 from zmqcluster.native.shapes.shape import IMMUTABLE, MISSING, Shape, excluded_pairs
 
@@ -32,6 +33,7 @@ class DataclassShape(Shape):
         self.derived_names = assigned_names(cls, hooks)
         is_simple = self.base is object and all(field.init and field.compare for field in self.fields.values())
         self.bus_pairs = excluded_pairs(getattr(cls, "__pydantic_fields__", {}))
+        self.bus_pairs += base64_pairs(annotations_of_fields(cls))
         if is_simple and not (self.other_slots or self.bus_pairs) and self.derived_names <= self.all_names:
             self.plain_size = len(self.all_names - slots) if cls.__dictoffset__ else -1
             members = [vars(each).get(name) for each in classes for name in self.names]

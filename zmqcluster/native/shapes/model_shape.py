@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
+from zmqcluster.native.shapes.base64_fields import base64_pairs
 from zmqcluster.native.shapes.shape import Shape, excluded_pairs, not_set
 from zmqcluster.support.private_names import private_attribute
 
@@ -34,7 +35,8 @@ class ModelShape(Shape):
             private_attribute("pydantic", sys.modules["pydantic.main"].BaseModel, slot)
         self.private: dict[str, Any] = cls.__private_attributes__
         self.allows_extra = cls.model_config.get("extra") == "allow"
-        self.bus_pairs = excluded_pairs(cls.model_fields)
+        annotations = {name: field.rebuild_annotation() for name, field in cls.model_fields.items()}
+        self.bus_pairs = (*excluded_pairs(cls.model_fields), *base64_pairs(annotations))
         self.is_plain_model = not (self.private or self.allows_extra or self.bus_pairs)
         self.is_root = cls.__pydantic_root_model__
         validators = cls.__pydantic_decorators__.model_validators.values()

@@ -80,7 +80,7 @@ class StructShape(DataclassShape):
         self.plain_size = None
         config = cls.__struct_config__
         if config.tag_field is not None:
-            self.bus_pairs = (STRUCT_TAG, {config.tag_field: config.tag})
+            self.bus_pairs += (STRUCT_TAG, {config.tag_field: config.tag})
 
     def hooks(self) -> list[Any]:
         return [getattr(self.cls, "__post_init__", None)]
