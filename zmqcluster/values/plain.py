@@ -11,6 +11,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from importlib import import_module
+from itertools import repeat
 from types import MappingProxyType
 from typing import Any, TypeVar
 
@@ -19,7 +20,7 @@ from zmqcluster.native import extension_types as types
 from zmqcluster.native.codec import decode, split_parts, split_values
 from zmqcluster.native.declarations import declare_received, find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG, Number
-from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG, MessageType
+from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.shapes.base64_fields import BASE64, in_base64
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, SECRET
@@ -55,6 +56,7 @@ HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
 BUILT_IN: dict[int, Any] = {types.EXT_TUPLE: tuple, types.EXT_SET: set, types.EXT_FROZENSET: frozenset}
 SENT_AS_TEXT = ("pathlib", "ipaddress:", "pydantic.networks:")  # beginnings of tags
 STANDARD_TAGS = ("builtins:complex", "fractions:Fraction", "zoneinfo:ZoneInfo")  # a Bus needs no declaration of them
+NOT_RECORDS = (NUMPY_PREFIX, *SENT_AS_TEXT, *STANDARD_TAGS)
 UNSET_TAG = "msgspec:UnsetType"
 # Set by the gateway, whose values leave the cluster. A plain form then lacks the excluded and the unset fields. It has
 # the tag of a Struct, the name of every member, a mask for each secret of pydantic, and the Base64 of a ``Base64Str``.
@@ -74,9 +76,6 @@ class Encoded:
         self.content = content
         self.enum_values = enum_values
         self.outer: Any = MISSING
-
-    def part(self, content: Content) -> Encoded:
-        return Encoded(content, self.enum_values)
 
 
 @dataclass(slots=True, eq=False)
@@ -169,7 +168,7 @@ def _check_length(content: Content) -> None:
 
 
 def _elements(outer: Encoded, content: Content) -> list[Encoded]:
-    return [outer.part(part) for part in split_parts(content)]
+    return [Encoded(part, outer.enum_values) for part in split_parts(content)]
 
 
 def _opened_extension(encoded: Encoded) -> Any:
@@ -196,7 +195,7 @@ def _opened_extension(encoded: Encoded) -> Any:
     if _text(elements[0]) == NUMBER_TAG and count == 2:
         return Number(_text(elements[2]))
     names = map(_text, note[:count] + pairs[::2])
-    parts = map(encoded.part, elements[1:] + pairs[1::2])
+    parts = map(Encoded, elements[1:] + pairs[1::2], repeat(encoded.enum_values))
     return SentObject(_text(elements[0]), dict(zip(names, parts, strict=True)))
 
 
@@ -265,7 +264,7 @@ def unknown_record(content: Content) -> dict[str, Any] | None:
         return None
     elements = split_parts(payload)
     tag = _text(elements[0])
-    if tag.startswith((NUMPY_PREFIX, *SENT_AS_TEXT)) or _known_type(tag) is not None:
+    if tag.startswith(NOT_RECORDS) or find_by_tag(tag) is not None:
         return None
     names = decode(note)
     if type(names) is not list or len(names) != len(elements) - 1 or ENCODED in names:
@@ -276,13 +275,6 @@ def unknown_record(content: Content) -> dict[str, Any] | None:
     if IS_EXPORTING.get() and (SECRET in names or UNSET_TAG.encode() in bytes(payload)):
         return None
     return dict(zip(names, map(decode, elements[1:]), strict=True))
-
-
-def _known_type(tag: str) -> MessageType | None:
-    if tag in STANDARD_TAGS and not IS_EXPORTING.get():
-        module, _, name = tag.partition(":")
-        declare_received(getattr(import_module(module), name))
-    return find_by_tag(tag)
 
 
 def _plain_dict(value: dict[Any, Any], depth: int) -> Any:
@@ -296,10 +288,13 @@ def _plain_dict(value: dict[Any, Any], depth: int) -> Any:
 
 
 def _plain_object(sent: SentObject, depth: int) -> Any:
-    if IS_EXPORTING.get() and list(sent.parts) == [SECRET]:
+    if SECRET in sent.parts and len(sent.parts) == 1 and IS_EXPORTING.get():
         return MASK
     parts = {name: plain(part, depth) for name, part in sent.parts.items()}
-    known = _known_type(sent.tag)
+    if sent.tag in STANDARD_TAGS and not IS_EXPORTING.get():
+        module, _, name = sent.tag.partition(":")
+        declare_received(getattr(import_module(module), name))
+    known = find_by_tag(sent.tag)
     if known is not None and known.shape is not None:
         try:
             return known.shape.by_name(parts)
