@@ -21,7 +21,8 @@ from copy import copy
 from math import inf
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
-from zmqcluster.bus.subscriptions.subscribers import JOINING_S_MAX
+from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
+from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.network.node_identity import program_name
@@ -43,7 +44,6 @@ STALL_S = 10.0  # without progress, until the log and the tools say whom a publi
 CLOSING_S = 10.0  # how long a Bus that is closing waits for a subscriber
 GRACE_S = 0.25  # the node's own timeout should come first, because its error says more
 BRIEF_S = 0.2  # a shorter timeout still allows for the round trip of a brief obstacle
-BRIEF_REVIEW_S = 0.01
 IDLE_REVIEW_S = 1.0  # between two reviews, once no line has moved for that long
 GATES_MAX = 4_096  # of one Bus; then they are all dropped
 NAMES_SHOWN_MAX = 5
@@ -178,6 +178,7 @@ class WaitingLines:
         self._windows = Windows(scheduler, self._serve_soon)
         scheduler.node_local[STALLS] = self._stalls
         self._lines: dict[tuple[BusAttachment, str], Line] = {}  # the one that has waited longest is first
+        self._scopes_awaiting_peers: set[str] = set()
         self._is_serve_due = False
         self._review_timer: asyncio.TimerHandle | None = None
         self._review_s = inf
@@ -295,15 +296,23 @@ class WaitingLines:
     def _gate_of(self, line: Line) -> Gate | None:
         if line.gate is None or line.gate.version != self._windows.version:
             topics = line.attachment.endpoint.topics
-            driver = topics.driver
-            is_starting = driver is not None and driver.now_s() < driver.publishing.ledger.started_s + JOINING_S_MAX
+            is_starting = not line.attachment.outbox.gates and is_connecting(topics)
             found: Gate | Obstacle
-            if is_starting and driver is not None and not line.attachment.outbox.gates and driver.stopping.is_joining():
+            if is_starting:
                 found = Obstacle("the connections to the other programs", is_brief=True)
             else:
                 found = self._windows.gate_for(topics.scope, line.topic, _required_queues(line))
             line.gate, line.obstacle = (None, found) if isinstance(found, Obstacle) else (found, None)
+            awaits_peers = is_starting or (line.gate is None and self._windows.awaited_peers(topics.scope))
+            if awaits_peers and topics.scope not in self._scopes_awaiting_peers:
+                self._scopes_awaiting_peers.add(topics.scope)
+                self._scheduler.spawn(self._wait_for_peers(topics), label=f"Bus({topics.scope!r}) waits for its peers")
         return line.gate
+
+    async def _wait_for_peers(self, topics: Topics) -> None:
+        await wait_for_peers(topics, lambda: self._windows.awaited_peers(topics.scope), connect_s=inf)
+        self._scopes_awaiting_peers.remove(topics.scope)
+        self._serve_soon()
 
     def _open_to_callers(self, line: Line, gate: Gate) -> None:
         """A message has passed the gate, so its queue groups stay required."""
@@ -332,8 +341,6 @@ class WaitingLines:
             return
         now_s = self._loop.time()
         delay_s = ASK_S if now_s < line.moved_s + IDLE_REVIEW_S else IDLE_REVIEW_S
-        if line.obstacle is not None and line.obstacle.is_brief and now_s < line.moved_s + JOINING_S_MAX:
-            delay_s = BRIEF_REVIEW_S
         if now_s + delay_s < self._review_s:
             if self._review_timer is not None:
                 self._review_timer.cancel()

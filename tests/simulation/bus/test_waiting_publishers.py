@@ -196,6 +196,43 @@ def test_a_starting_publisher_first_meets_all_running_programs(world):  # noqa: 
     assert [take(each) for _ in range(10) for each in readers] == [[number] for number in range(10) for _ in "bc"]
 
 
+def _block_a_peer_that_may_subscribe(world):  # noqa: F811
+    """A PubSub wants its whole scope, so only an answer can say that it has no subscription of a Bus."""
+
+    async def listen():
+        await zc.Supervisor.start_link([zc.PubSub(SCOPE)])
+        await zc.forever()
+
+    world.cluster.at("b", lambda: zc.spawn(listen))
+    world.subscribe(name="c")
+    world.cluster.run_ms(100)
+    world.cluster.block("b")
+
+
+def test_a_silent_peer_delays_the_first_message_by_a_second(trio):
+    _block_a_peer_that_may_subscribe(trio)
+    producer = Producer(trio, range(3))
+    assert [producer.count_after(950), producer.count_after(100)] == [0, 3]
+    trio.cluster.resume("b")
+
+
+def test_a_peer_that_subscribers_has_found_silent_delays_no_message(trio):
+    _block_a_peer_that_may_subscribe(trio)
+    assert trio.run("a", trio.buses["a"].subscribers, "t") == ["c"]
+    assert Producer(trio, range(3)).count_after(100) == 3
+    trio.cluster.resume("b")
+
+
+def test_a_silent_peer_that_has_listed_the_topic_is_awaited(trio):
+    readers = [trio.subscribe(name=name) for name in "bc"]
+    trio.cluster.block("b")
+    producer = Producer(trio, range(3))
+    assert producer.count_after(1_500) == 0
+    trio.cluster.resume("b")
+    assert producer.count_after(100) == 3
+    assert [each.read() for each in readers] == [[0, 1, 2]] * 2
+
+
 # --- nothing is dropped
 
 

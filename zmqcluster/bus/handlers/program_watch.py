@@ -18,6 +18,7 @@ from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.peer_wait import wait_for_peers
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.meetings import meet, need_everybody
@@ -92,8 +93,9 @@ class ProgramWatch(BackgroundCalls):
         stop_s = attachment.endpoint.stop_s
         super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, server=server)
         self._function = function
-        self._inquiries = attachment.endpoint.topics.addressing.start_inquiries()
-        self._question = Question(attachment.endpoint.topics.scope, None)
+        self._topics = attachment.endpoint.topics
+        self._inquiries = self._topics.addressing.start_inquiries()
+        self._question = Question(self._topics.scope, None)
         self._inquiries.follow(self._question, self._on_change)
         self._changes = Changes()
         self._may_call = True
@@ -104,7 +106,7 @@ class ProgramWatch(BackgroundCalls):
         need_everybody(self._scheduler)
         await meet(self._scheduler)
         self._on_change()
-        await self._inquiries.refresh(self._question)
+        await wait_for_peers(self._topics, lambda: self._inquiries.peers_to_ask(self._question))
 
     def waiting_work(self) -> WaitingWork:
         return WaitingWork("watch_programs", self._changes.waiting)

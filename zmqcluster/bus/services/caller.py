@@ -8,9 +8,10 @@ Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Collection
 from contextlib import suppress
 from copy import copy
-from typing import Any, NamedTuple
+from typing import Any
 
 from zmqcluster.bus.services.waiting_line import WaitingLine
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
@@ -31,8 +32,9 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.meetings import MEETINGS, need
 from zmqcluster.network.discovery.protocol.needs import SEND
-from zmqcluster.runtime.barrier import CATCH_UPS, Barrier
+from zmqcluster.runtime.barrier import CATCH_UPS
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
@@ -42,13 +44,6 @@ __all__ = ["RequestTallies", "ServiceCaller"]
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
 RECHECK_S = 0.5  # no event says that a member of a stopping or lost node may be picked again
-
-
-class SilentPeers(NamedTuple):
-    """The connected peers whose members may be unknown."""
-
-    busy: set[str]  # have not answered in time
-    new: set[str]  # have connected since the others were asked
 
 
 class RequestTallies:
@@ -69,6 +64,7 @@ class ServiceCaller:
         self.balancers: dict[str, Balancer] = {}  # by service
         self._scope = scope
         self._groups = groups
+        self._replica = f"{GROUPS}:{groups.scope}"
         self._watchers: dict[Balancer, Pid] = {}
         self._is_closed = False
 
@@ -142,36 +138,31 @@ class ServiceCaller:
         if self._is_closed:
             raise UsageError(f"the Bus {self._scope!r} is closed; the request to {name!r} did not run")
 
-    async def learn_members(self, limit_s: float) -> SilentPeers:
-        """Wait until ``all_members`` has those of each connected peer that runs the services of this scope."""
-        await start_for_node(self._groups)
-        name = f"{GROUPS}:{self._groups.scope}"
-        catch_up_with = self._scheduler.node_local[CATCH_UPS][name]
+    def peers_to_ask(self, name: str) -> list[str]:
+        """Return the nodes that may serve ``name``: the peers that run services, and the late providers."""
         links = addressing_of(self._scheduler).links
+        peers = [peer for peer, link in links.items() if link.interest.may_run(self._replica) and not link.is_hidden]
+        return peers + [each for each in self.late_providers(name, ()) if each not in peers]
 
-        def peers() -> list[str]:
-            return [peer for peer, link in links.items() if link.interest.may_run(name) and not link.is_hidden]
+    def catch_up_with(self, link: Link) -> Awaitable[None]:
+        """After ``track_members``: wait until ``all_members`` has those of a peer."""
+        return self._scheduler.node_local[CATCH_UPS][self._replica](link.node)
 
-        asked = peers()
-        with Barrier({peer: catch_up_with(peer) for peer in asked}) as barrier:
-            await barrier.wait(max(0.0, limit_s))
-        return SilentPeers(set(barrier.missing), set(peers()).difference(asked))
-
-    def late_providers(self, name: str, silent: SilentPeers) -> list[str]:
+    def late_providers(self, name: str, silent: Collection[str]) -> list[str]:
         """Return the running programs of this host that have served ``name``, but have named no instance yet."""
         meetings = self._scheduler.node_local.get(MEETINGS)
-        late = [] if meetings is None else meetings.late_takers(self._groups.scope, name, silent.busy | silent.new)
+        late = [] if meetings is None else meetings.late_takers(self._groups.scope, name, silent)
         known = {member.node for member in self.all_members(name)} if late else ()
         return [each for each in late if each not in known]
 
-    def possible_providers(self, name: str, silent: SilentPeers) -> list[str]:
-        """Return the busy peers that have named no instance of ``name``, and of which no entry says what they serve."""
+    def possible_providers(self, name: str, silent: set[str]) -> list[str]:
+        """Return the silent peers that have named no instance of ``name``, and whose services no entry lists."""
         meetings = self._scheduler.node_local.get(MEETINGS)
-        unknown = silent.busy.difference(member.node for member in self.all_members(name))
+        unknown = silent.difference(member.node for member in self.all_members(name))
         return sorted(peer for peer in unknown if meetings is None or not meetings.decides_on(peer))
 
     def all_members(self, name: str) -> list[Pid]:
-        """After ``learn_members``: return all members, also those on a node that is stopping. Raises UsageError."""
+        """Return all known members, also those on a node that is stopping. Raises UsageError."""
         self._check_open(name)
         return self._groups.get_members(name)
 

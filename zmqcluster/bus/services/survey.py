@@ -20,10 +20,11 @@ from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import ServiceReply
+from zmqcluster.bus.peer_wait import ANSWER_S_MAX, wait_for_peers
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.bus.services.requester import REQUESTER
-from zmqcluster.bus.subscriptions.subscribers import NAMES_SHOWN_MAX, meet_peers
+from zmqcluster.bus.subscriptions.subscribers import NAMES_SHOWN_MAX
 from zmqcluster.core import Balancer, PendingRequest, current_scheduler
 from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, NoMember, NoProcessError
 from zmqcluster.ids import Pid
@@ -37,9 +38,7 @@ __all__ = ["ServiceSurvey"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-CATCH_UP_S_MAX = 1.0  # for a peer that is frozen
 PREPARATION_SHARE = 0.25  # of the timeout, for each of the first two steps. The rest is left for the instances
-LATE_POLL_S = 0.05
 TOO_LATE = "{program} has served {name!r}, but is too busy to say whether it still does; the request did not run"
 MAY_OMIT = (
     "request_all(%r) may have omitted instances of %s, which has not said in time what it serves. Only min_count "
@@ -78,14 +77,18 @@ class ServiceSurvey:
         step_s = PREPARATION_SHARE * self._timeout_s
         prepared_s = now_s() + 2 * step_s
         caller.seek(name)
-        await meet_peers(endpoint.topics, step_s, awaits_dials=self._min_count <= 1)
-        silent = await caller.learn_members(min(step_s, CATCH_UP_S_MAX))
-        while caller.late_providers(name, silent) and (left_s := prepared_s - now_s()) > LATE_POLL_S:
-            await asyncio.sleep(LATE_POLL_S)
-            silent = await caller.learn_members(min(left_s, CATCH_UP_S_MAX))
+        await caller.track_members()
+        peers = partial(caller.peers_to_ask, name)
+        learn_members = partial(wait_for_peers, endpoint.topics, peers, ask=caller.catch_up_with)
+        silent = await learn_members(
+            connect_s=step_s,
+            awaits_dials=self._min_count <= 1,
+            answer_s=min(step_s, ANSWER_S_MAX),
+            keeps_waiting=lambda silent: now_s() < prepared_s and bool(caller.late_providers(name, silent)),
+        )
         if len(caller.all_members(name)) < self._min_count:
             await wait_until(lambda: len(caller.all_members(name)) >= self._min_count, until_s - now_s())
-            silent = await caller.learn_members(min(step_s, CATCH_UP_S_MAX, (until_s - now_s()) / 2))
+            silent = await learn_members(answer_s=min(step_s, ANSWER_S_MAX, (until_s - now_s()) / 2))
         members = caller.all_members(name)
         if len(members) < self._min_count:
             raise NoMember(self._too_few(endpoint.scope, members))

@@ -54,15 +54,14 @@ class QueueReceiver(Receiver):
         if self._topics.driver is not None:
             self._topics.driver.on_joined(self._topics.scope)
         awaited = [link for link in self._possible_publishers() if not link.marks.is_overdue]
-        marks = {link: self._mark(link, behind_queues=False) for link in list(self._addressing.links.values())}
+        marks = {link: link.marks.round_trip() for link in list(self._addressing.links.values())}
         with Barrier({link.node: asyncio.shield(marks[link]) for link in awaited}) as barrier:
             await barrier.wait(CONFIRMATION_S_MAX)
-        for link in awaited:
-            if not marks[link].done():
-                link.marks.on_overdue()
         for link, mark in marks.items():
             if not mark.done():
                 mark.add_done_callback(partial(self._on_late_answer, link))
+                if link in awaited:
+                    self._addressing.on_overdue(link)
 
     def _on_late_answer(self, link: Link, _: object) -> None:
         """A blocked node may have known no member, and skipped the queue. It may even have begun to publish since."""
@@ -106,7 +105,7 @@ class QueueReceiver(Receiver):
     async def refuse_other_nodes(self) -> None:
         """Stay a member only for this node. Return when the messages that were on their way have arrived."""
         self._addressing.tell_all(replace(self._notice, state=LEAVING))
-        marks = {link.node: self._mark(link, behind_queues=True) for link in self._possible_publishers()}
+        marks = {link.node: link.marks.round_trip(behind_queues=True) for link in self._possible_publishers()}
         with Barrier({node: asyncio.shield(mark) for node, mark in marks.items()}) as barrier:
             await barrier.wait(CONFIRMATION_S_MAX)
 
@@ -142,7 +141,7 @@ class QueueReceiver(Receiver):
     async def drain(self, limit_s: float) -> None:
         """After ``stop_reading``: give the other members all that was assigned to this one, and leave."""
         step_s = min(DRAIN_S_MAX, limit_s / 2)
-        marks = {link: self._mark(link, behind_queues=True) for link in self._possible_publishers()}
+        marks = {link: link.marks.round_trip(behind_queues=True) for link in self._possible_publishers()}
         try:
             self._hand_over()
             with Barrier({link.node: asyncio.shield(mark) for link, mark in marks.items()}) as barrier:

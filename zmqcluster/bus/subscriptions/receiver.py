@@ -10,16 +10,13 @@ The core puts each message into the backlog: see native/bus/sinks.pxi.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
-from functools import partial
 
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import OPEN, Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.totals import OF_SUBSCRIPTIONS, totals_of
@@ -85,11 +82,6 @@ class Receiver(BacklogSink):
     def window_state_for(self, node: str) -> str:
         """Return what a waiting publisher on ``node`` is told of this subscription."""
         return OPEN
-
-    def _mark(self, link: Link, *, behind_queues: bool) -> asyncio.Future[None]:
-        reached = self._scheduler.loop.create_future()
-        link.marks.send(partial(reached.set_result, None), behind_queues=behind_queues)
-        return reached
 
     def _begin_recovery(self) -> None:
         if self._topics.driver is not None:

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from functools import partial
 from math import inf
 
 from zmqcluster.bus.checks import WantedSubscribers
+from zmqcluster.bus.peer_wait import wait_for_peers
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
-from zmqcluster.network.discovery.meetings import meet, need
+from zmqcluster.network.discovery.meetings import need
 from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.node_identity import program_name
-from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX, Question
+from zmqcluster.runtime.broadcasts.attendance import Question
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-from zmqcluster.runtime.fairness import wait_until
 
-__all__ = ["JOINING_S_MAX", "NAMES_SHOWN_MAX", "meet_peers", "wait_for_subscribers"]
+__all__ = ["NAMES_SHOWN_MAX", "wait_for_subscribers"]
 
-JOINING_S_MAX = 3.0  # after a node's start, a suspended program or a host that is down delays the calls until then
 NAMES_SHOWN_MAX = 20
 
 
@@ -29,13 +29,18 @@ async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> lis
     until_s = loop.time() + wanted.timeout_s
     inquiries = topics.addressing.start_inquiries()
     question = Question(topics.scope, wanted.topic)
+    peers = partial(inquiries.peers_to_ask, question)
     changed = asyncio.Event()
     inquiries.follow(question, changed.set)
     try:
         need(current_scheduler(), SEND, topics.scope, wanted.topic)
-        await meet_peers(topics, wanted.timeout_s, awaits_dials=wanted.min_count == 0)
-        unreached = [] if wanted.min_count else await _unreached_subscribers(topics, wanted.topic)
-        await inquiries.refresh(question)
+        unreached = await wait_for_peers(
+            topics,
+            lambda: [] if wanted.min_count else _unmet_subscribers(topics, wanted.topic),
+            connect_s=wanted.timeout_s,
+            awaits_dials=wanted.min_count == 0,
+        )
+        await wait_for_peers(topics, peers)
         while (found := inquiries.attendees(question)).total() < wanted.min_count:
             changed.clear()
             try:
@@ -44,23 +49,11 @@ async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> lis
             except TimeoutError:
                 raise TimeoutError(_too_few(wanted, inquiries.attendees(question))) from None
             if inquiries.attendees(question).total() >= wanted.min_count:
-                await inquiries.refresh(question)  # an estimate may count a subscription that is not in effect yet
-        return sorted([*found.elements(), *(program_name(node) for node in unreached if not _has_met(topics, node))])
+                await wait_for_peers(topics, peers)  # an estimate may count a subscription that is not in effect yet
+        unmet = unreached.intersection(_unmet_subscribers(topics, wanted.topic)) if unreached else ()
+        return sorted([*found.elements(), *map(program_name, unmet)])
     finally:
         inquiries.unfollow(question, changed.set)
-
-
-async def meet_peers(topics: Topics, limit_s: float, *, awaits_dials: bool) -> None:
-    """Wait while the node starts. One that listens learns of the programs on other hosts only when they dial it."""
-    if topics.driver is None:
-        return
-    stopping = topics.driver.stopping
-    until_s = topics.now_s() + limit_s
-    await meet(current_scheduler(), None if limit_s == inf else limit_s)
-    if awaits_dials:
-        await wait_until(lambda: not stopping.is_in_first_round(), limit_s)
-    until_s = min(until_s, topics.driver.publishing.ledger.started_s + JOINING_S_MAX)
-    await wait_until(lambda: not stopping.is_joining(), until_s - topics.now_s())
 
 
 class OneTopic:
@@ -74,7 +67,7 @@ class OneTopic:
         return matches(pattern, self._topic)
 
 
-async def _unreached_subscribers(topics: Topics, topic: str) -> list[str]:
+def _unmet_subscribers(topics: Topics, topic: str) -> list[str]:
     """Return the nodes of this host that have never answered, although their entries show a matching subscription.
 
     That is only an estimate, and a queue group gets nothing while it is unreached. So it never ends a wait for
@@ -82,19 +75,13 @@ async def _unreached_subscribers(topics: Topics, topic: str) -> list[str]:
     """
     scheduler = current_scheduler()
     local_nodes = scheduler.node_local.get(LOCAL_NODES)
-    if local_nodes is None:
+    if local_nodes is None or topics.driver is None:
         return []
     asked = OneTopic(topics.scope, topic)
     strangers = local_nodes.sought_nodes(scheduler.owner.connected_nodes("connected"))
-    nodes = [each for each in strangers if not _has_met(topics, each) and local_nodes.may_subscribe(each, asked)]
-    if nodes:  # most are only starting
-        await wait_until(lambda: all(_has_met(topics, each) for each in nodes), ANSWER_S_MAX)
+    has_met = topics.driver.publishing.ledger.has_met  # a peer that was lost counts as gone, as for ``watch_programs``
+    nodes = [each for each in strangers if not has_met(each) and local_nodes.may_subscribe(each, asked)]
     return list(filter(local_nodes.is_running, nodes))
-
-
-def _has_met(topics: Topics, node: str) -> bool:
-    """A node that was connected and has fallen silent counts as gone, as it does for ``watch_programs``."""
-    return topics.driver is None or topics.driver.publishing.ledger.has_met(node)
 
 
 def _too_few(wanted: WantedSubscribers, found: Counter[str]) -> str:

@@ -88,7 +88,7 @@ class TopicReceiver(Receiver):
         if was_open:
             links = self._addressing.links
             publishers = [links[node] for node in self._addressing.credits.publishers_in(self.scope) if node in links]
-            self._last_marks = {link.node: self._mark(link, behind_queues=True) for link in publishers}
+            self._last_marks = {link.node: link.marks.round_trip(behind_queues=True) for link in publishers}
         if not self._last_marks:
             return
         with Barrier({node: asyncio.shield(mark) for node, mark in self._last_marks.items()}) as barrier:

@@ -146,6 +146,11 @@ class Addressing(BaseAddressing):
     def use_windows(self, windows: KnownWindows) -> None:
         self.windows = windows
 
+    def on_overdue(self, link: Link) -> None:
+        link.marks.on_overdue()
+        if self.inquiries is not None:
+            self.inquiries.on_peer_changed(link)
+
     def on_attendance_changed(self, scope: str) -> None:
         """A Bus or a subscription of this node has begun or ended."""
         if self.inquiries is not None:

@@ -11,11 +11,9 @@ Invariant: an answer names only subscriptions that are in effect, so a broadcast
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import field
-from functools import partial
 from typing import NamedTuple, Protocol
 
 from zmqcluster.core import Scheduler
@@ -26,9 +24,8 @@ from zmqcluster.runtime.broadcasts.protocol.notices import ATTENDEES_MAX, Attend
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable
 from zmqcluster.support.frozen import mutable
 
-__all__ = ["ANSWER_S_MAX", "INQUIRIES_MAX", "Inquiries", "Question"]
+__all__ = ["INQUIRIES_MAX", "Inquiries", "Question"]
 
-ANSWER_S_MAX = 1.0
 INQUIRIES_MAX = 1_000  # that one node has open at a time
 
 
@@ -86,20 +83,11 @@ class Inquiries:
             if node in self._links:  # an earlier notice may have found the connection broken
                 self._links[node].notify(Inquiry(*question, is_open=False))
 
-    async def refresh(self, question: Question) -> None:
-        """Return when the answers to a followed question are up to date. A peer that is late gets an estimate."""
-        marks: dict[Link, asyncio.Future[None]] = {}
+    def peers_to_ask(self, question: Question) -> list[str]:
+        """Ask the peers a followed question. Return those to wait for: an overdue peer gets an estimate."""
         for link in list(self._links.values()):
             self._consult(link, question)
-            if _may_attend(link, question) and not link.marks.is_overdue and self._is_up(link):
-                marks[link] = self._scheduler.loop.create_future()
-                link.marks.send(partial(marks[link].set_result, None))
-        if marks:
-            await asyncio.wait(marks.values(), timeout=ANSWER_S_MAX)
-        for link, mark in marks.items():
-            if not mark.done():
-                link.marks.on_overdue()
-                self.on_peer_changed(link)
+        return [node for node, link in self._links.items() if _may_attend(link, question) and not link.marks.is_overdue]
 
     def attendees(self, question: Question) -> Counter[str]:
         """Return the programs of all nodes for a followed question, each with its number of subscriptions or Buses."""

@@ -8,9 +8,11 @@ Invariant: each ``on_reached`` is called once, at the latest when the session en
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 from zmqcluster.core import PeerConnection, encode
 from zmqcluster.runtime.broadcasts.protocol.notices import Mark, MarkReached
@@ -38,6 +40,12 @@ class Marks:
         number = next(self._numbers)
         self._unreached[number] = on_reached
         self._connection.send_broadcast_notice(encode(Mark(number, behind_queues)), after)
+
+    def round_trip(self, *, behind_queues: bool = False) -> asyncio.Future[None]:
+        """``send``, with a future in place of ``on_reached``. Do not cancel the future."""
+        reached: asyncio.Future[None] = asyncio.Future()
+        self.send(partial(reached.set_result, None), behind_queues=behind_queues)
+        return reached
 
     def answer(self, mark: Mark) -> None:
         publishers: list[int | None] = [None]

@@ -27,7 +27,6 @@ from zmqcluster.core import BaseOutbox, BaseWindow, BaseWindows, Delivery, Gate,
 from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
-from zmqcluster.runtime.broadcasts.attendance import ANSWER_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
@@ -78,8 +77,7 @@ class Obstacle(NamedTuple):
 class NodeWindows:
     """The windows of one node in one scope."""
 
-    def __init__(self, asked_s: float) -> None:
-        self.asked_s = asked_s
+    def __init__(self) -> None:
         self.has_answered = False
         self.by_number: dict[int, CreditWindow] = {}
         self._by_filter: dict[tuple[str, bool], dict[CreditWindow, None]] = {}
@@ -162,6 +160,11 @@ class Windows(BaseWindows):
         links = [self._links[window.node] for window in windows if window.node in self._links]
         return Gate(self, windows, filter(None, groups.values()), links)
 
+    def awaited_peers(self, scope: str) -> list[str]:
+        """Return the peers that ``gate_for`` has asked, and that have neither answered nor become overdue."""
+        asked = {node: self._known(node, scope) for node, link in self._links.items() if not link.marks.is_overdue}
+        return [node for node, known in asked.items() if known is not None and not known.has_answered]
+
     def _own_windows(self, scope: str) -> NodeWindows:
         known = self._known(self._node, scope)
         if known is None:
@@ -171,7 +174,7 @@ class Windows(BaseWindows):
         return known
 
     def _windows_on(self, link: Link, scope: str, topic: str) -> list[CreditWindow] | Obstacle:
-        """Return the ordinary subscriptions of a peer. A silent one is awaited for long only if it has listed one."""
+        """Return the ordinary subscriptions of a peer. An overdue peer is awaited only if it has listed the topic."""
         known = self._known(link.node, scope)
         if known is None:
             known = self._add_known(link.node, scope)
@@ -179,7 +182,7 @@ class Windows(BaseWindows):
             link.marks.send(partial(self._on_answered, known))
         if known.has_answered:
             return known.matching(topic)
-        if link.interest.has_listed(scope, topic) or self._now_s() < known.asked_s + ANSWER_S_MAX:
+        if link.interest.has_listed(scope, topic) or not link.marks.is_overdue:
             return Obstacle(f"{program_name(link.node)} to answer", is_brief=True)
         return []
 
@@ -206,8 +209,7 @@ class Windows(BaseWindows):
         return self._by_node.get(node, {}).get(scope)
 
     def _add_known(self, node: str, scope: str) -> NodeWindows:
-        known = self._by_node.setdefault(node, {})[scope] = NodeWindows(self._now_s())
-        return known
+        return self._by_node.setdefault(node, {}).setdefault(scope, NodeWindows())
 
     # --- credit
 
