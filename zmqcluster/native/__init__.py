@@ -45,7 +45,6 @@ The Python of the core:
     data_copies.py       copies the messages that cannot be encoded
     declared_errors.py   the errors with which a method may refuse a call
     error_copies.py      copies them for callers on other nodes
-    handler_refusals.py  the errors with which a server refuses a stored message, at no cost of an attempt
     brief_text.py        the short text of a request or a value, for errors
     plain_function.py    the coroutine of a process whose function is not async
     timer_failed.py      the exit reason of a durable server whose alarm or letter has raised

@@ -19,12 +19,14 @@ from functools import lru_cache
 from types import MemberDescriptorType
 from typing import Any, NamedTuple
 
-from zmqcluster.errors import CallRefused
+from zmqcluster.errors import CallRefused, ClusterError
 from zmqcluster.native.codec import decode, encode_noted
 from zmqcluster.native.declared_errors import is_builtin, known_classes
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["RefusedCopy", "describe_error", "rebuild_error", "refusal_by_text"]
+__all__ = [
+    "REFUSAL_LABELS", "CallWithdrawn", "NoRoom", "RefusedCopy", "describe_error", "rebuild_error", "refusal_by_text",
+]
 
 Value = bytes | str  # encoded, or why it cannot be
 MISFIT = re.compile(r"\S+\(\) (got|takes|missing) ")  # Python's text for arguments that do not fit
@@ -39,6 +41,18 @@ class ErrorDescription(NamedTuple):
     args: tuple[Value, ...]
     attributes: dict[str, Value]
     is_declared: bool  # by the method that has raised it
+
+
+class NoRoom(ClusterError):
+    """A durable server's method has hit a capacity limit with a stored message. None of its changes were saved."""
+
+
+class CallWithdrawn(ClusterError):
+    """The consumer of a stored message has withdrawn the call from the mailbox, so the method did not start."""
+
+
+# Each of these travels as a LinkBusy whose first field is its label, because release 0.9 reads only that form.
+REFUSAL_LABELS = {NoRoom: "no room", CallWithdrawn: "a withdrawn call"}
 
 
 class RefusedCopy(CallRefused):

@@ -54,7 +54,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, NameConflict, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
-from zmqcluster.native.handler_refusals import REFUSAL_LABELS, CallWithdrawn, NoRoom
+from zmqcluster.native.error_copies import REFUSAL_LABELS, CallWithdrawn, NoRoom
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_call_format import packed_gap, packed_message

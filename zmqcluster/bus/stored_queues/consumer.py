@@ -39,7 +39,7 @@ from zmqcluster.bus.stored_queues.reclaiming import LeaseReclaimer
 from zmqcluster.bus.stored_queues.retries import RetryPolicy
 from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FREE_STOPS_MAX
 from zmqcluster.errors import ConfigError, TooManyJobs
-from zmqcluster.native.handler_refusals import NoRoom
+from zmqcluster.native.error_copies import NoRoom
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.exchange import ExchangeTransaction

@@ -61,7 +61,7 @@ from zmqcluster.errors import (
     Refusal,
     UsageError,
 )
-from zmqcluster.native.handler_refusals import REFUSAL_LABELS, NoRoom
+from zmqcluster.native.error_copies import REFUSAL_LABELS, NoRoom
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.server.handler_calls import STORED_KEY, attach_traceback, unpacked_arguments, with_reply

@@ -105,8 +105,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
-from zmqcluster.native.error_copies import RefusedCopy
-from zmqcluster.native.handler_refusals import CallWithdrawn, NoRoom
+from zmqcluster.native.error_copies import CallWithdrawn, NoRoom, RefusedCopy
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_calls import CallNotSent, MethodTarget, TimedCall
 from zmqcluster.otp.streams.method import BoundStream, StreamMethod

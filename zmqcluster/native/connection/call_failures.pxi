@@ -1,8 +1,7 @@
 # Errors of calls between nodes: sent as a code and its details, so that the caller gets the exception that a local
 # server would raise. Values that cannot be sent are replaced by their text.
 
-from zmqcluster.native.error_copies import describe_error, rebuild_error, refusal_by_text
-from zmqcluster.native.handler_refusals import REFUSAL_LABELS
+from zmqcluster.native.error_copies import REFUSAL_LABELS, describe_error, rebuild_error, refusal_by_text
 
 cdef uint64_t REASON_BYTES_MAX = constants.MESSAGE_BYTES_MAX // 2   # the rest is for the other fields of the envelope
 cdef Py_ssize_t REASON_TEXT_MAX = 10_000

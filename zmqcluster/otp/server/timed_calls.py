@@ -19,7 +19,7 @@ from zmqcluster import core
 from zmqcluster.core import STATE_WRITER, Scheduler, at_end, caller, current_scheduler, deferred_calls
 from zmqcluster.errors import Refusal, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.native.handler_refusals import CallWithdrawn
+from zmqcluster.native.error_copies import CallWithdrawn
 from zmqcluster.otp.server.handler_call_format import Ticket, handler_call_of
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.node_local import NodeKey
