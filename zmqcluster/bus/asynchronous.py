@@ -517,14 +517,14 @@ class AsyncBus:
         See ``Bus.request_all``.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.services.survey import ServiceSurvey  # most programs never need it
+            from zmqcluster.bus.services.request_all import RequestToAll  # most programs never need it
 
         require_await("bus.request_all(name, ...)")
-        survey = ServiceSurvey(name, arguments, min_count, timeout_s)
+        request = RequestToAll(name, arguments, min_count, timeout_s)
 
         async def ask_all() -> list[ServiceReply]:
-            with survey.span or nullcontext():
-                return survey.replies_of(await survey.call_on(await self._lifetime.async_attachment()).outcome())
+            with request.span or nullcontext():
+                return request.replies_of(await request.call_on(await self._lifetime.async_attachment()).outcome())
 
         return MustAwait(ask_all(), "bus.request_all(name, ...)")
 

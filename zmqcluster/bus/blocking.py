@@ -691,12 +691,12 @@ class Bus(GuardedBlock):
             NoMember: There were fewer than ``min_count`` instances after ``timeout_s``. No request was sent.
         """
         with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.services.survey import ServiceSurvey  # most programs never need it
+            from zmqcluster.bus.services.request_all import RequestToAll  # most programs never need it
 
         refuse_await("bus.request_all(name, ...)")
-        survey = ServiceSurvey(name, arguments, min_count, timeout_s)
-        with survey.span or nullcontext():
-            return survey.replies_of(survey.call_on(self._lifetime.attachment()).result())
+        request = RequestToAll(name, arguments, min_count, timeout_s)
+        with request.span or nullcontext():
+            return request.replies_of(request.call_on(self._lifetime.attachment()).result())
 
     def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> ServiceStream:
         """Call a service that is a generator, and iterate over the items as it yields them.

@@ -138,7 +138,7 @@ def test_close_names_a_subscriber_that_returns_to_a_gap(world, options, lost_for
 
 
 def test_close_succeeds_after_a_replay_to_several_subscriptions(world):
-    """Their survey has counts in place of payloads, as the report of a loss has."""
+    """Their size query has counts in place of payloads, as the report of a loss has."""
     reader = running_job(world)
     world.subscribe("other")
     end_fault = world.begin_fault("cut")

@@ -75,7 +75,7 @@ def test_programs_of_a_small_host_all_connect_after_a_second(host, small_max, ex
         assert partners(world) == expected
 
 
-def test_overloaded_host_is_surveyed_only_afterwards(host, monkeypatch):
+def test_overloaded_host_has_its_census_only_afterwards(host, monkeypatch):
     overload = [True]
     monkeypatch.setattr(PeerConnections, "is_host_overloaded", lambda _: bool(overload))
     with host(age_s=5, small_max=3) as world:
@@ -404,7 +404,7 @@ def test_requests_and_subscribers_find_programs_that_were_not_connected(host):
 
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.parametrize(("busy_s", "expected"), [(2.5, "c"), (60, "NoMember")])
-def test_first_survey_does_not_omit_a_busy_instance(host, monkeypatch, is_connected, busy_s, expected):
+def test_first_request_all_does_not_omit_a_busy_instance(host, monkeypatch, is_connected, busy_s, expected):
     monkeypatch.setattr(NodeEntries, "is_suspended", lambda *_: False)  # its process runs, and has no core
     with host() as world:
         for name in "bc":
@@ -438,7 +438,7 @@ def test_busy_instance_has_either_a_reply_or_a_warning(host, monkeypatch, caplog
         assert (f"may have omitted instances of {world.cluster.full_name('c')}," in caplog.text) != is_listed
 
 
-def test_first_survey_does_not_omit_an_instance_that_connects_at_the_last_moment(host, monkeypatch):
+def test_first_request_all_does_not_omit_an_instance_that_connects_at_the_last_moment(host, monkeypatch):
     """The program c has greeted, but the list of its instances is still on its way."""
     on_peer_message = Replica._on_peer_message
 
@@ -456,7 +456,7 @@ def test_first_survey_does_not_omit_an_instance_that_connects_at_the_last_moment
         world.cluster.run_ms(100)
         for name in "bc":
             world.cluster.block(name)
-        world.cluster.loop.call_later(2.8, world.cluster.resume, "c")  # while the survey waits for b for the last time
+        world.cluster.loop.call_later(2.8, world.cluster.resume, "c")  # while the call waits for b for the last time
         replies = world.run("a", world.buses["a"].request_all, "who", min_count=0, timeout_s=6)
         world.cluster.resume("b")
         assert [(each.program, type(each.error)) for each in replies] == [("b", zc.NoMember), ("c", zc.NoMember)]

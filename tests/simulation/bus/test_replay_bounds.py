@@ -165,7 +165,7 @@ def test_subscription_that_begins_in_a_cut_brings_no_replay_of_what_another_has_
     assert not publishing_of(pair).links[pair.name_of("b")].losses
 
 
-def test_commands_do_not_wait_for_a_survey_of_many_topics(pair):
+def test_commands_do_not_wait_for_a_size_query_of_many_topics(pair):
     async def publish_tiles():
         for number in range(2_000):
             await pair.buses["a"].publish(f"map.{number:0200}", number)
@@ -175,7 +175,7 @@ def test_commands_do_not_wait_for_a_survey_of_many_topics(pair):
     pair.run("a", publish_tiles)
     reconnect(pair)
     pair.publish("live")
-    pair.cluster.run_ms(130)  # the position, and a round trip each for the survey and the first turn
+    pair.cluster.run_ms(130)  # the position, and a round trip each for the size query and the first turn
     assert commands.read(0) == ["live"]
     assert tiles.read() == list(range(2_000))
 

@@ -1,7 +1,7 @@
 """Services of a Bus. A service is a group, and a request is a call to one of its *members*.
 
 requester.py   the caller of ``request``; caller.py finds its server, and has its errors
-survey.py      ``request_all``, which sends one request to each server
+request_all.py ``request_all``, which sends one request to each server
 servers.py     ``serve``, with start.py; function_kinds.py tells generators and async functions from plain ones
 member.py      one server, with function.py, or with method.py for a method of a GenServer
 tickets.py     how requests wait for a free server: waiting_line.py at the caller, and offers.py at the server

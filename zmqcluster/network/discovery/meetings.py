@@ -43,7 +43,7 @@ log = logging.getLogger("zmqcluster.discovery")
 
 MEETINGS: NodeKey[Meetings] = NodeKey("runtime.meetings")
 NEEDS_EVERYBODY: NodeKey[bool] = NodeKey("runtime.needs_everybody")  # a service of a node starts before its topologies
-SURVEY_S = 1.0  # a short script has ended by then
+CENSUS_S = 1.0  # a short script has ended by then
 TICK_MS = 50  # a late tick counts no more, because this node could not have answered meanwhile
 HIDDEN_PROGRAMS = "the programs of this host"  # in place of a name, while they restore their entries
 
@@ -148,13 +148,13 @@ class Meetings:
         self._is_closed = False
         self._end_of_wait: asyncio.Future[None] | None = None
         self._ticker: asyncio.TimerHandle | None = None
-        self._survey_timer = scheduler.loop.call_later(SURVEY_S, self._survey)
+        self._census_timer = scheduler.loop.call_later(CENSUS_S, self._take_census)
         if scheduler.routes or NEEDS_EVERYBODY in scheduler.node_local:
             self.plan.needs.add_everybody()
 
     def close(self) -> None:
         self._is_closed = True
-        self._survey_timer.cancel()
+        self._census_timer.cancel()
         if self._ticker is not None:
             self._ticker.cancel()
         self.plan.unmet.clear()
@@ -210,10 +210,10 @@ class Meetings:
             self._dial()
         return self._dialled
 
-    def _survey(self) -> None:
+    def _take_census(self) -> None:
         if self._scheduler.owner.links.is_host_overloaded():  # a crowd may be starting, and have no entries yet
-            self._survey_timer = self._scheduler.loop.call_later(SURVEY_S, self._survey)
-        elif not self._entries.is_closing and self.plan.on_survey(self._entries.running_programs()):
+            self._census_timer = self._scheduler.loop.call_later(CENSUS_S, self._take_census)
+        elif not self._entries.is_closing and self.plan.on_census(self._entries.running_programs()):
             self._dial()
 
     @property

@@ -6,7 +6,7 @@
     is one of its nearest in a pool                      yes          yes
     runs while this one needs everybody                  yes          yes
     needs everybody                                      yes          no
-    was running at the survey of a small host            yes          no
+    was running at the census of a small host            yes          no
 
 A program is *met* when its greeting has arrived. The wait for it ends after ``PATIENCE_MS`` in which no awaited program
 was met, or at once if all of those are suspended. It is then *overdue*, and is still dialled, but nothing waits for it.
@@ -67,7 +67,7 @@ class DialPlan:
         self._name = name
         self._met: set[str] = set()
         self._lost: set[str] = set()
-        self._surveyed: set[str] = set()
+        self._in_census: set[str] = set()
         self._partners: dict[str, Needs] = {}  # of the last look
         self._noted_channels: dict[str, set[str]] = {}  # by subscriber
 
@@ -102,7 +102,7 @@ class DialPlan:
         return self.needs.needs_everybody or self.needs.sends_to(theirs) or theirs.sends_to(self.needs)
 
     def _is_dialled_anyway(self, node: str, theirs: Needs | None) -> bool:
-        return theirs is None or theirs.needs_everybody or node in self._surveyed
+        return theirs is None or theirs.needs_everybody or node in self._in_census
 
     def _nearest_in_pools(self, listed: Mapping[str, Needs], runs: Callable[[str], bool]) -> Iterable[str]:
         for path in sorted(self.needs.paths[SHARE].all):
@@ -111,12 +111,12 @@ class DialPlan:
             yield from islice(filter(runs, members), NEAREST_COUNT)
             yield from islice(filter(runs, reversed(members)), NEAREST_COUNT)
 
-    def on_survey(self, running: Iterable[str]) -> bool:
+    def on_census(self, running: Iterable[str]) -> bool:
         """Take the other programs that run shortly after the start. Return whether the next look dials them all."""
         others = set(running)
         if len(others) < SMALL_HOST_MAX:
-            self._surveyed = others
-        return bool(self._surveyed)
+            self._in_census = others
+        return bool(self._in_census)
 
     @property
     def is_in_pool(self) -> bool:

@@ -1,7 +1,7 @@
 """``Recovery``: the holes that the subscriptions of this node have with one publisher, across its sessions.
 
 A *hole* is the range of that publisher's messages that one subscription may lack. A *position* is the newest number of
-the publisher's history, at which a hole ends. A *question* asks for a replay, and a *survey* only for its size.
+the publisher's history, at which a hole ends. A *question* asks for a replay, and a *size query* only for its size.
 
     a hole begins ──> its filter is confirmed ──> it has a position ──> asked for ──> closed
 
@@ -9,8 +9,8 @@ A hole begins for each subscription at the start of a session, and for one whose
 confirmed it, or in the past. Any other has all messages up to the last number that has arrived, and needs no record.
 In a first session, holes begin only with the first positions. These usually show that none is needed, as for a script.
 
-A publisher answers one question of a scope at a time, so holes share questions. If their subscriptions differ, a survey
-first finds their sizes, and the small ones have their turn before the large ones.
+A publisher answers one question of a scope at a time, so holes share questions. If their subscriptions differ, a size
+query first finds their sizes, and the small ones have their turn before the large ones.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     CONFIRMATION,
     FILTERS_MAX,
     OPENING,
-    SURVEY,
+    SIZE_QUERY,
     Item,
     Positions,
     PositionWanted,
@@ -102,7 +102,7 @@ class Surroundings(Protocol):
 class ReplayQuestion:
     holes: dict[ReplayTarget, Hole]
     offset: ClockOffset
-    survey: Counter[Hashable] | None = None  # the bytes that each reader lacks
+    sizes: Counter[Hashable] | None = None  # the bytes that each reader lacks
     has_answer: bool = False  # at least its first part
     needs_retry: bool = False  # so the answer is ignored
 
@@ -135,7 +135,7 @@ class Recovery:
         self._locating: deque[list[ReplayTarget]] = deque()  # by unanswered PositionWanted
         self._located: dict[ReplayKind, dict[ReplayTarget, Hole]] = {}  # the holes that have a position
         self._asked: dict[ReplayKind, ReplayQuestion] = {}
-        self._turns: dict[ReplayKind, deque[list[ReplayTarget]]] = {}  # that follow a survey
+        self._turns: dict[ReplayKind, deque[list[ReplayTarget]]] = {}  # that follow a size query
         self._confirmation: Positions | None = None  # until the Confirmed that follows it
         self._arrivals_count = 0
         self._holders: Counter[int] = Counter()  # by the id of an item, how many holes hold it
@@ -304,14 +304,14 @@ class Recovery:
         due = {kind: dict(holes) for kind, holes in self._located.items() if holes and kind not in self._asked}
         for kind, holes in due.items():
             turn = self._next_turn(kind, holes)
-            needs_survey = not turn and not kind.latest and _may_delay_each_other(holes)
-            self._send(kind, ReplayQuestion(turn or holes, ClockOffset(), Counter() if needs_survey else None))
+            needs_sizes = not turn and not kind.latest and _may_delay_each_other(holes)
+            self._send(kind, ReplayQuestion(turn or holes, ClockOffset(), Counter() if needs_sizes else None))
 
     def _send(self, kind: ReplayKind, question: ReplayQuestion) -> None:
         if self.link is not None:  # an earlier question may have found the connection broken
             self._asked[kind] = question
             question.offset.on_asked(self._surroundings.now_s())
-            self.link.notify(question_for(question.holes, is_survey=question.survey is not None))
+            self.link.notify(question_for(question.holes, is_size_query=question.sizes is not None))
 
     def _next_turn(self, kind: ReplayKind, due: dict[ReplayTarget, Hole]) -> dict[ReplayTarget, Hole]:
         turn: dict[ReplayTarget, Hole] = {}
@@ -338,34 +338,34 @@ class Recovery:
         offset.on_answer()
         for subscriber, hole in question.holes.items():
             hole.on_time(self._surroundings.now_s() + offset.lower_s, self._window_of(subscriber))
-        if offset.needs_retry and has_items and question.survey is None:
+        if offset.needs_retry and has_items and question.sizes is None:
             # Any other answer may be long, and its messages evicted before a retry.
             question.needs_retry = all(hole.number == 0 and not each.past_s for each, hole in question.holes.items())
 
     def _take_items(self, question: ReplayQuestion, notice: Replayed) -> None:
         holes = question.holes
-        survey = question.survey
+        sizes = question.sizes
         by_topic: dict[str, list[ReplayTarget]] = {"": list(holes)}
         for item in notice.items:
             topic, _, _, routed_s, content = item
             if topic not in by_topic:
                 by_topic[topic] = [each for each in self._surroundings.sinks_of(notice.scope, topic) if each in holes]
-            if survey is None:
+            if sizes is None:
                 take_item(item, self._node, by_topic[topic], holes)
             elif isinstance(content, int):
-                survey.update({each.reader: content for each in by_topic[topic] if routed_s > holes[each].wanted_s})
+                sizes.update({each.reader: content for each in by_topic[topic] if routed_s > holes[each].wanted_s})
 
     def _end_answer(self, kind: ReplayKind) -> None:
         question = self._asked.pop(kind)
         holes = question.holes
-        survey = question.survey
+        sizes = question.sizes
         if question.needs_retry and holes:
             self._send(kind, ReplayQuestion(holes, question.offset))
-        elif survey is None:
+        elif sizes is None:
             self._number = max([self._number, *(hole.until_number or 0 for hole in holes.values())])
             self._end(holes, Hole.close)
         else:
-            turns = plan_turns({each: survey[each.reader] for each in holes})
+            turns = plan_turns({each: sizes[each.reader] for each in holes})
             self._turns[kind] = deque(part for turn in turns for part in _split_by_beginning(turn, holes))
         self._ask()
         if kind not in self._asked:  # the subscriptions of any further turns have ended
@@ -450,7 +450,7 @@ def _split_by_beginning(turn: list[ReplayTarget], holes: Mapping[ReplayTarget, H
     return [part for part in (new, resuming) if part]
 
 
-def question_for(holes: Mapping[ReplayTarget, Hole], *, is_survey: bool = False) -> ReplayWanted:
+def question_for(holes: Mapping[ReplayTarget, Hole], *, is_size_query: bool = False) -> ReplayWanted:
     """Return the question that covers these holes, which are of one scope and kind."""
     first = next(iter(holes))
     filters = tuple(dict.fromkeys((wanted.text, wanted.is_pattern) for each in holes for wanted in each.filters))
@@ -460,7 +460,7 @@ def question_for(holes: Mapping[ReplayTarget, Hole], *, is_survey: bool = False)
         filters if len(filters) <= FILTERS_MAX else None,
         min(hole.number for hole in holes.values()),
         min(-inf if hole.since_s is None else hole.since_s for hole in holes.values()),
-        SURVEY if is_survey else min(hole.wanted_s for hole in holes.values()),
+        SIZE_QUERY if is_size_query else min(hole.wanted_s for hole in holes.values()),
         max(hole.until_number or 0 for hole in holes.values()),
     )
     for hole in holes.values():

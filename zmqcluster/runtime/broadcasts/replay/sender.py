@@ -25,7 +25,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
     OPENING,
-    SURVEY,
+    SIZE_QUERY,
     HistoryPosition,
     Item,
     Positions,
@@ -39,7 +39,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
     Matcher,
     matcher_of,
     select_items,
-    survey_items,
+    size_items,
 )
 from zmqcluster.runtime.broadcasts.replay.protocol.send_window import ReplayWindow
 from zmqcluster.support.frozen import mutable
@@ -72,7 +72,7 @@ class ReplaySender:
         self._scheduler = scheduler
         self._now_s = now_s
         self._replays: dict[ReplayKind, Replay] = {}
-        self._snapshots: dict[ReplayKind, HistorySnapshot] = {}  # from a survey until the node asks no further
+        self._snapshots: dict[ReplayKind, HistorySnapshot] = {}  # from a size query until the node asks no further
         self._is_awaiting = False  # a mark is on its way, before which the node may ask
         self._needs_mark = False
         self._time_timer: asyncio.TimerHandle | None = None
@@ -197,9 +197,9 @@ class ReplaySender:
             replay.items = self._select(kind, replay.wanted)
             self._tell_time()
         parts, is_complete = _next_window(replay.items, replay.window.size_bytes)
-        is_survey = replay.wanted.oldest_s == SURVEY
+        is_size_query = replay.wanted.oldest_s == SIZE_QUERY
         for part in parts:
-            if not is_survey:
+            if not is_size_query:
                 self._note_losses(kind.scope, part)
             self._link.notify(Replayed(kind.scope, kind.latest, part, False), BUS_SENDER)
         if is_complete:
@@ -226,9 +226,9 @@ class ReplaySender:
         if wanted.latest:  # one that is held would follow its own replay
             self._link.send_held(lambda held_scope, _topic: held_scope == wanted.scope)
         history = self._histories.of(wanted.scope)
-        if wanted.oldest_s == SURVEY:
+        if wanted.oldest_s == SIZE_QUERY:
             self._snapshots[kind] = HistorySnapshot(history, wanted)
-            return survey_items(self._snapshots[kind], self._matcher_for(wanted))
+            return size_items(self._snapshots[kind], self._matcher_for(wanted))
         if kind in self._snapshots and not self._snapshots[kind].covers(wanted):
             del self._snapshots[kind]
         return select_items(self._snapshots.get(kind, history), wanted, self._matcher_for(wanted))

@@ -17,7 +17,7 @@ __all__ = [
     "CONFIRMATION",
     "FILTERS_MAX",
     "OPENING",
-    "SURVEY",
+    "SIZE_QUERY",
     "HistoryPosition",
     "Item",
     "PositionWanted",
@@ -36,9 +36,9 @@ ANSWER = "answer"
 
 FILTERS_MAX = 64  # in one question
 
-# The ``oldest_s`` of a *survey*: a question whose answer counts bytes, for all topics that match the same filters
+# The ``oldest_s`` of a *size query*: a question whose answer counts bytes, for all topics that match the same filters
 # together.
-SURVEY = inf
+SIZE_QUERY = inf
 
 # A topic, a number, the time of ``publish`` in nanoseconds, the time of routing, and one of these:
 # - the payload, which is empty if it was not kept;

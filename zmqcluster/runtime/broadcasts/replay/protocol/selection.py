@@ -4,7 +4,7 @@
     └── a count for each topic ──┘    until_number ┘
 
 The answer is chosen at once, as references to the messages. So a replay that has begun loses nothing to a later
-eviction, and takes at most the memory of the history. A replay in several turns begins with its survey.
+eviction, and takes at most the memory of the history. A replay in several turns begins with its size query.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Item, ReplayWanted
 
-__all__ = ["STAMP_BYTES", "HistorySnapshot", "Matcher", "matcher_of", "select_items", "survey_items"]
+__all__ = ["STAMP_BYTES", "HistorySnapshot", "Matcher", "matcher_of", "select_items", "size_items"]
 
 CACHED_TOPICS_MAX = 1_024
 STAMP_BYTES = 30  # of an item on the wire, without its topic and its payload
@@ -31,17 +31,17 @@ Matcher = Callable[[str], Hashable]
 
 
 class HistorySnapshot:
-    """The part of a history that a survey has measured. It stands in for the history in the following turns."""
+    """The part of a history that a size query has measured. It stands in for the history in the following turns."""
 
-    def __init__(self, history: History, survey: ReplayWanted) -> None:
-        self.survey = survey
-        self.evicted = history.evicted_after(survey.number, survey.since_s)
-        self.messages = history.messages_after(survey.number, survey.since_s)
+    def __init__(self, history: History, query: ReplayWanted) -> None:
+        self.query = query
+        self.evicted = history.evicted_after(query.number, query.since_s)
+        self.messages = history.messages_after(query.number, query.since_s)
 
     def covers(self, wanted: ReplayWanted) -> bool:
-        survey = self.survey
-        begins_inside = wanted.number >= survey.number and wanted.since_s >= survey.since_s
-        return begins_inside and wanted.until_number <= survey.until_number
+        query = self.query
+        begins_inside = wanted.number >= query.number and wanted.since_s >= query.since_s
+        return begins_inside and wanted.until_number <= query.until_number
 
     def evicted_after(self, number: int, since_s: float) -> list[Delivery]:
         return [each for each in self.evicted if each.number > number and each.routed_s >= since_s]
@@ -59,12 +59,12 @@ def matcher_of(filters: Iterable[tuple[str, bool]]) -> Matcher:
     return lambda topic: topic if topic in known.topics else frozenset(known.index.matching(topic))
 
 
-def survey_items(snapshot: HistorySnapshot, matcher: Matcher) -> Iterator[Item | None]:
-    """Return the answer to a survey. All subscriptions wait for it, so one item stands for the topics of a pattern."""
+def size_items(snapshot: HistorySnapshot, matcher: Matcher) -> Iterator[Item | None]:
+    """Answer a size query. All subscriptions wait for it, so one item stands for the topics of a pattern."""
     matcher = lru_cache(CACHED_TOPICS_MAX)(matcher)
     totals: dict[Hashable, Item] = {}
     for message in chain(snapshot.evicted, snapshot.messages):
-        if message.topic and message.number <= snapshot.survey.until_number and (key := matcher(message.topic)):
+        if message.topic and message.number <= snapshot.query.until_number and (key := matcher(message.topic)):
             size_bytes = STAMP_BYTES + len(message.topic) + len(message.payload)
             totals[key] = _item(message, size_bytes + _count_of(totals.get(key)))
         yield None

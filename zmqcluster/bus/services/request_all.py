@@ -4,7 +4,7 @@
 
 Invariant: each instance that is known then has one reply, and no request goes to another instance. So has each
 program of this host that is *late*: its entry lists the service, and it runs, but it has not named its instances.
-Only a Bus that connects on need has or reads such a list. The survey logs a warning for any other peer that has named
+Only a Bus that connects on need has or reads such a list. The call logs a warning for any other peer that has named
 no instance and does not answer.
 """
 
@@ -34,7 +34,7 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["ServiceSurvey"]
+__all__ = ["RequestToAll"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -49,7 +49,7 @@ OMISSION_LOG: NodeKey[FailureLimit] = NodeKey("bus.omission_log")
 Outcome = tuple[str, bytes | Exception]  # with the node of its instance
 
 
-class ServiceSurvey:
+class RequestToAll:
     """One call. Create it in the caller, which checks and encodes the arguments. Raises ConfigError and EncodeError."""
 
     def __init__(self, name: str, arguments: tuple[object, ...], min_count: object, timeout_s: float | None) -> None:
