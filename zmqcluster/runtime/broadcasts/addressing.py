@@ -58,7 +58,7 @@ log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
 STALLS: NodeKey[Callable[[], list[Stall]]] = NodeKey("runtime.stalls")  # of a node that has used ``wait=True``
-JOINING_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
+GROUP_START_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
 SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_reasons.HUNG)
 
@@ -165,7 +165,7 @@ class Addressing(BaseAddressing):
         self.announce(notice)
         self._joining.add(notice.subscription)
         try:
-            await wait_until(lambda: not self._is_joining(), JOINING_S_MAX)
+            await wait_until(lambda: not self._is_joining(), GROUP_START_S_MAX)
             await meet(self._scheduler)
         finally:
             self._joining.remove(notice.subscription)
@@ -280,7 +280,7 @@ class Addressing(BaseAddressing):
                 self.links[member.node].on_loss_reported(notice.scope, Filter(notice.topic, notice.is_pattern))
         if first.has_any(notice.scope) and not self.has_unassigned:
             self.has_unassigned = True
-            self._poll_later(round(JOINING_S_MAX / POLL_S))
+            self._poll_later(round(GROUP_START_S_MAX / POLL_S))
         if not self.has_unassigned:
             self._tell_due_gaps()
 
