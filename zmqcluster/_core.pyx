@@ -91,7 +91,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         connection_lifecycle.pxi  the beginning and the end of a session
         flow_control.pxi        the order and the speed of sending
         worker_senders.pxi      makes the processes of a durable worker one sender
-        window.pxi              how many bytes may be in flight
+        congestion_window.pxi   how many bytes may be in flight
         peer_pressure.pxi       reports full mailboxes to peers
         internal_traffic.pxi    the messages of the package's own processes, which no full connection refuses
         broadcast_totals.pxi    counts the broadcasts of each scope, and keeps the time of the latest
@@ -297,7 +297,7 @@ include "native/scheduler/registry_entries.pxi"
 include "native/scheduler/typed_methods.pxi"
 include "native/scheduler/fast_paths.pxi"
 include "native/scheduler/worker_calls.pxi"
-include "native/connection/window.pxi"
+include "native/connection/congestion_window.pxi"
 include "native/connection/peer_connection.pxi"
 include "native/connection/open_calls.pxi"
 include "native/connection/call_failures.pxi"

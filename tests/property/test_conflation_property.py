@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from zmqcluster.core import Conflation, Delivery, Held
 
-WINDOW_BYTES = 64 * 1024
+QUOTA_BYTES = 64 * 1024
 BATCH_BYTES = 256 * 1024
 HELD_BYTES_MAX = BATCH_BYTES
-PAYLOADS = {"short": b"", "half a window": bytes(WINDOW_BYTES // 2), "a batch": bytes(BATCH_BYTES)}
+PAYLOADS = {"short": b"", "half a quota": bytes(QUOTA_BYTES // 2), "a batch": bytes(BATCH_BYTES)}
 
 steps = st.tuples(st.sampled_from([*PAYLOADS, *PAYLOADS, "mark", "flush"]), st.sampled_from("abcd"))
 
@@ -44,13 +44,13 @@ class Link:
         assert topic not in self.unsent
 
     def send_due(self) -> None:
-        had_room = self.unmarked_bytes < WINDOW_BYTES
+        had_room = self.unmarked_bytes < QUOTA_BYTES
         for each in self.conflation.take_due():
             assert had_room and self.unmarked_bytes < BATCH_BYTES
             assert each.message.topic == next(iter(self.unsent)), "another topic has waited longer"
             self.unmarked_bytes += each.size_bytes
             self.send(each)
-        assert not self.unsent or self.conflation.is_window_full, "no mark will release what is held"
+        assert not self.unsent or self.conflation.is_quota_used, "no mark will release what is held"
 
     def send(self, broadcast: Held) -> None:
         latest = self.unsent.pop(broadcast.message.topic)

@@ -191,7 +191,7 @@ def test_live_messages_wait_for_the_replay_even_if_they_are_not_kept(pair):
 
 
 def test_second_cut_during_the_replay_repeats_and_loses_nothing(pair, monkeypatch):
-    monkeypatch.setattr(sender, "WINDOW_BYTES", 2_000)
+    monkeypatch.setattr(sender, "ROUND_BYTES", 2_000)
     reader = pair.subscribe(replay_s=60)
     pair.cluster.weather(latency_ms=(20, 20))
     pair.cut()
@@ -297,7 +297,7 @@ def test_peer_that_asks_without_reading_gets_one_window(pair):
     for _ in range(50):
         pair.cluster.at("a", lambda: publishing.replays[pair.name_of("b")].on_wanted(wanted))
         pair.cluster.run_ms(10)
-    assert 0 < connection.sent_bytes + connection.buffered_bytes - before_bytes < sender.WINDOW_BYTES * 1.1
+    assert 0 < connection.sent_bytes + connection.buffered_bytes - before_bytes < sender.ROUND_BYTES * 1.1
 
 
 def test_peer_that_answers_no_mark_has_one_on_its_way(pair):

@@ -1,18 +1,18 @@
 # Conflation at the sender, for a node that wants only the latest broadcast of some topics.
 #
-#    offer ──> less than LATEST_WINDOW_BYTES since the last mark? ──yes──> sent
+#    offer ──> less than LATEST_QUOTA_BYTES since the last mark? ──yes──> sent
 #                                                                 └─no───> held, in place of an older one of its topic
 #
-# When the window is full, the sender asks for a mark. Once the node has reached that, the held broadcasts follow, each
+# When the quota is used, the sender asks for a mark. Once the node has reached that, the held broadcasts follow, each
 # topic in turn. So little is ever on its way, and what arrives is fresh however slow the node is.
 #
 # A short broadcast also overwrites the one before it, if that has the same topic and its frame is still being written.
-# So a burst of one topic does not fill the window.
+# So a burst of one topic does not use up the quota.
 
 cdef object ALL_LATEST = 0              # their address. Any other subscription would see gaps between these broadcasts
 
 cdef enum:
-    LATEST_WINDOW_BYTES = 64 * 1024
+    LATEST_QUOTA_BYTES = 64 * 1024
     LATEST_BATCH_BYTES = 256 * 1024     # of held ones after a mark. Their topics differ, so none makes another stale
     HELD_BYTES_MAX = 64 * 1024 * 1024
     HELD_ENTRY_BYTES = 300              # the memory of a held broadcast, without its payload
@@ -65,8 +65,8 @@ cdef class Conflation:
         self.held_bytes_max = held_bytes_max
 
     @property
-    def is_window_full(self):
-        return self.unmarked_bytes >= LATEST_WINDOW_BYTES
+    def is_quota_used(self):
+        return self.unmarked_bytes >= LATEST_QUOTA_BYTES
 
     cpdef bint holds(self, Held broadcast) except -1:
         """Return whether one of the same scope and topic is held."""
@@ -74,7 +74,7 @@ cdef class Conflation:
 
     cpdef bint pass_through(self, Held broadcast) except -1:
         """Return whether a broadcast is due without being held, and if so count it."""
-        if self.held or self.unmarked_bytes >= LATEST_WINDOW_BYTES:
+        if self.held or self.unmarked_bytes >= LATEST_QUOTA_BYTES:
             return False
         self.unmarked_bytes += broadcast.size_bytes
         return True
@@ -94,10 +94,10 @@ cdef class Conflation:
         return True
 
     cpdef list take_due(self):
-        """Return the broadcasts that the window has room for."""
+        """Return the broadcasts that the quota has room for."""
         cdef list due = []
         cdef Held broadcast
-        if self.unmarked_bytes >= LATEST_WINDOW_BYTES:
+        if self.unmarked_bytes >= LATEST_QUOTA_BYTES:
             return due
         for broadcast in self.held.values():
             if self.unmarked_bytes >= LATEST_BATCH_BYTES:
@@ -107,7 +107,7 @@ cdef class Conflation:
         return self.released(due)
 
     def take_matching(self, is_taken):
-        """Return those for which ``is_taken(scope, topic)`` is true, whatever the window."""
+        """Return those for which ``is_taken(scope, topic)`` is true, whatever the quota."""
         return self.released([each for each in self.held.values() if is_taken(each.scope, each.message.topic)])
 
     cdef list released(self, list broadcasts):
@@ -133,12 +133,12 @@ cdef int send_latest(BroadcastLink link, Held broadcast) except -1:
         link.totals.add_one(broadcast.scope)    # now, so that it is reported if the session is lost
     if conflation.pass_through(broadcast):
         write_latest(link, broadcast)
-        if conflation.unmarked_bytes >= LATEST_WINDOW_BYTES:
-            link.mark_window(broadcast.sender)
+        if conflation.unmarked_bytes >= LATEST_QUOTA_BYTES:
+            link.mark_quota(broadcast.sender)
         return 0
     if not conflation.hold(broadcast):
         send_held(link, broadcast)
-    if conflation.unmarked_bytes < LATEST_WINDOW_BYTES:
+    if conflation.unmarked_bytes < LATEST_QUOTA_BYTES:
         link.send_due()
     return 0
 
@@ -168,7 +168,7 @@ cdef inline bint may_overwrite(BroadcastLink link, Held broadcast) except -1:
     cdef Held older = conflation.written
     if older is None or older.head is not broadcast.head or older.sender != broadcast.sender:
         return False
-    if conflation.held or conflation.unmarked_bytes + broadcast.size_bytes >= LATEST_WINDOW_BYTES:
+    if conflation.held or conflation.unmarked_bytes + broadcast.size_bytes >= LATEST_QUOTA_BYTES:
         return False
     return is_short_message(broadcast.message) and is_last_unsent(link.connection, &conflation.place)
 

@@ -4,7 +4,7 @@
 #    node's loop    outbox ──> route_booking ──> links and sinks, which never drop the message for lack of room
 #
 # A *window* is the room that one subscription has for this node's *protected* messages. The subscription frees that
-# room with credit: see backlog.pxi. A caller that cannot book a place waits in bus/waiting_publisher.py, outside the
+# room with credit: see backlog.pxi. A caller that cannot book a place waits in bus/waiting_calls.py, outside the
 # outbox, so it delays nobody else.
 #
 # Invariant: a booking is made and put into the outbox under one lock. So when the loop has called ``invalidate`` and

@@ -16,7 +16,7 @@
 # queues: see broadcast_queues.pxi. A frame in a queue also waits for the internal messages in earlier shared frames, so
 # that it overtakes no registration.
 #
-# window.pxi decides how many bytes may be sent without an acknowledgement.
+# congestion_window.pxi decides how many bytes may be sent without an acknowledgement.
 #
 # A process that sends is paused when more than BUSY_BYTES wait for the connection. It runs again when half of them are
 # sent. Source: busy_dist_port of Erlang. Calls and signals pause nobody: a caller waits for the reply anyway. A sender

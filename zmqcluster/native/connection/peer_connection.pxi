@@ -108,7 +108,7 @@ cdef class PeerConnection:
     cdef uint64_t begun_bytes               # the whole length of our envelopes of which some parts are sent
     cdef public uint64_t partial_bytes_max  # the limit of both: the peer keeps the parts until it has the last one
     cdef readonly uint64_t window_bytes     # the limit of what is sent and not acknowledged
-    cdef WindowState window
+    cdef CongestionWindow window
     cdef uint64_t last_number               # of calls and UNLINKs
     cdef uint64_t sequence                  # of the last frame sent
     cdef uint64_t received_sequence

@@ -183,7 +183,7 @@ class Link(ConflatingLink):
 
     def confirm_promises(self, publisher: int) -> None:
         """Call this before an offer."""
-        if self.gaps or self.conflation.is_window_full:  # some are counted, but not sent yet
+        if self.gaps or self.conflation.is_quota_used:  # some are counted, but not sent yet
             return
         if self.is_unconfirmed:
             self.promises.ask(self.total_count, publisher)

@@ -33,7 +33,7 @@ class Offer:
         for link in links:
             link.confirm_promises(BUS_SENDER)
             # A message that is held counts as promised, because a promised one may replace it without being counted.
-            if link not in route.latest_links or not link.conflation.is_window_full:
+            if link not in route.latest_links or not link.conflation.is_quota_used:
                 self._counts_before[link] = link.totals[self._scope]
         if full := {link.node for link in links if not link.has_room_for_offer(len(self._message.payload))}:
             self._skip(route, full)

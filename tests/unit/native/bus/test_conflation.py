@@ -6,7 +6,7 @@ import pytest
 
 from zmqcluster.core import Conflation, Delivery, Held
 
-WINDOW_BYTES = 64 * 1024
+QUOTA_BYTES = 64 * 1024
 BATCH_BYTES = 256 * 1024
 ENTRY_BYTES = 300
 
@@ -50,18 +50,18 @@ def test_the_same_topic_in_another_scope_is_held_too() -> None:
     assert holding(*both).take_due() == both
 
 
-# --- the window
+# --- the quota
 
 
-def test_a_full_window_holds_everything_until_the_mark_is_reached() -> None:
-    conflation = holding(broadcast("image", WINDOW_BYTES - 1_000))
+def test_a_full_quota_holds_everything_until_the_mark_is_reached() -> None:
+    conflation = holding(broadcast("image", QUOTA_BYTES - 1_000))
     assert due_topics(conflation) == ["image"]
-    assert not conflation.is_window_full
+    assert not conflation.is_quota_used
 
     conflation.hold(broadcast("speed", 1_000))
     assert due_topics(conflation) == ["speed"]
-    assert conflation.is_window_full
-    assert conflation.unmarked_bytes == WINDOW_BYTES
+    assert conflation.is_quota_used
+    assert conflation.unmarked_bytes == QUOTA_BYTES
 
     conflation.hold(broadcast("heat"))
     assert due_topics(conflation) == []
@@ -81,25 +81,25 @@ def test_a_broadcast_that_is_longer_than_a_batch_is_sent() -> None:
     assert due_topics(holding(broadcast("image", 2 * BATCH_BYTES), broadcast("speed"))) == ["image"]
 
 
-def test_matching_broadcasts_are_taken_whatever_the_window() -> None:
-    conflation = holding(broadcast("image", WINDOW_BYTES))
+def test_matching_broadcasts_are_taken_whatever_the_quota() -> None:
+    conflation = holding(broadcast("image", QUOTA_BYTES))
     conflation.take_due()
     conflation.hold(broadcast("speed"))
     heat = broadcast("heat")
     conflation.hold(heat)
     assert conflation.take_matching(lambda scope, topic: (scope, topic) == ("plant", "heat")) == [heat]
-    assert conflation.unmarked_bytes == WINDOW_BYTES
+    assert conflation.unmarked_bytes == QUOTA_BYTES
     conflation.on_mark_reached()
     assert due_topics(conflation) == ["speed"]
 
 
-def test_a_broadcast_passes_through_only_if_none_is_held_and_the_window_has_room() -> None:
+def test_a_broadcast_passes_through_only_if_none_is_held_and_the_quota_has_room() -> None:
     conflation = holding(broadcast("speed"))
     assert not conflation.pass_through(broadcast("heat"))
     conflation.take_due()
-    assert conflation.pass_through(broadcast("image", WINDOW_BYTES))
+    assert conflation.pass_through(broadcast("image", QUOTA_BYTES))
     assert not conflation.pass_through(broadcast("heat"))
-    assert conflation.unmarked_bytes == WINDOW_BYTES + 1_000
+    assert conflation.unmarked_bytes == QUOTA_BYTES + 1_000
 
 
 # --- the bound

@@ -3,7 +3,7 @@
     subscriber                                          publisher
     a session begins            <───── Positions ─────  its newest number and its clock; later messages are live
     a subscription has a hole   ───── ReplayWanted ──>  takes that part of its history
-    holds the live messages     <───── Replayed ──────  a window at a time, with what it no longer has
+    holds the live messages     <───── Replayed ──────  a round at a time, with what it no longer has
     the hole is closed          <─── the last one ────
 
 The publisher also sends its position when it confirms a filter. A subscription that begins in the past asks for one.
@@ -16,7 +16,7 @@ The publisher also sends its position when it confirms a filter. A subscription 
     protocol/clock.py        the offset of the publisher's clock, by which a hole finds its beginning
     protocol/unconfirmed.py  the subscriptions that wait for the publisher to confirm their filters
     protocol/turns.py        the order in which holes of different sizes are filled
-    protocol/send_window.py  how much is sent at a time, so that live messages wait little
+    protocol/round_size.py   how much is sent at a time, so that live messages wait little
     protocol/hole.py         what one subscription lacks of one publisher, and the seam with its live messages
 
 The history itself is in native/bus/history.pxi.

@@ -31,7 +31,7 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import (
 )
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Lookback
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, Positions, Replayed
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 from zmqcluster.runtime.broadcasts.replay.recovery import (
@@ -297,7 +297,7 @@ async def replay_own_past(subscriber: ReplayTarget, history: History, node: str,
         position = HistoryPosition(
             subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False
         )
-        hole.locate(position, began_s, Window(0.0, subscriber.past_s, inf))
+        hole.locate(position, began_s, Lookback(0.0, subscriber.past_s, inf))
         for index, item in enumerate(select_items(history, question_for(holes), matcher), 1):
             if item is not None:
                 take_item(item, node, holes, holes)

@@ -28,7 +28,7 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed
 from zmqcluster.runtime.broadcasts.replay.protocol.clock import ClockOffset
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import HeldItem, Hole, Window
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import HeldItem, Hole, Lookback
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
@@ -279,7 +279,7 @@ class Recovery:
             is_first = notice.occasion == OPENING and hole.is_new and not self._has_earlier_past(subscriber)
             if _wants_latest(subscriber) and notice.held_number:
                 hole.reach_back_to(notice.held_number)
-            hole.locate(position, notice.now_s, self._window_of(subscriber))
+            hole.locate(position, notice.now_s, self._lookback_of(subscriber))
             if notice.occasion == OPENING:
                 hole.on_opening(begins_with_first=is_first)
             if hole.is_empty or (is_first and position is not None and position.is_sent):
@@ -289,8 +289,8 @@ class Recovery:
         self._end(complete, Hole.release)
         self._ask()
 
-    def _window_of(self, subscriber: ReplayTarget) -> Window:
-        return Window(self._surroundings.subscribers[subscriber].age_s(), subscriber.past_s, subscriber.replay_s)
+    def _lookback_of(self, subscriber: ReplayTarget) -> Lookback:
+        return Lookback(self._surroundings.subscribers[subscriber].age_s(), subscriber.past_s, subscriber.replay_s)
 
     def _has_earlier_past(self, subscriber: ReplayTarget) -> bool:
         """Return whether it may want messages from before this node's start, which no first broadcasts bring."""
@@ -337,7 +337,7 @@ class Recovery:
         question.has_answer = True
         offset.on_answer()
         for subscriber, hole in question.holes.items():
-            hole.on_time(self._surroundings.now_s() + offset.lower_s, self._window_of(subscriber))
+            hole.on_time(self._surroundings.now_s() + offset.lower_s, self._lookback_of(subscriber))
         if offset.needs_retry and has_items and question.sizes is None:
             # Any other answer may be long, and its messages evicted before a retry.
             question.needs_retry = all(hole.number == 0 and not each.past_s for each, hole in question.holes.items())

@@ -1,8 +1,8 @@
 """``ReplaySender``: the publisher's side of the replays in one session.
 
-    ReplayWanted ──> a window of items, and a mark ──> the mark is reached ──> the next window
+    ReplayWanted ──> a round of items, and a mark ──> the mark is reached ──> the next round
 
-A window is sent in order with the live messages of Buses. So when it arrives, all that were sent before have arrived.
+A round is sent in order with the live messages of Buses. So when it arrives, all that were sent before have arrived.
 A node has at most one replay of all messages, and one of the latest, for each scope. Nobody waits for a replay, apart
 from a publisher that stops.
 
@@ -33,6 +33,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayKind,
     ReplayWanted,
 )
+from zmqcluster.runtime.broadcasts.replay.protocol.round_size import RoundSize
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
     STAMP_BYTES,
     HistorySnapshot,
@@ -41,13 +42,12 @@ from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
     select_items,
     size_items,
 )
-from zmqcluster.runtime.broadcasts.replay.protocol.send_window import ReplayWindow
 from zmqcluster.support.frozen import mutable
 
 __all__ = ["BUS_SENDER", "STALL_S", "ReplaySender"]
 
 BUS_SENDER = 0  # under this id a connection keeps the order of the messages of all Buses
-WINDOW_BYTES = 512 * 1024  # at most
+ROUND_BYTES = 512 * 1024  # at most
 PART_BYTES = 32 * 1024  # of one notice, unless its last item is longer
 ITEM_BYTES = 128  # what each message counts, even if it is not sent. That bounds the time of a step too
 BUFFERED_BYTES_MAX = 4 * 1024 * 1024  # a peer may answer a mark without reading what precedes it
@@ -61,7 +61,7 @@ STALL_S = 1.0  # a node that stops waits this long for each answer
 @mutable
 class Replay:
     wanted: ReplayWanted
-    window: ReplayWindow
+    size: RoundSize
     items: Iterator[Item | None] | None = None  # selected at its first step
 
 
@@ -178,7 +178,7 @@ class ReplaySender:
         """A node asks again only after the last part. So a question during a replay is ignored."""
         kind = ReplayKind(wanted.scope, wanted.latest)
         if kind not in self._replays and wanted.scope in self._histories.by_scope:
-            self._replays[kind] = Replay(wanted, ReplayWindow())
+            self._replays[kind] = Replay(wanted, RoundSize())
             self._progress_s = self._now_s()
             self._step_later(0.0, kind)
 
@@ -196,7 +196,7 @@ class ReplaySender:
         if replay.items is None:
             replay.items = self._select(kind, replay.wanted)
             self._tell_time()
-        parts, is_complete = _next_window(replay.items, replay.window.size_bytes)
+        parts, is_complete = _next_round(replay.items, replay.size.size_bytes)
         is_size_query = replay.wanted.oldest_s == SIZE_QUERY
         for part in parts:
             if not is_size_query:
@@ -207,7 +207,7 @@ class ReplaySender:
             self._link.notify(Replayed(kind.scope, kind.latest, (), True), BUS_SENDER)
             self._await_question()
         elif parts:
-            self._link.marks.send(partial(self._end_round, kind, replay.window, self._now_s()), after=BUS_SENDER)
+            self._link.marks.send(partial(self._end_round, kind, replay.size, self._now_s()), after=BUS_SENDER)
         else:
             self._step_later(0.0, kind)
 
@@ -216,10 +216,10 @@ class ReplaySender:
             if type(content) is int or not content:
                 self._link.on_loss_reported(scope, Filter(topic, is_pattern=False) if topic else ALL_TOPICS)
 
-    def _end_round(self, kind: ReplayKind, window: ReplayWindow, began_s: float) -> None:
-        # What exceeds the window of the connection only waits, but a little more lets that grow.
-        size_bytes_max = min(self._link.connection.window_bytes + PART_BYTES, WINDOW_BYTES)
-        window.on_round(self._now_s() - began_s, size_bytes_max)
+    def _end_round(self, kind: ReplayKind, size: RoundSize, began_s: float) -> None:
+        # What exceeds the congestion window only waits, but a little more lets that grow.
+        size_bytes_max = min(self._link.connection.window_bytes + PART_BYTES, ROUND_BYTES)
+        size.on_round(self._now_s() - began_s, size_bytes_max)
         self._step_later(0.0, kind)
 
     def _select(self, kind: ReplayKind, wanted: ReplayWanted) -> Iterator[Item | None]:
@@ -250,10 +250,10 @@ def _position(scope: str, history: History, *, is_replayable: bool, is_sent: boo
     return HistoryPosition(scope, history.newest_number, history.newest_s, is_replayable, is_sent)
 
 
-def _next_window(items: Iterator[Item | None], sent_bytes_max: int) -> tuple[list[tuple[Item, ...]], bool]:
-    """Return the parts of a window, and whether it is the last."""
+def _next_round(items: Iterator[Item | None], sent_bytes_max: int) -> tuple[list[tuple[Item, ...]], bool]:
+    """Return the parts of a round, and whether it is the last."""
     parts: list[list[Item]] = []
-    window_bytes = 0
+    round_bytes = 0
     sent_bytes = 0
     part_bytes = PART_BYTES
     for item in items:
@@ -267,7 +267,7 @@ def _next_window(items: Iterator[Item | None], sent_bytes_max: int) -> tuple[lis
             parts[-1].append(item)
             part_bytes += size_bytes
             sent_bytes += size_bytes - ITEM_BYTES + STAMP_BYTES
-        window_bytes += size_bytes
-        if window_bytes >= WINDOW_BYTES or sent_bytes >= sent_bytes_max:
+        round_bytes += size_bytes
+        if round_bytes >= ROUND_BYTES or sent_bytes >= sent_bytes_max:
             return list(map(tuple, parts)), False
     return list(map(tuple, parts)), True

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zmqcluster.core import Delivery, Gap
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Window
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Lookback
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 
@@ -35,7 +35,7 @@ class ListHistory:
 def located(number: int, until_number: int, oldest_s: float = 0.0) -> Hole:
     hole = Hole("a", number)
     position = HistoryPosition("s", until_number, float(until_number), True, False)
-    hole.locate(position, NOW_S, Window(NOW_S, 0.0, NOW_S - oldest_s))
+    hole.locate(position, NOW_S, Lookback(NOW_S, 0.0, NOW_S - oldest_s))
     return hole
 
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
 
-__all__ = ["HeldItem", "Hole", "Window"]
+__all__ = ["HeldItem", "Hole", "Lookback"]
 
 JITTER_S = 0.02  # a smaller correction of a hole's beginning is not worth its exact counts
 
@@ -29,7 +29,7 @@ class HeldItem(NamedTuple):
     item: Delivery | Gap
 
 
-class Window(NamedTuple):
+class Lookback(NamedTuple):
     """The age of a subscription's block, and its options."""
 
     age_s: float
@@ -99,26 +99,26 @@ class Hole:
         """The subscription may lack the message ``number``, although it has had later ones."""
         self.number = min(self.number, number - 1)
 
-    def locate(self, position: HistoryPosition | None, now_s: float, window: Window) -> None:
+    def locate(self, position: HistoryPosition | None, now_s: float, lookback: Lookback) -> None:
         """Set both ends of the hole. It ends at ``position``.
 
         ``now_s`` is the publisher's clock when it sent that. The subscription's age is measured later, so the hole may
         begin too early, but never too late. ``on_time`` corrects that.
         """
-        if self.is_new and window.past_s:
-            self.began_s = now_s - window.age_s
+        if self.is_new and lookback.past_s:
+            self.began_s = now_s - lookback.age_s
         if self.since_s is None:
-            self.since_s = now_s - window.age_s - window.past_s
-        self.oldest_s = now_s - window.replay_s
+            self.since_s = now_s - lookback.age_s - lookback.past_s
+        self.oldest_s = now_s - lookback.replay_s
         self.until_number = 0 if position is None else position.number
         self.is_empty = position is None or not self._lacks(position.number, position.routed_s)
         self._live_after = min(self._live_after, self.until_number)
 
-    def on_time(self, now_s: float, window: Window) -> None:
+    def on_time(self, now_s: float, lookback: Lookback) -> None:
         """The publisher's clock is at least ``now_s``. If the position was read late, the hole begins later."""
-        began_s = now_s - window.age_s
-        if self.since_s is not None and began_s - window.past_s > self.since_s + JITTER_S:
-            self.since_s = began_s - window.past_s
+        began_s = now_s - lookback.age_s
+        if self.since_s is not None and began_s - lookback.past_s > self.since_s + JITTER_S:
+            self.since_s = began_s - lookback.past_s
             self._has_exact_counts = False
             if self.began_s > -inf:
                 self.began_s = began_s

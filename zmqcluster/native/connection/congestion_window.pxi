@@ -1,4 +1,4 @@
-# The window of a PeerConnection: the number of bytes that may be sent without an acknowledgement.
+# The congestion window of a PeerConnection: the number of bytes that may be sent without an acknowledgement.
 #
 # In each round, the acknowledgement of the frame that fills the window is timed. The window grows while that takes
 # about as long as in the fastest round: it doubles, or grows by an eighth after it was too large once. It shrinks when
@@ -29,7 +29,7 @@ cdef struct TimedFrame:
     uint64_t sent_ns
 
 
-cdef struct WindowState:
+cdef struct CongestionWindow:
     TimedFrame filling                  # the frame that filled the window; its acknowledgement ends the round
     TimedFrame following                # the frame after that one
     uint64_t round_min_ns               # the fastest round
@@ -57,7 +57,7 @@ cdef inline void open_window(PeerConnection connection) noexcept:
 
 cdef inline int time_frame(PeerConnection connection, size_t frame_bytes) except -1:
     """Begin to time the frame that was just sent, if it fills the window or no other is sampled."""
-    cdef WindowState* window = &connection.window
+    cdef CongestionWindow* window = &connection.window
     cdef uint64_t unacked_bytes = connection.sent_bytes - connection.acked_bytes
     if window.filling.end_bytes == 0:
         if unacked_bytes >= connection.window_bytes:
@@ -79,7 +79,7 @@ cdef inline bint is_timing(PeerConnection connection) noexcept:
 
 cdef int time_ack(PeerConnection connection, uint64_t acked_bytes) except -1:
     """Note an acknowledgement, before ``connection.acked_bytes`` is updated."""
-    cdef WindowState* window = &connection.window
+    cdef CongestionWindow* window = &connection.window
     cdef uint64_t now_ns
     if acked_bytes == connection.acked_bytes:
         return 0
@@ -96,14 +96,14 @@ cdef int time_ack(PeerConnection connection, uint64_t acked_bytes) except -1:
     return 0
 
 
-cdef bint has_waited_for_following(WindowState* window, uint64_t before_bytes, uint64_t acked_bytes) noexcept:
+cdef bint has_waited_for_following(CongestionWindow* window, uint64_t before_bytes, uint64_t acked_bytes) noexcept:
     """Whether the peer had less than ACK_BYTES to acknowledge, for so long that the round would look like a queue."""
     return window.filling.end_bytes - before_bytes < ACK_BYTES \
         and 0 < window.following.end_bytes <= acked_bytes \
         and window.following.sent_ns - window.filling.sent_ns > QUEUE_DELAY_NS
 
 
-cdef uint64_t stop_timing(WindowState* window, TimedFrame* frame, uint64_t now_ns) noexcept:
+cdef uint64_t stop_timing(CongestionWindow* window, TimedFrame* frame, uint64_t now_ns) noexcept:
     """Return how long the acknowledgement of ``frame`` took."""
     cdef uint64_t took_ns = now_ns - frame.sent_ns
     frame.end_bytes = 0
@@ -112,7 +112,7 @@ cdef uint64_t stop_timing(WindowState* window, TimedFrame* frame, uint64_t now_n
     return took_ns
 
 
-cdef void detect_burst(WindowState* window, uint64_t before_bytes, uint64_t acked_bytes, uint64_t now_ns) noexcept:
+cdef void detect_burst(CongestionWindow* window, uint64_t before_bytes, uint64_t acked_bytes, uint64_t now_ns) noexcept:
     """Set ``has_burst`` if a silence ends with more acknowledged bytes than the arrival of one frame explains."""
     cdef uint64_t one_ack_bytes = ACK_BYTES + max(window.frame_bytes_max, window.earlier_frame_bytes_max)
     cdef bint is_at_once
@@ -127,7 +127,7 @@ cdef void detect_burst(WindowState* window, uint64_t before_bytes, uint64_t acke
 
 cdef void end_round(PeerConnection connection, uint64_t round_ns, uint64_t now_ns) noexcept:
     """Adapt the window to the time that the round took, or begin or end a probe."""
-    cdef WindowState* window = &connection.window
+    cdef CongestionWindow* window = &connection.window
     cdef uint64_t size_bytes = connection.window_bytes
     if window.before_probe_bytes or window.next_probe_ns == 0:
         size_bytes = window.before_probe_bytes or 2 * size_bytes
@@ -147,7 +147,7 @@ cdef void end_round(PeerConnection connection, uint64_t round_ns, uint64_t now_n
     connection.window_bytes = min(max(size_bytes, WINDOW_BYTES_MIN), WINDOW_BYTES_MAX)
 
 
-cdef void age_round_trip(WindowState* window) noexcept:
+cdef void age_round_trip(CongestionWindow* window) noexcept:
     """Let the probe that begins find a longer round trip, because the route may have changed."""
     if window.before_probe_bytes < 2 * WINDOW_BYTES_MIN:    # an outdated round trip may be what keeps it so small
         window.rtt_ns = UNKNOWN_RTT_NS
@@ -156,11 +156,11 @@ cdef void age_round_trip(WindowState* window) noexcept:
         window.rtt_ns += window.rtt_ns // 4                 # not more, because the probe may meet a loss
 
 
-cdef inline bint is_lossy(WindowState* window) noexcept:
+cdef inline bint is_lossy(CongestionWindow* window) noexcept:
     return (window.stalled_rounds & (window.stalled_rounds - 1)) != 0       # more than one bit is set
 
 
-cdef void record_stall(WindowState* window, uint64_t round_ns) noexcept:
+cdef void record_stall(CongestionWindow* window, uint64_t round_ns) noexcept:
     """Record whether the round that ends looks like one with a retransmission."""
     # A fast round has a burst on any fast path. A very slow one with a burst is a peer that was blocked.
     cdef bint fits_retransmission = window.rtt_ns * 3 // 2 < round_ns < 4 * window.rtt_ns + QUEUE_DELAY_NS
@@ -172,7 +172,7 @@ cdef void record_stall(WindowState* window, uint64_t round_ns) noexcept:
     window.frame_bytes_max = 0
 
 
-cdef uint64_t adapt_on_clean_path(WindowState* window, uint64_t size_bytes, uint64_t round_ns) noexcept:
+cdef uint64_t adapt_on_clean_path(CongestionWindow* window, uint64_t size_bytes, uint64_t round_ns) noexcept:
     """Return the next size of the window."""
     cdef uint64_t queued_ns = round_ns - window.round_min_ns
     window.slow_round_ns = 0
@@ -182,7 +182,7 @@ cdef uint64_t adapt_on_clean_path(WindowState* window, uint64_t size_bytes, uint
     return max(size_bytes // 2, size_bytes * QUEUE_DELAY_NS // queued_ns)
 
 
-cdef uint64_t adapt_on_lossy_path(WindowState* window, uint64_t size_bytes, uint64_t round_ns) noexcept:
+cdef uint64_t adapt_on_lossy_path(CongestionWindow* window, uint64_t size_bytes, uint64_t round_ns) noexcept:
     """Return the next size of the window. It grows in larger steps, because many rounds are slow at any size."""
     cdef uint64_t allowed_ns = 2 * window.rtt_ns + QUEUE_DELAY_NS
     cdef uint64_t earlier_ns = window.slow_round_ns

@@ -1,23 +1,23 @@
 """Delay-based congestion control: how much a replay sends in one *round*, before it waits for the subscriber.
 
-Live messages queue behind a window, and so wait for up to a round. The window begins small, and is scaled so that a
-round takes twice as long as the fastest one, plus JITTER_S. Source: Vegas, LEDBAT.
+Live messages queue behind a round, and so wait until it ends. The size begins small, and is scaled so that a round
+takes twice as long as the fastest one, plus JITTER_S. Source: Vegas, LEDBAT.
 
-A round of the smallest window replaces the fastest one. If that is slow too, the cause is not the replay, but a busy
-subscriber or a link that live messages fill. The window then grows again, so that these do not starve the replay.
+A round of the smallest size replaces the fastest one. If that is slow too, the cause is not the replay, but a busy
+subscriber or a link that live messages fill. The size then grows again, so that these do not starve the replay.
 """
 
 from __future__ import annotations
 
 from math import inf
 
-__all__ = ["ReplayWindow"]
+__all__ = ["RoundSize"]
 
 SIZE_BYTES_MIN = 8 * 1024  # 65 ms at 1 Mbit/s
 JITTER_S = 0.05
 
 
-class ReplayWindow:
+class RoundSize:
     def __init__(self) -> None:
         self.size_bytes = SIZE_BYTES_MIN
         self._fastest_s = inf
