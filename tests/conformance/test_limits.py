@@ -40,10 +40,10 @@ def figures() -> dict[str, list[float]]:
         ],
         "postponed events": [postponed, round(budget * postponed / 100)],
         "functions that run": [of("support.constants.REMOTE_CALLS_MAX"), budget],
-        "requests that wait at one caller": [of("bus.services.waiting_line.REQUESTS_PER_MEMBER_MAX")],
+        "requests that wait at one caller": [of("bus.services.waiting_line.REQUESTS_PER_INSTANCE_MAX")],
         "requests that wait for one": [
-            of("bus.services.member.WAITING_MAX"),
-            of("bus.services.member.WAITING_BYTES_MAX") / MIB,
+            of("bus.services.instance.WAITING_MAX"),
+            of("bus.services.instance.WAITING_BYTES_MAX") / MIB,
         ],
         "time for a stopping": [round(100 * of("runtime.lifecycle.shutdown.DRAIN_SHARE"))],
         "the value of an enqueued": [of("support.constants.MESSAGE_BYTES_MAX") / MIB],

@@ -438,12 +438,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         if not self._held:
             return
         caller = (await attachment_of(self.bus)).endpoint.start_services().caller
-        await caller.track_members()
+        await caller.track_instances()
         for channel in self._held.copy():
             with self._lock:
                 local = self._channels[channel]
                 has_ended = not local.has_messages() or local.expired_count > 0
-            if has_ended or caller.has_members(_address_of(channel)):
+            if has_ended or caller.has_instances(_address_of(channel)):
                 await self._start(self._forward, channel)
 
     # --- the tasks on the node's loop

@@ -34,7 +34,7 @@ USE_WAIT = ". To slow the publisher down instead, publish with wait=True: see do
 
 
 class FailureLog(FailureLimit):
-    """That of one member of the service ``name``. One traceback of a kind is enough, because the callers get theirs."""
+    """That of one instance of the service ``name``. One traceback of a kind is enough: the callers get theirs."""
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(f"service {name!r}", 1, loop)

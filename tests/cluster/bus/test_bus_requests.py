@@ -296,7 +296,7 @@ def test_a_cancellation_during_the_plain_wrapper_of_an_async_function_reaches_th
         asking.cancel()
         await bus.request("release", timeout_s=30)
         assert await asyncio.to_thread(has_ended.wait, 30)
-        assert service._server.member().failed_count == 0
+        assert service._server.instance().failed_count == 0
 
     run(scenario)
     assert "failed" not in caplog.text

@@ -16,7 +16,7 @@ from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.handlers.message_handler import MessageHandler
 from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.bus.services.generator_steps import TaskSteps
-from zmqcluster.bus.services.member import ServiceMember
+from zmqcluster.bus.services.instance import ServiceInstance
 from zmqcluster.bus.services.offers import Offers
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.subscriptions import plan
@@ -86,7 +86,7 @@ def protects_only_queue_groups(backlog, protect=Backlog.protect):
         ("services", ServiceReading, "next_batch", takes_an_error_for_the_end, "false end"),
         ("services", TaskSteps, "close", closes_late, "outlived"),
         ("services", ServiceCaller, "withdraw", lambda *_: None, "not withdrawn|outlived"),
-        ("services", ServiceMember, "_cancel", lambda *_: None, "outlived"),
+        ("services", ServiceInstance, "_cancel", lambda *_: None, "outlived"),
         ("services", Offers, "_hand_back", keeps_what_it_hands_back, "ran twice"),
         ("presence", Inquiries, "on_down", lambda *_: None, "missed end"),
         ("presence", Inquiries, "_own_attendees", counts_each_program_once, "wrong subscribers"),

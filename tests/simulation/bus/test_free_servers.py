@@ -12,7 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus.services import offers, waiting_line
-from zmqcluster.bus.services.member import WAITING_BYTES_MAX, WAITING_MAX
+from zmqcluster.bus.services.instance import WAITING_BYTES_MAX, WAITING_MAX
 from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.testing import Conditions
 
@@ -69,7 +69,7 @@ class Shop:
         return [self.outcomes.get(number) for number in numbers]
 
     def waiting_count(self):
-        return sum(server.member().waiting_count() for server in self.servers.values())
+        return sum(server.instance().waiting_count() for server in self.servers.values())
 
 
 @pytest.fixture
@@ -163,7 +163,7 @@ def test_waiting_requests_do_not_prolong_a_stop_and_go_to_the_next_server(shop):
     for name in "ab":
         shop.cluster.spawn(name, shop.servers[name].stop)
     shop.cluster.run_ms(1_100)
-    assert [server.member() for server in shop.servers.values()] == [None, None]
+    assert [server.instance() for server in shop.servers.values()] == [None, None]
     shop.serve("c")
     assert shop.outcomes_after(2_100, numbers) == ["done"] * 4
 
@@ -201,7 +201,7 @@ def test_running_request_of_a_lost_caller_keeps_no_other_from_moving(shop):
 
 
 def test_line_is_bounded(shop, monkeypatch):
-    monkeypatch.setattr(waiting_line, "REQUESTS_PER_MEMBER_MAX", 2)
+    monkeypatch.setattr(waiting_line, "REQUESTS_PER_INSTANCE_MAX", 2)
     shop.occupy(a=1, b=1)
     numbers = [shop.ask("x", 0) for _ in range(5)]
     assert shop.outcomes_after(1_000, numbers) == ["done"] * 4 + ["Overloaded"]

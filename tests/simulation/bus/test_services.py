@@ -12,7 +12,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.services import member as service_member
+from zmqcluster.bus.services import instance as service_instance
 from zmqcluster.bus.services.servers import Services
 
 
@@ -141,13 +141,13 @@ def keep_asking_at_once(pool, name, callers_count):
 def test_concurrent_requests_share_their_probes(pool, monkeypatch):
     probes = []
 
-    class Counting(service_member.ServiceMember):
+    class Counting(service_instance.ServiceInstance):
         def handle_call(self, request, caller):
             if request == "load":
                 probes.append(self)
             return super().handle_call(request, caller)
 
-    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceMember", Counting)
+    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceInstance", Counting)
     for name in "ab":
         pool.serve(name, work_s=0, concurrency=100)
     pool.cluster.run_ms(100)
@@ -218,7 +218,7 @@ def test_a_member_whose_loop_is_blocked_gets_nothing(pool):
 @pytest.mark.parametrize("caller", "ab")
 @pytest.mark.parametrize(("bound", "value"), [("WAITING_MAX", 2), ("WAITING_BYTES_MAX", 90)])
 def test_waiting_requests_are_bounded_and_expire(pool, monkeypatch, caller, bound, value):
-    monkeypatch.setattr(service_member, bound, value)
+    monkeypatch.setattr(service_instance, bound, value)
     pool.serve("a", work_s=3)
     errors = pool.ask_at_once(caller, range(5), timeout_s=1)
     assert sorted(type(error).__name__ for error in errors) == ["CallTimeout"] * 3 + ["Overloaded"] * 2

@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.support.bus.services import ask, started
 from tests.support.layouts import both_layouts
 from tests.support.nodes.slow_links import SlowLinks
-from zmqcluster.bus.services.member import ServiceMember
+from zmqcluster.bus.services.instance import ServiceInstance
 from zmqcluster.core import decode
 from zmqcluster.otp import erpc
 from zmqcluster.support.constants import BUFFER_BYTES_MAX
@@ -143,13 +143,13 @@ def test_remote_functions_whose_results_fill_the_connection_return_them(pool):
 
 
 def test_request_whose_reply_its_server_has_dropped_is_not_repeated(pool, monkeypatch):
-    class Dropping(ServiceMember):
+    class Dropping(ServiceInstance):
         def handle_call(self, request, caller):
             pool.runs[decode(request[0])] += 1
             caller.fail(zc.UnsendableReply(zc.self(), "the connection to the caller is full"))
             return zc.NoReply()
 
-    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceMember", Dropping)
+    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceInstance", Dropping)
     pool.serve("a")
     with pytest.raises(zc.RemoteError, match=r"UnsendableReply.*handled the request"):
         pool.ask("b", 7)

@@ -11,14 +11,14 @@ def open_things(bus):
     endpoint = attachment.endpoint
     addressing = endpoint.topics.addressing
     servers = endpoint.start_services().servers()
-    members = [server.member() for server in servers]
+    members = [server.instance() for server in servers]
     queues = endpoint.stored_queues
     return {
         "subscriptions": len(endpoint.topics.addressed),
         "members of the queue": len(addressing.table.members_of(endpoint.topics.scope, "packers")),
         "handlers": len(endpoint.handlers.running()) if endpoint.handlers else 0,
         "servers": len(servers),
-        "knows the extra service": endpoint.services.caller.has_members("extra"),
+        "knows the extra service": endpoint.services.caller.has_instances("extra"),
         "served requests": sum(len(each.queue) + len(each.queue.running_requests()) for each in members if each),
         "requests": len(attachment.portal.requests),
         "waits": len(attachment.portal._waiters),

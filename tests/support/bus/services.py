@@ -21,9 +21,9 @@ async def ask(services, *arguments, timeout_s=5):
 def keeps_what_it_hands_back(offers):
     """A planted bug, in place of ``Offers._hand_back``: it queues a copy of each request."""
     scheduler = current_scheduler()
-    _, _, member = offers._other_members.args
+    _, _, instance = offers._other_instances.args
     for caller in offers._queue.clear():
-        scheduler.call_internal(member, caller.request, None, None).close()
+        scheduler.call_internal(instance, caller.request, None, None).close()
         caller.reply(HANDED_BACK)
 
 

@@ -1,9 +1,9 @@
-"""Services of a Bus. A service is a group, and a request is a call to one of its *members*.
+"""Services of a Bus. A service is a group, and a request is a call to one of its *instances*.
 
 requester.py   the caller of ``request``; caller.py finds its server, and has its errors
 request_all.py ``request_all``, which sends one request to each server
 servers.py     ``serve``, with start.py; function_kinds.py tells generators and async functions from plain ones
-member.py      one server, with function.py, or with method.py for a method of a GenServer
+instance.py    one server, with function.py, or with method.py for a method of a GenServer
 tickets.py     how requests wait for a free server: waiting_line.py at the caller, and offers.py at the server
 occupancy.py   the other work of the server behind a method, which offers.py takes into account
 streams.py     the block of ``stream``; reading.py is that on the node's loop

@@ -1,8 +1,8 @@
-"""The calling side of services, for what is rare: a change of the members, a missing server, and errors.
+"""The calling side of services, for what is rare: a change of the instances, a missing server, and errors.
 
 The core makes the calls: see native/bus/requests.pxi, and balancer.pxi there.
 
-Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if its member has handed it back.
+Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if its instance has handed it back.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ __all__ = ["RequestTallies", "ServiceCaller"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
-RECHECK_S = 0.5  # no event says that a member of a stopping or lost node may be picked again
+RECHECK_S = 0.5  # no event says that an instance of a stopping or lost node may be picked again
 
 
 class RequestTallies:
@@ -87,7 +87,7 @@ class ServiceCaller:
         return WaitingLine(self._scheduler, balancer, self.requests.now_s)
 
     async def request(self, name: str, arguments: tuple[bytes, ...], timeout_s: float | None) -> bytes:
-        """Return the encoded result of one member of the service ``name``.
+        """Return the encoded result of one instance of the service ``name``.
 
         Raises:
             RemoteError: the function has raised, its arguments do not fit, or its result cannot be sent.
@@ -102,33 +102,33 @@ class ServiceCaller:
             request.cancel()
         return request.result()
 
-    def withdraw(self, member: Pid, number: int) -> None:
-        """Tell ``member`` that the call ``number`` is cancelled. Members expect that as a call."""
-        with suppress(ClusterError):  # the member is gone
-            self._scheduler.call_internal(member, (WITHDRAWAL, number), None, None).close()
+    def withdraw(self, instance: Pid, number: int) -> None:
+        """Tell ``instance`` that the call ``number`` is cancelled. Instances expect that as a call."""
+        with suppress(ClusterError):  # the instance is gone
+            self._scheduler.call_internal(instance, (WITHDRAWAL, number), None, None).close()
 
     def close(self) -> None:
         """Refuse all requests that have not been sent."""
         self._is_closed = True
         for balancer in self.balancers.values():
-            balancer.set_members([], 0, {})
+            balancer.set_instances([], 0, {})
             balancer.wake()
             if balancer.line is not None:
                 balancer.line.dissolve()
         for watcher in list(self._watchers.values()):
             self._scheduler.exit(watcher, watcher, Shutdown("the bus is closed"))
 
-    # --- members
+    # --- instances
 
     def look_up(self, balancer: Balancer) -> None:
-        """Give ``balancer`` the current members. Without any, wake it when there is one."""
+        """Give ``balancer`` the current instances. Without any, wake it when there is one."""
         name = balancer.name
         self._check_open(name)
-        members = pickable_members(self._groups, name)
-        if members:
-            balancer.set_members(members, members.index(self._groups.pick(name)), cached_candidates(self._groups))
+        instances = pickable_members(self._groups, name)
+        if instances:
+            balancer.set_instances(instances, instances.index(self._groups.pick(name)), cached_candidates(self._groups))
             return
-        balancer.set_members([], 0, {})
+        balancer.set_instances([], 0, {})
         self.requests.add("", name, ())
         if balancer not in self._watchers:
             label = f"Bus({self._scope!r}) waits for {name!r}"
@@ -145,32 +145,32 @@ class ServiceCaller:
         return peers + [each for each in self.late_providers(name, ()) if each not in peers]
 
     def catch_up_with(self, link: Link) -> Awaitable[None]:
-        """After ``track_members``: wait until ``all_members`` has those of a peer."""
+        """After ``track_instances``: wait until ``all_instances`` has those of a peer."""
         return self._scheduler.node_local[CATCH_UPS][self._replica](link.node)
 
     def late_providers(self, name: str, silent: Collection[str]) -> list[str]:
         """Return the running programs of this host that have served ``name``, but have named no instance yet."""
         meetings = self._scheduler.node_local.get(MEETINGS)
         late = [] if meetings is None else meetings.late_takers(self._groups.scope, name, silent)
-        known = {member.node for member in self.all_members(name)} if late else ()
+        known = {instance.node for instance in self.all_instances(name)} if late else ()
         return [each for each in late if each not in known]
 
     def possible_providers(self, name: str, silent: set[str]) -> list[str]:
         """Return the silent peers that have named no instance of ``name``, and whose services no entry lists."""
         meetings = self._scheduler.node_local.get(MEETINGS)
-        unknown = silent.difference(member.node for member in self.all_members(name))
+        unknown = silent.difference(instance.node for instance in self.all_instances(name))
         return sorted(peer for peer in unknown if meetings is None or not meetings.decides_on(peer))
 
-    def all_members(self, name: str) -> list[Pid]:
-        """Return all known members, also those on a node that is stopping. Raises UsageError."""
+    def all_instances(self, name: str) -> list[Pid]:
+        """Return all known instances, also those on a node that is stopping. Raises UsageError."""
         self._check_open(name)
         return self._groups.get_members(name)
 
-    async def track_members(self) -> None:
-        """Keep ``has_members`` up to date from now on, even without a request."""
+    async def track_instances(self) -> None:
+        """Keep ``has_instances`` up to date from now on, even without a request."""
         await start_for_node(self._groups)
 
-    def has_members(self, name: str) -> bool:
+    def has_instances(self, name: str) -> bool:
         self.seek(name)
         return bool(pickable_members(self._groups, name))
 
@@ -185,13 +185,13 @@ class ServiceCaller:
             self.requests.add("", balancer.name, ())
 
     async def _watch(self, balancer: Balancer) -> None:
-        """Run as a process until the group changes. A request that still finds no member then starts another."""
+        """Run as a process until the group changes. A request that still finds no instance then starts another."""
         try:
             await start_for_node(self._groups)
-            _, members = self._groups.monitor(balancer.name)
+            _, instances = self._groups.monitor(balancer.name)
             if balancer.waiting and not pickable_members(self._groups, balancer.name):
                 with suppress(TimeoutError):
-                    await receive(timeout_s=RECHECK_S if members else None)
+                    await receive(timeout_s=RECHECK_S if instances else None)
             balancer.wake()
         except Exception as error:
             for request in list(balancer.waiting):
@@ -201,26 +201,26 @@ class ServiceCaller:
 
     # --- errors
 
-    def on_failure(self, request: PendingRequest, member: Pid, failure: Any) -> None:
-        """``failure`` is the error of a call to ``member``, or its reply: the fields of a RemoteError."""
-        error = _error_for_caller(request, member, failure)
+    def on_failure(self, request: PendingRequest, instance: Pid, failure: Any) -> None:
+        """``failure`` is the error of a call to ``instance``, or its reply: the fields of a RemoteError."""
+        error = _error_for_caller(request, instance, failure)
         if isinstance(failure, DID_NOT_RUN):
-            request.retry(member, error)
+            request.retry(instance, error)
             return
         if isinstance(failure, CallTimeout):
-            self.timeouts.add(member.node, request.name, ())
+            self.timeouts.add(instance.node, request.name, ())
         request.finish(error)
 
-    def timeout_error(self, request: PendingRequest, has_members: bool) -> Exception:
+    def timeout_error(self, request: PendingRequest, has_instances: bool) -> Exception:
         """Return the error of a request whose time is over before it is sent."""
-        if has_members:
+        if has_instances:
             self.timeouts.add("", request.name, ())
             return CallTimeout(f"the service {request.name!r}", request.timeout_s)
         problem = f"nobody serves {request.name!r} on the Bus {self._scope!r}; the request did not run"
         return NoMember("; ".join([problem, *node().reasons_to_be_alone()]))
 
 
-def _error_for_caller(request: PendingRequest, member: Pid, failure: Any) -> BaseException:
+def _error_for_caller(request: PendingRequest, instance: Pid, failure: Any) -> BaseException:
     service = f"the service {request.name!r}"
     match failure:
         case Overloaded():
@@ -228,7 +228,7 @@ def _error_for_caller(request: PendingRequest, member: Pid, failure: Any) -> Bas
         case CallTimeout():
             return CallTimeout(service, request.timeout_s)
         case UnsendableReply():
-            return restored(remote_error(member.node, request.name, failure))
+            return restored(remote_error(instance.node, request.name, failure))
         case BaseException():
             return failure
     return restored(RemoteError(*failure))

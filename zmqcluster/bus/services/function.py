@@ -94,7 +94,7 @@ class ServiceFunction:
         run: takes a request, and None or the awaitable that ``call_in_thread`` has returned for it. A task
             awaits it for the encoded result, or the caller's error.
         runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
-            member removes that.
+            instance removes that.
         declared_failures: the outcomes that a server's method has declared. They are counted, but not logged.
         cancellable_tasks: the task of each running request, if the function is cancellable.
     """
@@ -210,7 +210,7 @@ class ServiceFunction:
         self.runner.close()
 
     async def _run_in_thread(self, request: QueuedRequest) -> Outcome:
-        """For a task. Usually the member gives a plain function's requests to its threads directly."""
+        """For a task. Usually the instance gives a plain function's requests to its threads directly."""
         result = await self.runner.run_in_thread(self.call_in_thread, request)
         return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 

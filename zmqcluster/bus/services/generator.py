@@ -1,11 +1,11 @@
 """The server's end of a Bus's stream: a request that runs a generator behind a source of otp/streams.
 
-    reader ── 1. a request, with its stand-in ──> member ── starts ──> source <── items ── generator_steps.py
+    reader ── 1. a request, with its stand-in ──> instance ── starts ──> source <── items ── generator_steps.py
        │  <── 2. the Pid of the source, to the stand-in ─────────────────┤
        │  ─── 3. calls for batches ──────────────────────────────────────┘
        │  <── 4. the reply, when the source has ended and the generator is closed
 
-The member is the server that got the request, and the source is the process that sends the items. The stand-in is a
+The instance is the server that got the request, and the source is the process that sends the items. The stand-in is a
 process that lives as long as the reader wants items, so the source monitors it.
 The request is open for as long as the stream. So a stream is queued, balanced, counted and drained like any request.
 """

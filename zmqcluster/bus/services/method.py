@@ -56,7 +56,7 @@ class ServiceMethod(ServiceFunction):
         self._method = method
         self._warnings = RateLimit()
         self.reply_of = method.reply_of
-        if not method.is_worker:  # all members that serve the handle of a worker share that worker
+        if not method.is_worker:  # all instances that serve the handle of a worker share that worker
             self.own_server = method
         self._may_chain = self.runner.is_on_node_loop and not is_cancellable
 
@@ -74,7 +74,7 @@ class ServiceMethod(ServiceFunction):
             failure = super().failure(cause)
             has_crashed = isinstance(cause, ServerExited) and is_crash_by_message(cause.reason)
             if has_crashed and self._method.owner is not None and isinstance(failure, RemoteError):
-                self.declared_failures.add(failure)  # the crash has a bounded log, which outlasts this member
+                self.declared_failures.add(failure)  # the crash has a bounded log, which outlasts this instance
             return failure
         if self._method.has_wrong_node or (isinstance(cause, UsageError) and not is_stopping()):
             return super().failure(UsageError(str(error)))

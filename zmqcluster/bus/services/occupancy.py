@@ -1,6 +1,6 @@
 """``Occupancy``: what keeps the server behind a served method busy, other than the requests of that service.
 
-The member of the service sees only its own requests. Its server also takes calls, casts, publications and stored
+The instance of the service sees only its own requests. Its server also takes calls, casts, publications and stored
 messages, and a request waits behind those in the server's mailbox.
 
 A server that is merely busy ranks behind free ones, but still gets requests, because all servers may be busy all the

@@ -1,11 +1,11 @@
-"""A member's offers of room to the callers whose requests wait, the oldest first. tickets.py has the protocol.
+"""An instance's offers of room to the callers whose requests wait, the oldest first. tickets.py has the protocol.
 
-A *member* is one server of a service. A *ticket* is a call that says how many requests wait in the *line* of one
-caller. The member replies with the number that it takes, and *holds* that room for a short time.
+An *instance* is one server of a service. A *ticket* is a call that says how many requests wait in the *line* of one
+caller. The instance replies with the number that it takes, and *holds* that room for a short time.
 
 Its *room* is its free concurrency, and as many further requests as it finishes within its ``Prefetch``. Requests
 may still get stuck in its queue: a function takes longer than expected, two callers find it free at once, or it was the
-only member. It *hands them back*, and they wait at their callers.
+only instance. It *hands them back*, and they wait at their callers.
 
 Invariant: a request that is handed back has left the queue, and has not begun.
 """
@@ -29,8 +29,8 @@ __all__ = ["Offers"]
 PREFETCH_COUNT_MAX = 1_000
 ROUND_TRIP_S_MAX = 0.5  # an offer without an answer by then went to a frozen caller
 STUCK_S = 2 * PREFETCH_S
-BLOCKED_S = 3_600.0  # as the duration of a request, so that any other member has a shorter wait
-RECHECK_S = 0.1  # for another member, while stuck requests cannot move
+BLOCKED_S = 3_600.0  # as the duration of a request, so that any other instance has a shorter wait
+RECHECK_S = 0.1  # for another instance, while stuck requests cannot move
 
 
 @mutable
@@ -70,15 +70,15 @@ class Prefetch:
 class Offers:
     """It is used only on the node's loop.
 
-    ``other_members`` returns the rest of the group. ``method`` is given if a server of this member alone answers.
+    ``other_instances`` returns the rest of the group. ``method`` is given if a server of this instance alone answers.
     """
 
     def __init__(
-        self, queue: ServiceQueue, other_members: Callable[[], list[Pid]], method: ServerMethod | None
+        self, queue: ServiceQueue, other_instances: Callable[[], list[Pid]], method: ServerMethod | None
     ) -> None:
         self.tickets: dict[LineId, WaitingTicket] = {}  # by waiting line
         self._queue = queue
-        self._other_members = other_members
+        self._other_instances = other_instances
         self._occupancy = None if method is None else Occupancy(method, self.offer_room)
         scheduler = current_scheduler()
         self._loop = scheduler.loop
@@ -100,7 +100,7 @@ class Offers:
         return count, concurrency, duration_s
 
     def share_count(self) -> int:
-        """In any thread: return this member's share of the requests that wait at callers."""
+        """In any thread: return this instance's share of the requests that wait at callers."""
         return sum(ticket.demand.share_count for ticket in self.tickets.copy().values())
 
     def on_request_expired(self) -> None:
@@ -192,7 +192,7 @@ class Offers:
         self._next_check = None
         pause_s = PREFETCH_S
         if self._queue.longest_wait_s() >= 2 * self._prefetch.work_s:
-            if self._other_members():
+            if self._other_instances():
                 self._hand_back()
             else:
                 pause_s = RECHECK_S

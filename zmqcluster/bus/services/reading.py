@@ -71,7 +71,7 @@ class ServiceReading(Reading):
                 await self._has_answer.wait()
         except TimeoutError:
             request.cancel()
-            raise self._caller.timeout_error(asked, self._caller.has_members(asked.name)) from None
+            raise self._caller.timeout_error(asked, self._caller.has_instances(asked.name)) from None
         except BaseException:
             request.cancel()
             raise

@@ -77,32 +77,32 @@ class RequestToAll:
         step_s = PREPARATION_SHARE * self._timeout_s
         prepared_s = now_s() + 2 * step_s
         caller.seek(name)
-        await caller.track_members()
+        await caller.track_instances()
         peers = partial(caller.peers_to_ask, name)
-        learn_members = partial(wait_for_peers, endpoint.topics, peers, ask=caller.catch_up_with)
-        silent = await learn_members(
+        learn_instances = partial(wait_for_peers, endpoint.topics, peers, ask=caller.catch_up_with)
+        silent = await learn_instances(
             connect_s=step_s,
             awaits_dials=self._min_count <= 1,
             answer_s=min(step_s, ANSWER_S_MAX),
             keeps_waiting=lambda silent: now_s() < prepared_s and bool(caller.late_providers(name, silent)),
         )
-        if len(caller.all_members(name)) < self._min_count:
-            await wait_until(lambda: len(caller.all_members(name)) >= self._min_count, until_s - now_s())
-            silent = await learn_members(answer_s=min(step_s, ANSWER_S_MAX, (until_s - now_s()) / 2))
-        members = caller.all_members(name)
-        if len(members) < self._min_count:
-            raise NoMember(self._too_few(endpoint.scope, members))
+        if len(caller.all_instances(name)) < self._min_count:
+            await wait_until(lambda: len(caller.all_instances(name)) >= self._min_count, until_s - now_s())
+            silent = await learn_instances(answer_s=min(step_s, ANSWER_S_MAX, (until_s - now_s()) / 2))
+        instances = caller.all_instances(name)
+        if len(instances) < self._min_count:
+            raise NoMember(self._too_few(endpoint.scope, instances))
         late: list[Outcome] = [
             (each, NoMember(TOO_LATE.format(program=program_name(each), name=name)))
             for each in caller.late_providers(name, silent)
         ]
         _warn_of_omissions(name, caller.possible_providers(name, silent))
         limit_s = None if until_s == inf else max(0.0, until_s - now_s())
-        requests = {member: PendingRequest(name, self._request.arguments, limit_s, self.span) for member in members}
+        requests = {each: PendingRequest(name, self._request.arguments, limit_s, self.span) for each in instances}
         try:
-            for member, request in requests.items():
-                request.start(Balancer(current_scheduler(), PinnedCaller(caller, member, request), name))
-            return [(member.node, await self._outcome_of(request)) for member, request in requests.items()] + late
+            for instance, request in requests.items():
+                request.start(Balancer(current_scheduler(), PinnedCaller(caller, instance, request), name))
+            return [(instance.node, await self._outcome_of(request)) for instance, request in requests.items()] + late
         finally:
             for request in requests.values():
                 request.cancel()
@@ -117,9 +117,9 @@ class RequestToAll:
         except Exception as error:
             return error.with_traceback(None)
 
-    def _too_few(self, scope: str, members: list[Pid]) -> str:
-        found = f"{len(members)} of {self._min_count} instances after {self._timeout_s:g} s"
-        names = sorted(program_name(member.node) for member in members)
+    def _too_few(self, scope: str, instances: list[Pid]) -> str:
+        found = f"{len(instances)} of {self._min_count} instances after {self._timeout_s:g} s"
+        names = sorted(program_name(instance.node) for instance in instances)
         if len(names) > NAMES_SHOWN_MAX:
             names[NAMES_SHOWN_MAX:] = ["and others"]
         listed = f" ({', '.join(names)})" if names else ""
@@ -128,34 +128,34 @@ class RequestToAll:
 
 
 class PinnedCaller:
-    """Stands in for the ServiceCaller of one request, whose balancer then knows only ``member``."""
+    """Stands in for the ServiceCaller of one request, whose balancer then knows only ``instance``."""
 
-    def __init__(self, caller: ServiceCaller, member: Pid, request: PendingRequest) -> None:
+    def __init__(self, caller: ServiceCaller, instance: Pid, request: PendingRequest) -> None:
         self.requests = caller.requests
         self.new_line = caller.new_line
         self.withdraw = caller.withdraw
         self.timeout_error = caller.timeout_error
         self._caller = caller
-        self._member = member
+        self._instance = instance
         self._request = request
 
     def look_up(self, balancer: Balancer) -> None:
-        is_member = self._member in self._caller.all_members(balancer.name)
-        balancer.set_members([self._member] if is_member else [], 0, {})
-        if not is_member:  # it has left while the request waited for it. The request may be the caller of this method
+        is_instance = self._instance in self._caller.all_instances(balancer.name)
+        balancer.set_instances([self._instance] if is_instance else [], 0, {})
+        if not is_instance:  # it has left while the request waited for it. The request may be the caller of this method
             current_scheduler().loop.call_soon(self._finish_unsent)
 
     def stop_watching(self, balancer: Balancer) -> None:
         """Nothing watches the group."""
 
-    def on_failure(self, request: PendingRequest, member: Pid, failure: Any) -> None:
+    def on_failure(self, request: PendingRequest, instance: Pid, failure: Any) -> None:
         if isinstance(failure, NoProcessError):
             self._finish_unsent()
         else:
-            self._caller.on_failure(request, member, failure)
+            self._caller.on_failure(request, instance, failure)
 
     def _finish_unsent(self) -> None:
-        instance = f"the instance of {self._request.name!r} in {program_name(self._member.node)}"
+        instance = f"the instance of {self._request.name!r} in {program_name(self._instance.node)}"
         self._request.finish(NoMember(f"{instance} has stopped or is unreachable; the request did not run"))
 
 

@@ -1,6 +1,6 @@
-"""The services of a Bus: a service is a group, and each ``serve`` adds a member to it.
+"""The services of a Bus: a service is a group, and each ``serve`` adds an instance to it.
 
-Invariant: a member that stops gracefully answers each request that was sent to it, or hands it back to its caller.
+Invariant: an instance that stops gracefully answers each request that was sent to it, or hands it back to its caller.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zmqcluster.bus.services.caller import RequestTallies, ServiceCaller
 from zmqcluster.bus.services.function import ServiceFunction
 from zmqcluster.bus.services.function_kinds import may_be_generator
 from zmqcluster.bus.services.generator import ServiceGenerator
-from zmqcluster.bus.services.member import ServiceMember
+from zmqcluster.bus.services.instance import ServiceInstance
 from zmqcluster.bus.services.method import ServiceMethod
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
@@ -52,14 +52,14 @@ STREAMS_CUT_OFF = (
 
 
 class Server:
-    """The handle of one member of a service."""
+    """The handle of one instance of a service."""
 
     def __init__(
         self,
         scope: str,
         groups: Groups,
         function: ServiceFunction,
-        member: Pid,
+        instance: Pid,
         stop_s: float,
         method: ServerMethod | None,
     ) -> None:
@@ -68,7 +68,7 @@ class Server:
         self._groups = groups
         self._function = function
         self._method = method
-        self._member = member
+        self._instance = instance
         self._stop_s = stop_s
         self._on_stopped: list[Callable[[Server], object]] = []
         self._scheduler = current_scheduler()
@@ -86,10 +86,10 @@ class Server:
         """In any thread: return the name of the served method if the caller is the server of that method."""
         return self._method.name if self._method is not None and self._method.is_running_process() else None
 
-    def member(self) -> ServiceMember | None:
+    def instance(self) -> ServiceInstance | None:
         """In any thread: return what has its counts, unless that has ended."""
-        member: ServiceMember | None = self._scheduler.server_of(self._member)
-        return member
+        instance: ServiceInstance | None = self._scheduler.server_of(self._instance)
+        return instance
 
     async def stop(self, limit_s: float | None = None) -> None:
         """Take no further requests, and answer those that were sent. A cancellation ends only the wait for that."""
@@ -98,14 +98,14 @@ class Server:
             await asyncio.shield(stopping)
 
     async def leave(self) -> None:
-        """``stop`` for its own function. It returns when the member has left its group, so the reply follows that."""
+        """``stop`` for its own function. It returns when the instance has left its group, so the reply follows that."""
         self._start_stopping(self._stop_s)
         await asyncio.sleep(0)  # the task's first step
 
     def stop_calling(self) -> None:
         """Hand all requests that have not started back to their callers."""
-        if (member := self.member()) is not None:
-            member.refuse_all()
+        if (instance := self.instance()) is not None:
+            instance.refuse_all()
 
     def abandon(self) -> None:
         """Begin to stop, because whoever has started it will not get its handle."""
@@ -117,15 +117,15 @@ class Server:
         self._scheduler.loop.call_later(CUT_OFF_GRACE_S, self._give_up)
 
     def _give_up(self) -> None:
-        if self.member() is not None:
+        if self.instance() is not None:
             log.warning(CUT_OFF, self._scope, self.name)
-            self._exit_member()
+            self._exit_instance()
 
-    def _exit_member(self) -> None:
-        member = self.member()
-        if member is not None:
-            member.refuse_waiting()
-            self._scheduler.exit(self._member, self._member, Shutdown("the service was stopped"))
+    def _exit_instance(self) -> None:
+        instance = self.instance()
+        if instance is not None:
+            instance.refuse_waiting()
+            self._scheduler.exit(self._instance, self._instance, Shutdown("the service was stopped"))
 
     def _start_stopping(self, limit_s: float) -> asyncio.Task[None]:
         if self._stopping is None:
@@ -137,11 +137,11 @@ class Server:
         name = self._function.name
         until_s = scheduler.loop.time() + limit_s
         with self._ending_streams(limit_s):
-            is_drained = await drain_member(self._groups, name, self._member, self._possible_callers(), limit_s)
+            is_drained = await drain_member(self._groups, name, self._instance, self._possible_callers(), limit_s)
             if not (is_drained and await self._finish_abandoned(until_s - scheduler.loop.time())):
                 log.warning(CUT_OFF, self._scope, name)
-        self._exit_member()
-        await wait_until(lambda: scheduler.describe(self._member) is None, None)
+        self._exit_instance()
+        await wait_until(lambda: scheduler.describe(self._instance) is None, None)
         for callback in self._on_stopped:
             callback(self)
 
@@ -155,8 +155,8 @@ class Server:
             timer.cancel()
 
     def _end_streams(self) -> None:
-        member = self.member()
-        if member is not None and member.end_streams():
+        instance = self.instance()
+        if instance is not None and instance.end_streams():
             log.warning(STREAMS_CUT_OFF, self._scope, self.name)
 
     async def _finish_abandoned(self, limit_s: float) -> bool:
@@ -164,21 +164,21 @@ class Server:
 
         Such a function often hangs, so it gets only a few seconds, and only once.
         """
-        member = self.member()
-        if member is None:
+        instance = self.instance()
+        if instance is None:
             return True
-        running = set(member.queue.running_requests())
+        running = set(instance.queue.running_requests())
         awaited = running - self._overdue
 
         def still_running() -> set[QueuedRequest]:
-            return set() if self.member() is None else running.intersection(member.queue.running_requests())
+            return set() if self.instance() is None else running.intersection(instance.queue.running_requests())
 
         await wait_until(lambda: awaited.isdisjoint(still_running()), min(limit_s, CLEANUP_S_MAX))
         self._overdue = still_running()
         return not self._overdue
 
     async def drain_for_node(self, limit_s: float) -> None:
-        """The node stops while the Bus is open. The member stays, because its callers may have no other."""
+        """The node stops while the Bus is open. The instance stays, because its callers may have no other."""
         if self._stopping is not None:  # it has left its group, so the node's drain does not wait for it
             await asyncio.wait([self._stopping], timeout=limit_s)
             return
@@ -188,7 +188,7 @@ class Server:
     async def drain_for_server(self, limit_s: float) -> None:
         """The other drains of a stopping node have ended, so other nodes must stop calling this server too."""
         with self._ending_streams(limit_s):
-            await drain_member(self._groups, LAST_RESORTS, self._member, self._possible_callers(), limit_s)
+            await drain_member(self._groups, LAST_RESORTS, self._instance, self._possible_callers(), limit_s)
 
     def _possible_callers(self) -> list[str]:
         """Return the peers that run this Bus's scope. Those of another scope must not delay the stop."""
@@ -223,7 +223,7 @@ class Services:
         cancellable: bool = False,
         method: ServerMethod | None = None,
     ) -> Server:
-        """Add a member to the service ``name``. An async function runs on ``loop``, by default on the node's."""
+        """Add an instance to the service ``name``. An async function runs on ``loop``, by default on the node's."""
         served: ServiceFunction
         if method is not None and method.kind == "call":
             served = ServiceMethod(name, function, concurrency, loop, cancellable, method)
@@ -235,8 +235,8 @@ class Services:
         await start_for_node(self._groups)
         need(current_scheduler(), TAKE, self._groups.scope, name)
         await meet(current_scheduler())
-        member = await start_server(ServiceMember, (served, self._groups), {})
-        server = Server(self._scope, self._groups, served, member, self._stop_s, method)
+        instance = await start_server(ServiceInstance, (served, self._groups), {})
+        server = Server(self._scope, self._groups, served, instance, self._stop_s, method)
         self._servers[server] = None
         server.call_when_stopped(self._servers.pop)
         self._add_to_totals(server)
@@ -244,16 +244,16 @@ class Services:
             await server.stop()
             raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
         if method is not None and method.owner is not None:  # see ``drain_for_server``
-            self._groups.join(LAST_RESORTS, member)
-        self._groups.join(name, member)
+            self._groups.join(LAST_RESORTS, instance)
+        self._groups.join(name, instance)
         return server
 
     def _add_to_totals(self, server: Server) -> None:
-        member = server.member()
-        if member is not None:
+        instance = server.instance()
+        if instance is not None:
             totals = totals_of(current_scheduler(), OF_SERVERS)
-            totals.add(member.counts, self._scope, server.name)
-            server.call_when_stopped(lambda _: totals.end(member.counts))
+            totals.add(instance.counts, self._scope, server.name)
+            server.call_when_stopped(lambda _: totals.end(instance.counts))
 
     def is_calling(self) -> bool:
         """As ``Server.is_calling``, for any of its servers."""

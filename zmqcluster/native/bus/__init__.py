@@ -39,14 +39,14 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
 
 The bytes on a connection are written by connection/broadcast_links.pxi, and read by incoming_broadcasts.pxi.
 
-A request is a call to one member of a service, which is a server process.
+A request is a call to one instance of a service, which is a server process.
 
     any thread    request ── encodes ──> outbox ──> PendingRequest ──> Balancer ══> ServiceQueue ──> task or thread
                      └── decodes <── wakes ────────────────┴<═════════════════════════ reply <─────────────┘
 
     requester.pxi         the caller's side of ``request``
     requests.pxi          a request on the node's loop, from its start to its outcome
-    balancer.pxi          chooses the least busy member of a service
-    service_queue.pxi     the requests that wait for one member
+    balancer.pxi          chooses the least busy instance of a service
+    service_queue.pxi     the requests that wait for one instance
     service_calls.pxi     calls the function of a service
 """

@@ -1,21 +1,21 @@
 # One request to a service, from its start on the node's loop to its outcome. It needs no task.
 #
-#    start ──> attempt ──a member is chosen──> call ──the result──> finish ──> the caller wakes, and decodes
+#    start ──> attempt ──an instance is chosen──> call ──the result──> finish ──> the caller wakes, and decodes
 #               ^ ^  └──none yet──> wait ─┐     └──it fails──> ServiceCaller.on_failure ──┬──> finish
 #               │ └── an answer, a timer ─┘                                               │
 #               └──────────────────────────── it surely did not run: retry ───────────────┘
 #
-# While several members are all busy, it waits in the *line* of bus/services/waiting_line.py, which then sends it.
+# While several instances are all busy, it waits in the *line* of bus/services/waiting_line.py, which then sends it.
 #
 # Invariant: a request has one call at a time. Only ``retry`` and the reply HANDED_BACK lead to another, so it runs at
 # most once.
-# Rule: the look at the group and the call are one step, because the drain of a member relies on that.
+# Rule: the look at the group and the call are one step, because the drain of an instance relies on that.
 # What is rare is in bus/services/caller.py: changes of the group, and errors.
 
 from libc.math cimport INFINITY
 
-cdef double CHOICE_S_MAX = 0.5          # then a choice begins anew, although a member has not answered
-cdef double CHOICE_PAUSE_S_MIN = 0.001  # before it does, if all members have refused or cannot be reached
+cdef double CHOICE_S_MAX = 0.5          # then a choice begins anew, although an instance has not answered
+cdef double CHOICE_PAUSE_S_MIN = 0.001  # before it does, if all instances have refused or cannot be reached
 cdef double CHOICE_PAUSE_S_MAX = 0.05
 
 
@@ -39,7 +39,7 @@ cdef class PendingRequest(Runnable):
     cdef Balancer balancer              # from the start to the end
     cdef double deadline_s
     cdef Call call                      # until its outcome is handled
-    cdef MemberLoad member              # that of the call
+    cdef InstanceLoad instance              # that of the call
     cdef dict refusals                  # Pid -> the error with which it has refused; None without any
 
     # the current choice: see balancer.pxi
@@ -143,27 +143,27 @@ cdef class PendingRequest(Runnable):
             return
         self.stop_waiting()
         self.balancer.requests_count -= 1
-        if self.balancer.requests_count == 0 and not self.balancer.members:
+        if self.balancer.requests_count == 0 and not self.balancer.instances:
             self.balancer.caller.stop_watching(self.balancer)
         self.balancer = None
         self.refusals = None
         if self.call is not None:
             call = self.take_call()
             if call.cancel():
-                balancer.caller.withdraw(self.member.pid, call.number)
+                balancer.caller.withdraw(self.instance.pid, call.number)
         if self.promise is not None:
             self.promise.reply_with(None)
             self.promise = None
 
     # --- attempts
 
-    def retry(self, Pid member not None, refusal):
-        """Choose again, because the request surely did not run at ``member``."""
+    def retry(self, Pid instance not None, refusal):
+        """Choose again, because the request surely did not run at ``instance``."""
         if self.balancer is None:
             return
         if self.refusals is None:
             self.refusals = {}
-        self.refusals[member] = refusal
+        self.refusals[instance] = refusal
         self.choose_again()
 
     cpdef choose_again(self):
@@ -171,15 +171,15 @@ cdef class PendingRequest(Runnable):
         self.begin_choice(clock_s(self.scheduler))
         enqueue(self)
 
-    def send_to(self, MemberLoad member not None):
-        """Leave the line for a member that has room."""
+    def send_to(self, InstanceLoad instance not None):
+        """Leave the line for an instance that has room."""
         cdef double now_s = clock_s(self.scheduler)
         self.stop_waiting()
         if self.is_settled or now_s >= self.deadline_s:
             enqueue(self)
             return
         try:
-            self.send(member, now_s)
+            self.send(instance, now_s)
         except Exception as error:
             self.finish(error)
 
@@ -201,63 +201,63 @@ cdef class PendingRequest(Runnable):
         self.answers_before = self.balancer.answers_count
 
     cdef int attempt(self, double now_s) except -1:
-        cdef MemberLoad member
-        cdef list members
+        cdef InstanceLoad instance
+        cdef list instances
         try:
-            members = self.balancer.current_members()
+            instances = self.balancer.current_instances()
             if self.refusals is not None:
-                members = [member for member in members if member.pid not in self.refusals]
+                instances = [instance for instance in instances if instance.pid not in self.refusals]
             if now_s >= self.deadline_s:
-                raise self.balancer.caller.timeout_error(self, len(members) > 0)
+                raise self.balancer.caller.timeout_error(self, len(instances) > 0)
             if self.balancer.in_line_count > 0 and self.join_line(now_s):
                 return 0
-            member = self.balancer.choose(members, self, now_s)
-            if len(members) > 1 and self.are_all_busy(member) and self.join_line(now_s):
+            instance = self.balancer.choose(instances, self, now_s)
+            if len(instances) > 1 and self.are_all_busy(instance) and self.join_line(now_s):
                 return 0
-            if member is None:
-                self.wait_until(self.next_attempt_s(members, now_s), now_s)
+            if instance is None:
+                self.wait_until(self.next_attempt_s(instances, now_s), now_s)
             else:
-                self.send(member, now_s)
+                self.send(instance, now_s)
         except Exception as error:
             self.finish(error)
         return 0
 
-    cdef inline bint are_all_busy(self, MemberLoad chosen) noexcept:
-        """After a choice. A member that does not answer counts as busy."""
+    cdef inline bint are_all_busy(self, InstanceLoad chosen) noexcept:
+        """After a choice. An instance that does not answer counts as busy."""
         if chosen is None:
             return self.answer_due_s == INFINITY
         return chosen.has_long_wait()
 
-    cdef int send(self, MemberLoad member, double now_s) except -1:
+    cdef int send(self, InstanceLoad instance, double now_s) except -1:
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
-        arguments = self.arguments_for(member.pid)
+        arguments = self.arguments_for(instance.pid)
         try:
             if self.span is None:
-                self.call = call_to(self.scheduler, member.pid, arguments, timeout_s, None, None, HANDLE_CALL)
+                self.call = call_to(self.scheduler, instance.pid, arguments, timeout_s, None, None, HANDLE_CALL)
             else:
-                self.call = call_in_span(self.scheduler, member.pid, arguments, timeout_s, self.span)
+                self.call = call_in_span(self.scheduler, instance.pid, arguments, timeout_s, self.span)
         except ClusterError as error:
-            self.balancer.caller.on_failure(self, member.pid, error)
+            self.balancer.caller.on_failure(self, instance.pid, error)
             return 0
-        self.member = member
+        self.instance = instance
         self.call.unawaited = 0
         if self.call.state == OPEN:
             self.call.listener = self
         else:
             enqueue(self)
-        return self.balancer.count_call(member, self.arguments, now_s)
+        return self.balancer.count_call(instance, self.arguments, now_s)
 
-    cdef inline tuple arguments_for(self, Pid member):
+    cdef inline tuple arguments_for(self, Pid instance):
         for argument in self.arguments:
             if is_bytes_with_headers(argument):
-                connection = self.scheduler.connections.get(member.node)
+                connection = self.scheduler.connections.get(instance.node)
                 return tuple([payload_for_peer(connection, each) for each in self.arguments])
         return self.arguments
 
     cdef inline Call take_call(self):
         cdef Call call = self.call
         self.call = None
-        self.member.own_count -= 1
+        self.instance.own_count -= 1
         return call
 
     cdef int on_call_done(self, Call call) except -1:
@@ -269,8 +269,8 @@ cdef class PendingRequest(Runnable):
             if type(failure) is str and failure == HANDED_BACK:
                 return self.on_handed_back()
             if isinstance(failure, CallTimeout):    # a blocked server counts the timeout only from when it reads again
-                self.balancer.caller.withdraw(self.member.pid, call.number)
-            self.balancer.caller.on_failure(self, self.member.pid, failure)
+                self.balancer.caller.withdraw(self.instance.pid, call.number)
+            self.balancer.caller.on_failure(self, self.instance.pid, failure)
         except Exception as error:                  # the reply is not that of a service
             self.finish(error)
         return 0
@@ -285,7 +285,7 @@ cdef class PendingRequest(Runnable):
     # --- waiting
 
     cdef bint join_line(self, double now_s) except -1:
-        """Return whether it now waits there. After a refusal it does not, because that member may offer room again."""
+        """Return whether it now waits there. After a refusal it does not, as that instance may offer room again."""
         if self.refusals is not None:
             return False
         if self.balancer.line is None:
@@ -298,14 +298,14 @@ cdef class PendingRequest(Runnable):
             arm(self, max(self.deadline_s - now_s, 0.0))
         return True
 
-    cdef double next_attempt_s(self, list members, double now_s) except? -1:
-        """Return when to try again, if nothing happens before. Raises the Overloaded of a member if none is left."""
-        cdef MemberLoad member
+    cdef double next_attempt_s(self, list instances, double now_s) except? -1:
+        """Return when to try again, if nothing happens before. Raises the Overloaded of an instance if none is left."""
+        cdef InstanceLoad instance
         cdef double choice_end_s = self.choice_began_s + CHOICE_S_MAX
         if self.answer_due_s < INFINITY:
             return self.answer_due_s
-        for member in members:
-            if member.is_probed and now_s < choice_end_s:
+        for instance in instances:
+            if instance.is_probed and now_s < choice_end_s:
                 return choice_end_s
         if self.refusals is not None:
             for refusal in self.refusals.values():
@@ -313,7 +313,7 @@ cdef class PendingRequest(Runnable):
                     raise refusal
             self.refusals = None
         self.begin_choice(now_s)
-        if not self.balancer.members:               # the first one wakes it
+        if not self.balancer.instances:               # the first one wakes it
             return INFINITY
         self.pause_s = min(max(2 * self.pause_s, CHOICE_PAUSE_S_MIN), CHOICE_PAUSE_S_MAX)
         return now_s + self.pause_s

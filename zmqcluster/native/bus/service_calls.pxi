@@ -114,7 +114,7 @@ cdef extern from *:
 
 @cython.final
 cdef class ServiceTask:
-    """The work of one task of a member: ``request``, and for an async function the next ones of ``queue``."""
+    """The work of one task of an instance: ``request``, and for an async function the next ones of ``queue``."""
     cdef ServiceQueue queue
     cdef readonly QueuedRequest request     # the one that it has to answer, or None
 

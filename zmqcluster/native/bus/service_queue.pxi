@@ -1,4 +1,4 @@
-# The requests of one member of a service. The node's loop adds them, and the member's tasks and threads take them.
+# The requests of one instance of a service. The node's loop adds them, and the instance's tasks and threads take them.
 #
 #    add ──> waiting ──release──> may be taken ──take──> running ──finish──> gone
 #               └── it is abandoned, or its reply has no room ──> the call fails, and did not run

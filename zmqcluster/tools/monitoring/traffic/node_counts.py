@@ -112,14 +112,14 @@ class ScopeCounts:
         return () if self.bus is None else self._busiest(self.bus.tallies.timeouts)
 
     def served(self) -> tuple[Served, ...]:
-        return tuple(Served(name, member.waiting_count(), member.failed_count) for name, member in self.members())
+        return tuple(Served(name, each.waiting_count(), each.failed_count) for name, each in self.instances())
 
-    def members(self) -> list[tuple[str, Any]]:
-        """Return the service and the ServiceMember of each server."""
+    def instances(self) -> list[tuple[str, Any]]:
+        """Return the service and the ServiceInstance of each server."""
         servers = [each for services in self._services() for each in services.servers()]
         self._note_length(len(servers))
-        members = [(brief(each.name), each.member()) for each in servers[: self.rows_max]]
-        return [(name, member) for name, member in members if member is not None]
+        instances = [(brief(each.name), each.instance()) for each in servers[: self.rows_max]]
+        return [(name, instance) for name, instance in instances if instance is not None]
 
     def background_calls(self) -> list[Any]:
         """Return the BackgroundCalls of each function of ``on`` and ``watch_programs``, also while it is stopping."""

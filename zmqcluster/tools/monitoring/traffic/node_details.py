@@ -126,7 +126,7 @@ class DetailCounts:
         )
 
     def servers(self) -> tuple[ServerDetails, ...]:
-        return tuple(self._server(name, member.queue) for name, member in self._counts.members())
+        return tuple(self._server(name, instance.queue) for name, instance in self._counts.instances())
 
     def _server(self, name: str, queue: ServiceQueue) -> ServerDetails:
         running = queue.running_requests()
@@ -173,14 +173,14 @@ class DetailCounts:
         return found[:HANGS_MAX]
 
     def _hung_servers(self) -> Iterator[HungCall]:
-        for name, member in self._counts.members():
-            found = list(self._hung_requests(name, member))
+        for name, instance in self._counts.instances():
+            found = list(self._hung_requests(name, instance))
             if found:
                 yield min(found, key=lambda each: each.hang.evidence == LONG)
 
-    def _hung_requests(self, name: str, member: ServerView) -> Iterator[HungCall]:
-        queue = member.queue
-        waiting_count = member.waiting_count()
+    def _hung_requests(self, name: str, instance: ServerView) -> Iterator[HungCall]:
+        queue = instance.queue
+        waiting_count = instance.waiting_count()
         finished_counts, _ = queue.durations()
         longest_s = queue.longest_s if any(finished_counts) else None
         for request in queue.running_requests():
@@ -195,7 +195,7 @@ class DetailCounts:
                 )
             if evidence is not None:
                 hang = Hang(name, None, age_s, evidence, longest_s, waiting=waiting_count, line=None)
-                yield HungCall(hang, partial(member.runner_of, request))
+                yield HungCall(hang, partial(instance.runner_of, request))
 
     def _hung_handlers(self) -> Iterator[HungCall]:
         numbers = {backlog.callback: number for number, backlog, _ in self._counts.backlogs()}

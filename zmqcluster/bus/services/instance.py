@@ -1,4 +1,4 @@
-"""One member of a service: a server that queues requests, and runs up to ``concurrency`` of them at a time.
+"""One instance of a service: a server that queues requests, and runs up to ``concurrency`` of them at a time.
 
     call with the encoded arguments ──> queue ──> a task or thread ──> the encoded result, or a RemoteError's fields
     a probe ──────────────────────────> its load, at once
@@ -43,7 +43,7 @@ from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.current_node import node
 
-__all__ = ["ServiceMember"]
+__all__ = ["ServiceInstance"]
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024
@@ -54,14 +54,14 @@ USE_STREAM = (
 USE_REQUEST = "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`"
 
 
-def _other_members(groups: Groups, name: str, member: Pid) -> list[Pid]:
+def _other_instances(groups: Groups, name: str, instance: Pid) -> list[Pid]:
     try:
-        return [each for each in groups.get_members(name) if each != member]
+        return [each for each in groups.get_members(name) if each != instance]
     except UsageError:  # the node stops, and its groups have ended first
         return []
 
 
-class ServiceMember(SystemServer):
+class ServiceInstance(SystemServer):
     """Answers requests with ``function``."""
 
     _sheds_load = True
@@ -84,8 +84,8 @@ class ServiceMember(SystemServer):
             call_on_loop=self._call_on_loop,
             on_abandoned=self._cancel if function.is_cancellable else None,
         )
-        other_members = partial(_other_members, groups, function.name, current_pid())
-        self._offers = Offers(self._queue, other_members, function.own_server)
+        other_instances = partial(_other_instances, groups, function.name, current_pid())
+        self._offers = Offers(self._queue, other_instances, function.own_server)
         self._tasks: dict[asyncio.Task[None], ServiceTask] = {}
         self._replies: list[tuple[Call, Outcome]] = []  # of threads, until the loop takes them
         self._replies_lock = threading.Lock()
@@ -149,7 +149,7 @@ class ServiceMember(SystemServer):
         return request.thread
 
     def refuse_waiting(self) -> None:
-        """Send the callers whose requests have not begun to other members."""
+        """Send the callers whose requests have not begun to other instances."""
         for caller in self._queue.clear():
             caller.fail(NoProcessError(self._function.name))
 
