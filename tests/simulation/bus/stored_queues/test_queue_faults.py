@@ -55,7 +55,7 @@ BUGS = {
     "skipped late commit": (MessageBatch, "run_on_sqlite", skips_a_late_commit, "^lost", 38),
     "stale failure": (exchange_sqlite, "END_ATTEMPT", ENDS_ANY_LEASE, "lost its lease", 28),
     "early deletion": (retention, "DELETE", DELETES_WITH_TASKS, "early", 1),
-    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 160),
+    "outage ends leases": (reclaiming, "LeaseWatch", CountsOutages, "lost its lease|runs twice", 142),
     "no wake-ups": (Wakeups, "wake", lambda *_: None, "waits beside a free member", 3),
     "no order": (exchange_sqlite, "BLOCKING_TASK", "SELECT ?, ? WHERE 0", "out of order", 1),
     "early delivery": (exchange_sqlite, "NEXT_TASKS", IGNORES_DUE_TIMES, "^early", 1),
