@@ -14,6 +14,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.bus_queues import BusQueues, queues_of
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
+from zmqcluster.bus.stored_queues.reused_ids import raise_for_reused_id
 from zmqcluster.bus.stored_queues.shared_timer import SHARED_WAIT_S, SharedTimer
 from zmqcluster.core import TaskWaiter, ThreadWaiter
 from zmqcluster.errors import ConfigError, EnqueueError, UsageError
@@ -23,7 +24,7 @@ __all__ = ["store_in_task", "store_in_thread"]
 
 
 def store_in_thread(lifetime: Lifetime, chunk: PendingMessages) -> str:
-    """Block until the messages are stored, and return the first id. Raises EnqueueError, ConfigError and UsageError."""
+    """Block until the messages are stored, and return the first id. Raises the errors of ``Bus.enqueue``."""
     attachment = lifetime.attachment()
     waiter = ThreadWaiter()
     queues = attachment.endpoint.stored_queues
@@ -123,6 +124,8 @@ def _first_id(attachment: BusAttachment, chunk: PendingMessages) -> str:
     """Raise unless the messages are stored, or ``dropped``."""
     may_be_stored = chunk.open_commits_count > 0
     if chunk.is_stored:
+        if chunk.dropped and chunk.refuses_reuse:
+            raise_for_reused_id(chunk)
         return chunk.messages[0].id
     if isinstance(chunk.error, ConfigError | UsageError) and not may_be_stored:
         raise type(chunk.error)(f"{chunk.error}. The message was not stored")

@@ -16,7 +16,6 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.chunk import store_in_task, store_in_thread
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id
-from zmqcluster.bus.stored_queues.reused_ids import raise_for_reused_id
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, current_tracer, split_enum_values
 from zmqcluster.errors import ConfigError, FrameTooLarge
@@ -101,7 +100,7 @@ class EnqueueOptions(NamedTuple):
         span: Any = tracer.start_publish(self.topic, self.headers)
         return span, self.with_headers(self.headers, span.carrier)
 
-    def chunk(self, messages: Iterable[tuple[str, bytes]]) -> PendingMessages:
+    def chunk(self, messages: Iterable[tuple[str, bytes]], *, refuses_reuse: bool = False) -> PendingMessages:
         """Each message is an id and the result of ``checked_value``."""
         topic, delay_ms, keep_ms, timeout_s, _, shared_headers, shared_prefix = self
         time_ns = time.time_ns()
@@ -118,7 +117,7 @@ class EnqueueOptions(NamedTuple):
             stored.append(NewMessage(message_id, topic, keep_ms, headers, value, delay_ms))
             copies.append(Delivery(topic, prefix + value, time_ns=time_ns))
             size_bytes += len(value) + len(headers)
-        return PendingMessages(topic, stored, copies, size_bytes, timeout_s)
+        return PendingMessages(topic, stored, copies, size_bytes, timeout_s, refuses_reuse)
 
 
 def checked_options(
@@ -151,12 +150,8 @@ def enqueue_in_thread(lifetime: Lifetime, options: EnqueueOptions, value: object
     """Block until the message is stored, and return its id."""
     message = (new_id() if message_id is None else checked_id(message_id), checked_value(value))
     span, options = options.start_span()
-    chunk = options.chunk([message])
     with span:
-        stored_id = store_in_thread(lifetime, chunk)
-        if message_id is not None and chunk.dropped:
-            raise_for_reused_id(chunk)
-    return stored_id
+        return store_in_thread(lifetime, options.chunk([message], refuses_reuse=message_id is not None))
 
 
 def enqueue_in_task(
@@ -164,17 +159,12 @@ def enqueue_in_task(
 ) -> Coroutine[Any, Any, str]:
     """``enqueue_in_thread`` on any loop. It raises for a bad argument before its result is awaited."""
     message = (new_id() if message_id is None else checked_id(message_id), checked_value(value))
-    if message_id is None and current_tracer() is None:
-        return store_in_task(lifetime, options.chunk([message]))
+    if current_tracer() is None:
+        return store_in_task(lifetime, options.chunk([message], refuses_reuse=message_id is not None))
     span, options = options.start_span()
-    return _store_in_span(lifetime, options.chunk([message]), span, has_given_id=message_id is not None)
+    return _store_in_span(lifetime, options.chunk([message], refuses_reuse=message_id is not None), span)
 
 
-async def _store_in_span(
-    lifetime: Lifetime, chunk: PendingMessages, span: AbstractContextManager[Any], *, has_given_id: bool
-) -> str:
+async def _store_in_span(lifetime: Lifetime, chunk: PendingMessages, span: AbstractContextManager[Any]) -> str:
     with span:
-        stored_id = await store_in_task(lifetime, chunk)
-        if has_given_id and chunk.dropped:
-            raise_for_reused_id(chunk)
-    return stored_id
+        return await store_in_task(lifetime, chunk)

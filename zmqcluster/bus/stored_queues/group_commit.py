@@ -31,6 +31,7 @@ class PendingMessages:
     copies: list[Delivery]  # for subscribers, one of each message
     size_bytes: int
     timeout_s: float
+    refuses_reuse: bool = False  # it raises KeyReused itself. A generated id can only meet its own retry
     wake: Callable[[], None] = lambda: None
     is_async: bool = False
     is_stored: bool = False

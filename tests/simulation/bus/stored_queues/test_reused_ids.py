@@ -118,3 +118,19 @@ def test_many_are_stored_and_published_before_one_error(world, monkeypatch):
         world.run("a", world.buses["a"].enqueue_many, "t", list("?c?be"), ids=list("acdbe"))
     assert raised.value.ids == ("a", "d")
     assert (world.store.ids(), reader.read()) == (list("abdce"), list("ce"))
+
+
+def test_generated_id_is_not_refused_when_its_unconfirmed_message_is_purged(world):
+    world.run("b", world.consume("b").stop)
+    world.store.on_change = lambda node: world.store.away.update({node} & {"a"})
+    returned = []
+
+    async def enqueue():
+        returned.append(await world.buses["a"].enqueue("t", 1))
+
+    world.cluster.spawn("a", enqueue)
+    world.pass_s(1)
+    assert (world.run("b", world.buses["b"].stored_queue("q").purge), returned) == (1, [])
+    world.store.away.clear()
+    world.pass_s(5)
+    assert returned == world.store.ids()[:1]
