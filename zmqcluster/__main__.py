@@ -54,7 +54,7 @@ def main(
         parser.exit(WRONG, parser.format_help())
     options, unknown = parse_words(parser, arguments)
     if unknown:  # such as the address of a store, after a misspelt option
-        parser.error(f"unrecognized arguments: {printable(without_password(' '.join(unknown)))}")
+        parser.error(f"unrecognized arguments: {printable(' '.join(map(without_password, unknown)))}")
     if isinstance(sys.stdout, io.TextIOWrapper) and not writes_utf_8():
         sys.stdout.reconfigure(errors="backslashreplace")
     options.command_line = arguments  # for a command that runs itself again, and for selection.py

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from os import PathLike, fspath
 from pathlib import Path
 
@@ -19,6 +20,10 @@ FORMS = (
     "it is the path of a SQLite file, postgresql://..., 'copies', or an object with the methods of "
     "zmqcluster.stores.store.Store"
 )
+UNKNOWN_ADDRESS = (
+    "store= is neither a path nor an address of PostgreSQL, and is not shown because it may contain a password. Check "
+    f"its scheme, and that its variables are expanded: {FORMS}"
+)
 
 
 def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
@@ -33,7 +38,7 @@ def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
 
 
 def _store_at(text: str) -> Store:
-    from zmqcluster.stores.store_address import postgres_conninfo, sqlite_path, without_password  # slow to import
+    from zmqcluster.stores.store_address import postgres_conninfo, sqlite_path  # slow to import
 
     if _is_file_name(text):
         return _sqlite(text)
@@ -46,20 +51,20 @@ def _store_at(text: str) -> Store:
             "store=':memory:' would keep nothing. Name a file, or write store='copies' for the memory of the nodes; "
             "in tests the fixtures node and cluster bring a store in memory"
         )
-    raise ConfigError(f"store={without_password(text)!r}: {FORMS}")
+    raise ConfigError(UNKNOWN_ADDRESS)
 
 
 def _is_file_name(text: str) -> bool:
     """A text that looks like an address is a file name if the file exists: an earlier release created it."""
-    from zmqcluster.stores.store_address import looks_like_address, without_password
+    from zmqcluster.stores.store_address import looks_like_address
 
     if not looks_like_address(text):
         return True
     if "://" in text or not os.path.isfile(text):
         return False
-    if without_password(text) != text:
+    if re.search(r"(?is):.*@|(pass|pwd)\w*\s*=", text):  # a login, which the path of the store would show in every log
         raise ConfigError(
-            f"store={without_password(text)!r} looks like the address of a database, but the working directory has a "
+            "store= looks like the address of a database with a password, but the working directory has a "
             "SQLite file with all of this text as its name, in which an earlier release has saved the states. Rename "
             "it to state.db, and its -wal file to state.db-wal. Then write store='state.db', or move the states to "
             "PostgreSQL with: python -m zmqcluster restore state.db"

@@ -184,24 +184,3 @@ def test_no_part_of_a_password_is_shown(text: str, tmp_path: Path) -> None:
         shown.append(repr(store))
         asyncio.run(store.identity())
     assert "hunter" not in "".join([*shown, *traceback.format_exception(caught.value)])
-
-
-@pytest.mark.parametrize("exists", [True, False])
-def test_database_whose_name_looks_like_a_login_works_and_is_never_shown(exists, monkeypatch, tmp_path, capsys):
-    """The URL may also be a login after a slash too many, and the server quotes a database that it lacks."""
-    name = f"app:hunter2@db{exists}"
-    url = new_database()
-    if exists:
-        with psycopg.connect(url, autocommit=True) as connection:
-            connection.execute(f'CREATE DATABASE "{name}"')
-    for key, value in psycopg.conninfo.conninfo_to_dict(url).items():
-        if key in ("host", "port", "user"):
-            monkeypatch.setenv(f"PG{key.upper()}", str(value))
-    if exists:
-        assert asyncio.run(use(f"postgresql:///{name}"))
-    else:
-        with pytest.raises(ConfigError, match="only two slashes") as refusal:
-            asyncio.run(use(f"postgresql:///{name}"))
-        assert "hunter2" not in "".join(traceback.format_exception(refusal.value))
-    assert (command(["backup", str(tmp_path / "backup.db"), "--store", f"postgresql:///{name}"]) == 0) == exists
-    assert "hunter2" not in "".join(capsys.readouterr())

@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 from zmqcluster.__main__ import main
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.open_store import open_store
+from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.store_address import postgres_conninfo, without_password
 
 PASSWORDS = [
@@ -36,6 +37,8 @@ UNDERSTOOD = [
 REFUSED = [
     "mysql://app:hunter2@db/shop",
     "redis://:hunter2@db",
+    "pgsql://app:hunter2@db/shop",
+    "host=db;password=hunter2",
     "jdbc:postgresql://db/shop?user=app&password=hunter2",
     "jdbc:sqlserver://db;password=hunter2",
     "Host=db;Database=shop;Password=hunter2",
@@ -65,7 +68,6 @@ REFUSED = [
     "file:state.db?mode=memory",
     "${DATABASE_URL}",
 ]
-BARE = "postgresql:///app:hunter2@db"  # a database of that name, or a slash too many
 
 
 @pytest.fixture(autouse=True)
@@ -86,33 +88,48 @@ def test_an_address_of_postgresql_is_understood(text: str) -> None:
 
 
 @pytest.mark.parametrize("password", PASSWORDS)
-def test_a_password_may_have_any_character_encoded_or_not(password: str) -> None:
-    for typed in (password, quote(password, safe="")):
-        url = f"postgresql://app:{typed}@db:5432/shop?application_name=a@b"
-        found = conninfo_to_dict(postgres_conninfo(url) or "")
-        assert (found["password"], found["host"], found["dbname"]) == (password, "db", "shop")
-        assert not has_password(repr(open_store(url)))
+def test_an_encoded_password_may_have_any_character(password: str) -> None:
+    url = f"postgresql://app:{quote(password, safe='')}@db:5432/shop?application_name=a@b"
+    assert PostgresUrl(postgres_conninfo(url) or "").parameters["password"] == password
+    assert without_password(url) == "postgresql://app@db:5432/shop"
 
 
 @pytest.mark.parametrize(
     "url",
-    ["postgresql://", "postgresql://app@/shop?host=/run/pg", "postgresql://a:1,[::1]:2/shop", "postgresql://db/shop@2"],
+    ["postgresql://app@/shop?host=/run/pg", "postgresql://a:1,[::1]:2/shop", "sqlite:///a.db", "a.db", "copies"],
 )
-def test_a_url_without_a_password_stays_as_it_is(url: str) -> None:
-    assert postgres_conninfo(url) == without_password(url) == url
+def test_a_store_without_a_password_is_shown_as_it_is(url: str) -> None:
+    assert without_password(url) == url
+
+
+@pytest.mark.parametrize("text", ["postgresql://me%40corp@db/shop%402", "host=db user=me@corp dbname=shop@2"])
+def test_names_may_contain_an_at_sign(text: str) -> None:
+    assert without_password(text) == "postgresql://me@corp@db/shop@2"
 
 
 @pytest.mark.parametrize(
-    "url", ["postgresql://db/a:b@c", "postgresql://app@/a:b@c?host=/run/pg", "postgresql:///a:b@c?host=/run/pg"]
+    ("text", "cause"),
+    [
+        ("postgresql://app:hun%ter2@db/shop", "invalid percent-encoded token"),
+        ("postgresql://app:hun%ffter2@db/shop", "it is not UTF-8"),
+        ("postgresql://app:hun@ter2@db/shop", "its host contains an @"),
+        ("postgresql://app:1/hunter2@db/shop", "it has an @ after a /"),
+        ("postgresql:///app:hunter2@db", "it has an @ after a /"),
+        ("postgresql://app:hunter2/shop", "its port is not a number"),
+        ("postgresql://app:hunter2@db/shop?schema=public", "invalid URI query parameter"),
+        ("postgresql://db?password=hun@ter2", "its user contains another setting"),
+        ("host= password=hunter2", "its host contains another setting"),
+        ("dbname=postgresql://app:hunter2@db", "its dbname contains another setting"),
+        ("host=db password=hun ter2", "missing equals sign"),
+        ("host=db password='hunter2", "unterminated quoted string"),
+        ("host=a,b,c port=1,2 password=hunter2", "its lists of hosts and ports differ in length"),
+    ],
 )
-def test_name_of_a_database_may_look_like_a_login(url: str) -> None:
-    assert conninfo_to_dict(postgres_conninfo(url) or "")["dbname"] == "a:b@c"
-    assert "a:b@c" in repr(open_store(url))
-
-
-def test_such_a_name_is_accepted_but_not_shown_if_the_url_names_no_server() -> None:
-    assert conninfo_to_dict(postgres_conninfo(BARE) or "") == {"dbname": "app:hunter2@db"}
-    assert not has_password(repr(open_store(BARE)))
+def test_error_names_the_cause_and_the_cure(text: str, cause: str) -> None:
+    with pytest.raises(ConfigError, match=f"is invalid: {cause}\\. .*percent-encode") as refusal:
+        open_store(text)
+    assert not has_password("".join(traceback.format_exception(refusal.value)))
+    assert refusal.value.__context__ is None
 
 
 @pytest.mark.parametrize("text", REFUSED)
@@ -124,7 +141,7 @@ def test_another_address_is_refused_and_becomes_no_file(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", [*UNDERSTOOD, *REFUSED, BARE, *(f"postgres://app:{each}@db/shop" for each in PASSWORDS)]
+    "text", [*UNDERSTOOD, *REFUSED, *(f"postgres://app:{each}@db/shop" for each in PASSWORDS)]
 )
 def test_config_shows_no_password(
     text: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

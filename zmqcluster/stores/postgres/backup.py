@@ -264,7 +264,7 @@ def _transaction(url: PostgresUrl, isolation: str, tables: Sequence[str] = ()) -
     except Rejected as error:
         raise ConfigError(f"{url}: {error}") from None
     except psycopg.OperationalError as error:
-        raise OSError(f"{url}: {url.without_secret(str(error))}") from None
+        raise OSError(f"{url}: {error}") from None
     except psycopg.errors.InsufficientPrivilege as error:
         if error.diag.source_function == row_security.SOURCE:
             raise ConfigError(f"{url}: {error.diag.message_primary}. {row_security.HIDDEN_ROWS}") from error

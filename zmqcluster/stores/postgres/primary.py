@@ -87,7 +87,7 @@ class PrimarySearch:
             try:
                 return await self._open(host._replace(address=address))
             except OSError as error:
-                problems.append(self._url.without_secret(str(error)))
+                problems.append(str(error))
                 self._problems[host] = "; ".join(problems)
         return None
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
 from typing import NamedTuple
 
 import psycopg
@@ -24,18 +23,12 @@ DEFAULTS = {
     "tcp_user_timeout": "3000",
 }
 PRIMARY = ("", "primary", "read-write")  # values of target_session_attrs
-# libpq ends the user and password at a slash, and would take the rest of the password for the name of the database.
-SLASH_IN_PASSWORD = re.compile(r"postgres(ql)?://[^/@]*:[^/@]*/[^?]*@|postgres(ql)?://[^/]*@[^/?]*/[^?]*@[^?]*/")
-LOGIN = re.compile(r":.*@", re.DOTALL)
-HIDDEN = "..."
-MAY_BE_PASSWORD = (
-    "The name of the database is not shown, because it seems to contain a password. If it does, write "
-    "postgresql://user:password@host:port/database, with only two slashes before the user"
-)
+# libpq ends the login at a slash, and would take the rest of the password for the name of the database.
+AT_IN_PATH = re.compile(r"postgres(ql)?://[^/]*/[^?]*@")
 INVALID = (
-    "the connection string of the PostgreSQL store is invalid, and is not shown because it may contain a password. "
+    "the connection string of the PostgreSQL store is invalid: {}. It is not shown, because it may contain a password. "
     "Write postgresql://user:password@host:port/database?parameter=value with the parameters of libpq, and "
-    "percent-encode the password: %25 for %, %40 for @, %2F for /, %3F for ?, %26 for &"
+    "percent-encode the password and the names: %25 for %, %40 for @, %2F for /, %3F for ?, %26 for &, %20 for a space"
 )
 
 
@@ -65,9 +58,6 @@ class PostgresUrl:
         self.connect_s = max(CONNECT_S_MIN, int(timeout)) if timeout.isdecimal() and int(timeout) else CONNECT_S
         target = setting("target_session_attrs", "PGTARGETSESSIONATTRS")
         self.needs_primary = target in PRIMARY
-        # postgresql:///app:secret@db names a database, but may also be a login after a slash too many.
-        names_server = not given.keys().isdisjoint(("host", "hostaddr", "service"))
-        self._may_name_password = not names_server and LOGIN.search(given.get("dbname", "")) is not None
         self.parameters = DEFAULTS | given | {"client_encoding": "UTF8"}
         if len(self.hosts) > 1 and not target:
             self.parameters["target_session_attrs"] = "read-write"
@@ -75,25 +65,25 @@ class PostgresUrl:
     def __str__(self) -> str:
         user, hosts = self.parameters.get("user"), ",".join(map(str, self.hosts))
         before, database = f"postgresql://{user}@" if user else "postgresql://", self.parameters.get("dbname", "")
-        database = HIDDEN if self._may_name_password else database
         return f"{before}/{database}?host={hosts}" if "/" in hosts else f"{before}{hosts}/{database}"
-
-    def without_secret(self, problem: str) -> str:
-        """Return the reason of a failed connection as it may be shown. The server quotes the database, or its start."""
-        if not self._may_name_password:
-            return problem
-        name = self.parameters["dbname"]
-        user, _, _ = name.partition(":")
-        quotes = [name[:length] for length in range(len(name), len(user), -1)]  # the longest first
-        shown = re.sub("|".join(map(re.escape, quotes)), HIDDEN, problem)
-        return problem if shown == problem else f"{shown}. {MAY_BE_PASSWORD}"
 
 
 def _parse(text: str) -> dict[str, str]:
-    with suppress(psycopg.Error, UnicodeError):  # the errors of libpq quote the text
-        if "\0" not in text and not SLASH_IN_PASSWORD.match(text):
-            return {name: str(value) for name, value in conninfo_to_dict(text).items()}
-    raise ConfigError(INVALID)
+    """Errors and logs show the user, the hosts and the database, so no password may have slipped into those."""
+    if "\0" in text or AT_IN_PATH.match(text):
+        raise ConfigError(INVALID.format("it has a NUL character" if "\0" in text else "it has an @ after a /"))
+    try:
+        given = {name: str(value) for name, value in conninfo_to_dict(text).items()}
+    except UnicodeError:
+        cause = "it is not UTF-8"
+    except psycopg.Error as error:  # libpq names the cause, and then quotes the text
+        cause = re.split(r"[^A-Za-z -]| after | in ", str(error).replace('"="', "equals sign"))[0].strip()
+    else:
+        mixed = [name for name in ("user", "host", "hostaddr", "dbname") if re.search("=|://", given.get(name, ""))]
+        if not mixed:
+            return given
+        cause = f"its {mixed[0]} contains another setting"
+    raise ConfigError(INVALID.format(cause))  # outside of the handlers, so that it has no context
 
 
 def _hosts(names: str, addresses: str, ports: str) -> list[ServerAddress]:
@@ -102,7 +92,10 @@ def _hosts(names: str, addresses: str, ports: str) -> list[ServerAddress]:
     columns = [column * count if column == [""] else column for column in columns]
     if len(columns[2]) == 1:
         columns[2] *= count
-    has_password_in_host = any("@" in name[1:] and not name.startswith("/") for name in columns[0])
-    if has_password_in_host or not re.fullmatch(r"[0-9, ]*", ports) or any(len(each) != count for each in columns):
-        raise ConfigError(INVALID)
+    if any("@" in name[1:] and not name.startswith("/") for name in columns[0]):
+        raise ConfigError(INVALID.format("its host contains an @"))
+    if not re.fullmatch(r"[0-9, ]*", ports):
+        raise ConfigError(INVALID.format("its port is not a number"))
+    if any(len(each) != count for each in columns):
+        raise ConfigError(INVALID.format("its lists of hosts and ports differ in length"))
     return [ServerAddress(*fields) for fields in zip(*columns, strict=True)]
