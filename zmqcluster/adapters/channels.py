@@ -53,6 +53,11 @@ HANDOVER_S = 0.5  # ``send`` waits so long for a reader, which paces a burst, an
 SWEEP_S = 60.0
 CONFIRM_S = 10.0
 UNCONFIRMED = "only {} of {} processes have confirmed this change of the channel layer; the others may still make it"
+NO_SCOPE = (
+    "the channel layer needs a scope, which keeps your projects from getting each other's messages. In CHANNEL_LAYERS, "
+    'add "CONFIG": {"scope": "myproject"} beside "BACKEND". To reach processes of zmqcluster 0.9 that have no scope, '
+    'as in a rolling upgrade, use the scope "channels"'
+)
 EXPIRED = "%d messages to the channel %r have expired, because no process has read them in time"
 
 Work = Callable[[str, Future[None]], Coroutine[Any, Any, None]]  # it gets a name, and may report that it is ready
@@ -94,10 +99,12 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     Example::
 
-        CHANNEL_LAYERS = {"default": {"BACKEND": "zmqcluster.adapters.channels.ChannelLayer"}}
+        CHANNEL_LAYERS = {
+            "default": {"BACKEND": "zmqcluster.adapters.channels.ChannelLayer", "CONFIG": {"scope": "shop"}},
+        }
 
     Args:
-        scope: Processes with the same scope share their channels and groups. Defaults to ``"channels"``.
+        scope: Required. The name of your project. Processes with the same scope share their channels and groups.
         expiry: Time after which an unread message is dropped, in seconds. Defaults to 60.
         group_expiry: Time after its last ``group_add`` at which a channel is removed from a group, in seconds. Defaults
             to one day.
@@ -107,7 +114,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     Attributes:
         bus: The ``AsyncBus`` that the layer uses.
     Raises:
-        ConfigError: A limit is not a positive number, or a setting is invalid.
+        ConfigError: The scope is missing, a limit is not a positive number, or a setting is invalid.
     """
 
     extensions = ["groups", "flush"]
@@ -116,7 +123,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     def __init__(
         self,
-        scope: str = "channels",
+        scope: str | None = None,
         *,
         expiry: float = 60,
         group_expiry: float = 86_400,
@@ -124,6 +131,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         channel_capacity: Mapping[str | re.Pattern[str], int] | None = None,
         **settings: Unpack[BusOptions],
     ) -> None:
+        if scope is None:
+            raise ConfigError(NO_SCOPE)
         capacities = dict(channel_capacity or {})
         limits = [("expiry", expiry), ("group_expiry", group_expiry), ("capacity", capacity)]
         for name, limit in limits + [("each channel_capacity", each) for each in capacities.values()]:

@@ -33,6 +33,10 @@ GREENLETS = (
     "this Socket.IO server runs on {0}, where a wait for the Bus would stop all greenlets: "
     "write async_mode='threading', and run gunicorn with --threads"
 )
+NO_SCOPE = (
+    "{0} needs a scope, which keeps your applications from sharing their rooms: write {0}('myapp'). To reach processes "
+    "of zmqcluster 0.9 that have no scope, as in a rolling upgrade, write {0}('socketio')"
+)
 NOT_LISTENING = "this Socket.IO server gets no messages from %r. It tries again when the next client connects"
 
 
@@ -64,10 +68,10 @@ class Manager(BusBackend, PubSubManager):  # type: ignore[misc]
 
     Example::
 
-        server = socketio.Server(client_manager=Manager(), async_mode="threading")
+        server = socketio.Server(client_manager=Manager("chat"), async_mode="threading")
 
     Args:
-        scope: Servers with the same scope share their clients and rooms. Defaults to ``"socketio"``.
+        scope: Required. The name of your application. Servers with the same scope share their clients and rooms.
         write_only: If True, the manager only emits events, and needs no server. Defaults to False.
         logger: A custom logger. Defaults to the server's logger.
         json: An alternative JSON module, as for python-socketio's own managers.
@@ -75,18 +79,20 @@ class Manager(BusBackend, PubSubManager):  # type: ignore[misc]
     Attributes:
         bus: The ``Bus`` that the manager uses. It starts with the first client or the first emit.
     Raises:
-        ConfigError: A setting is invalid, or the server does not run on threads.
+        ConfigError: The scope is missing, a setting is invalid, or the server does not run on threads.
     """
 
     def __init__(
         self,
-        scope: str = "socketio",
+        scope: str | None = None,
         *,
         write_only: bool = False,
         logger: logging.Logger | None = None,
         json: Any = None,
         **settings: Any,
     ) -> None:
+        if scope is None:
+            raise ConfigError(NO_SCOPE.format(type(self).__name__))
         super().__init__(channel=scope, write_only=write_only, logger=logger, json=json)
         self.bus = Bus(scope, **settings)
         self.thread: threading.Thread | None = None  # the listener, which the base class assigns
@@ -140,10 +146,10 @@ class AsyncManager(BusBackend, AsyncPubSubManager):  # type: ignore[misc]
 
     Example::
 
-        server = socketio.AsyncServer(client_manager=AsyncManager(), async_mode="asgi")
+        server = socketio.AsyncServer(client_manager=AsyncManager("chat"), async_mode="asgi")
 
     Args:
-        scope: Servers with the same scope share their clients and rooms. Defaults to ``"socketio"``.
+        scope: Required. The name of your application. Servers with the same scope share their clients and rooms.
         write_only: If True, the manager only emits events, and needs no server. Defaults to False.
         logger: A custom logger. Defaults to the server's logger.
         json: An alternative JSON module, as for python-socketio's own managers.
@@ -151,18 +157,20 @@ class AsyncManager(BusBackend, AsyncPubSubManager):  # type: ignore[misc]
     Attributes:
         bus: The ``AsyncBus`` that the manager uses.
     Raises:
-        ConfigError: A setting is invalid, or the server is not an ``AsyncServer``.
+        ConfigError: The scope is missing, a setting is invalid, or the server is not an ``AsyncServer``.
     """
 
     def __init__(
         self,
-        scope: str = "socketio",
+        scope: str | None = None,
         *,
         write_only: bool = False,
         logger: logging.Logger | None = None,
         json: Any = None,
         **settings: Any,
     ) -> None:
+        if scope is None:
+            raise ConfigError(NO_SCOPE.format(type(self).__name__))
         super().__init__(channel=scope, write_only=write_only, logger=logger, json=json)
         self.bus = AsyncBus(scope, **settings)
         use_from_threads(self.bus)  # synchronous routes and tasks emit with ``asyncio.run``

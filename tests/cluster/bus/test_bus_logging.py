@@ -236,7 +236,7 @@ def test_handler_that_sends_to_a_group_of_channels(start):
     source = """
         from asgiref.sync import async_to_sync
         from zmqcluster.adapters.channels import ChannelLayer
-        layer = ChannelLayer()
+        layer = ChannelLayer("site")
         send = lambda name: async_to_sync(layer.group_send)("log", {"name": name})
     """
     program = start(dedent(source) + dedent(WAITING_HANDLER).replace("DEBUG", "INFO"))

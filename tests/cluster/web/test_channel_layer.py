@@ -18,7 +18,7 @@ from zmqcluster.adapters import channels as adapter
 SCRIPT = """
 from asgiref.sync import async_to_sync as sync
 from zmqcluster.adapters.channels import ChannelLayer
-layer = ChannelLayer()
+layer = ChannelLayer("site")
 """
 
 
@@ -26,7 +26,7 @@ layer = ChannelLayer()
 def layers(tmp_path, monkeypatch):
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
     monkeypatch.setattr(adapter, "TICK_S", 0.02)
-    made = [adapter.ChannelLayer(capacity=3, channel_capacity={"tiny*": 1}) for _ in range(3)]
+    made = [adapter.ChannelLayer("site", capacity=3, channel_capacity={"tiny*": 1}) for _ in range(3)]
     yield made
     for layer in made:
         asyncio.run(layer.close())
@@ -238,7 +238,9 @@ async def test_values_arrive_as_through_redis_and_bad_input_is_refused(layers):
             await layer.receive(name)
     for name, value in {"hosts": [], "capacity": "100", "expiry": 0}.items():
         with pytest.raises(zc.ConfigError, match=name):
-            adapter.ChannelLayer(**{name: value})
+            adapter.ChannelLayer("site", **{name: value})
+    with pytest.raises(zc.ConfigError, match=r'add "CONFIG": {"scope": "myproject"}.* use the scope "channels"'):
+        adapter.ChannelLayer()
 
 
 def test_script_sends_before_its_exit_and_logs_what_nobody_has_read(tmp_path):

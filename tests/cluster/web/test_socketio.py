@@ -34,7 +34,7 @@ async def run(sid, method, *arguments):
 ASYNC_EMITTER = """
 import asyncio
 from zmqcluster.adapters.socketio import AsyncManager
-asyncio.run(AsyncManager(write_only=True).emit("said", {1: (2, 2**70), None: "\\ud800"}, to="lobby"))
+asyncio.run(AsyncManager("chat", write_only=True).emit("said", {1: (2, 2**70), None: "\\ud800"}, to="lobby"))
 """
 CALLER_WITHOUT_CLIENTS = """
 import asyncio, sys, async_chat, threaded_chat
@@ -191,7 +191,7 @@ def test_worker_without_a_bus_refuses_clients_with_the_cause(site, program):
     path = site.folder / f"{program}.py"
     with socket.create_server(("127.0.0.1", 0)) as occupant:
         address = f"127.0.0.1:{occupant.getsockname()[1]}"
-        path.write_text(path.read_text().replace("Manager()", f"Manager(health={address!r})"))
+        path.write_text(path.read_text().replace('Manager("chat")', f"Manager('chat', health={address!r})"))
         site.serve("web", SERVERS["uvicorn" if program == "async_chat" else "gunicorn"] + " --workers 1")
         asyncio.run(connect())
     assert "gets no messages" in site.log("web")
