@@ -165,6 +165,7 @@ class Client(Background):
         if (test := self._hosting_test()) is not None:
             return test.client(self._parts)
         self._given.check_client()
+        self._given.check_store()
         options, shutdown_s = client_options(self._given.options)
         node = Node(**options)
         node._become_client()

@@ -143,6 +143,7 @@ def run(
     """
     first, arguments = _supervised(main, arguments)
     given = NodeArguments(node, health)
+    given.check_store()
     options, program = completed_options(given.options, given.health, shutdown_s)
     # Import now, because later it would block the loop. With a store, ``main`` may still define durable classes.
     if uses_durable() or options.get("store") is not None:
@@ -206,6 +207,7 @@ def running_with(
     if (test := given.hosting_test()) is not None and test.is_on_loop():
         _check_tree(root)
         return test.running(root, arguments)
+    given.check_store()
     options, program = completed_options(given.options, given.health, shutdown_s)
     block = running_node(Node(**options), root, arguments, program.shutdown_s)
     return test.serving(block) if (test := current_test()) is not None and test.is_on_loop() else block

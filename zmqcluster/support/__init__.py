@@ -17,6 +17,8 @@ host_lookup.py     name resolution that does not block the event loop
 interrupts.py      cleanup that Ctrl-C cannot skip
 locks.py           the lock that Ctrl-C cannot leave locked
 failure_limit.py   bounds the log of failures that any publisher or caller can cause
+private_files.py   writes a file that only its owner can read
 private_names.py   reads the private names of other libraries
+pytest_run.py      the run of pytest in this process
 system/            what differs between Linux, musl and macOS: a port starts here
 """

@@ -16,12 +16,14 @@ A plain ``def`` test may use the fixtures too, and advances the time itself: ``c
 ``zc.client``, ``zc.running``, ``Background`` and ``TestClient`` use the node of the test: see testing/isolation/.
 
 Pytest loads this module in every run of an environment that has zmqcluster. Rule: until a test uses one of its fixtures
-or its mark, the plugin imports no more of the package, and changes nothing. It only reads public names of pytest.
+or its mark, the plugin imports no more of the package, and changes nothing, except that a node refuses the
+program's real store. It only reads public names of pytest.
 """
 
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial, wraps
 from pathlib import Path
@@ -31,6 +33,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 from zmqcluster.support.private_names import changed_in
+from zmqcluster.support.pytest_run import PYTEST_RUNS, STORE_VARIABLE, PytestRun
 
 if TYPE_CHECKING:
     from zmqcluster.otp.shared import Shared
@@ -63,6 +66,19 @@ CLOSURE_HAS_OVERRIDDEN = pytest.version_tuple[:2] >= (9, 1)  # ``fixturenames`` 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARK_HELP)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
+    """Let a node refuse the program's real store in a test without our fixtures."""
+    basetemp = session.config.getoption("basetemp", None)
+    PYTEST_RUNS.append(
+        PytestRun(session.config.rootpath, Path(basetemp).resolve() if basetemp else None, os.getenv(STORE_VARIABLE))
+    )
+    try:
+        return (yield)
+    finally:
+        PYTEST_RUNS.pop()
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -32,7 +32,7 @@ ROWS = [
         *("errors", "constants", "exits", "telemetry", "lazy_imports"),
         *("shown_text", "secret_text", "node_local", "node_log", "own_command"),
     ],
-    ["private_names", "interrupts", "locks"],
+    ["private_names", "private_files", "pytest_run", "interrupts", "locks"],
     ["forks", "failure_limit"],
     ["core", "daemon_threads"],
     ["ids", "host_lookup", "end_of_loop", "values"],

@@ -158,6 +158,7 @@ class NodeChoice:
 
     def _assign_shared_node(self, attachment: BusAttachment, has_block: bool, will_block: bool) -> None:
         """Join the node of a Bus with equal arguments, or start one."""
+        self._given.check_store()
         options = cast(BusOptions, self._given.options)
         key = self._key
         if self._given.lacks_test_cluster():

@@ -1,0 +1,75 @@
+"""A test without our fixtures cannot use the program's real store by accident."""
+
+import pytest
+
+pytest_plugins = ["pytester"]
+
+APPLICATION = """
+import zmqcluster as zc
+
+async def main():
+    pass
+
+def run(**options):
+    zc.run(main, **options)
+
+def enqueue():
+    with zc.Bus("shop", store="shop.db") as bus:
+        bus.enqueue("orders", 1)
+"""
+CASES = """
+import asyncio
+import pytest
+import application
+import zmqcluster as zc
+
+@pytest.fixture
+def refused():
+    return pytest.raises(zc.UsageError, match="real store, 'shop.db'.*fixture `node`")
+
+def test_store_of_the_settings(refused):
+    with refused:
+        application.run()
+
+def test_store_in_the_code(refused):
+    with refused:
+        application.enqueue()
+
+@pytest.mark.parametrize("start", [zc.running, zc.client])
+def test_store_of_a_web_application(refused, start):
+    async def serve():
+        async with start():
+            pass
+    with refused:
+        asyncio.run(serve())
+
+def test_password_is_not_shown():
+    with pytest.raises(zc.UsageError, match="real store") as refusal:
+        application.run(store="postgresql://shop:hunter2@/shop?host=/nowhere")
+    assert "hunter2" not in str(refusal.value)
+
+def test_own_argument():
+    zc.run(application.main, store="own.db")
+
+def test_own_variable(monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_STORE", "own.db")
+    application.run()
+
+def test_temporary_file(tmp_path):
+    application.run(store=tmp_path / "own.db")
+
+def test_fixture(node):
+    application.enqueue()
+"""
+
+
+@pytest.mark.parametrize("source", ["variable", "file"])
+def test_only_a_store_that_the_test_has_chosen_is_used(pytester, monkeypatch, tmp_path, source):
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
+    if source == "variable":
+        monkeypatch.setenv("ZMQCLUSTER_STORE", "shop.db")
+    else:
+        pytester.makefile(".toml", zmqcluster='store = "shop.db"')
+    pytester.makepyfile(application=APPLICATION, test_shop=CASES)
+    pytester.runpytest_subprocess("-p", "no:django").assert_outcomes(passed=9)
+    assert not (pytester.path / "shop.db").exists()
