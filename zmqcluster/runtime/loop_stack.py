@@ -13,6 +13,7 @@ from itertools import pairwise, takewhile
 from pathlib import Path
 
 from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.support.private_files import write_private
 
 __all__ = ["BlockFile", "Stack"]
 
@@ -77,7 +78,7 @@ class BlockFile:
             self._text = text
             for path in self._paths:
                 with contextlib.suppress(OSError):
-                    path.write_text(text, encoding="ascii")
+                    write_private(path, text)
 
     def remove(self) -> None:
         if self._text:

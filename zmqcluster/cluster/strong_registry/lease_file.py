@@ -20,6 +20,7 @@ from pathlib import Path
 from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.name_holder import has_process_ended
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, is_of_this_host, socket_path
+from zmqcluster.support.private_files import write_private
 
 __all__ = ["LeaseFile"]
 
@@ -80,10 +81,10 @@ def _write(path: Path, text: str) -> None:
     """Replace a file. If the disk is full it is emptied, which the next incarnation reads as "unknown"."""
     draft = path.with_suffix(".new")
     try:
-        draft.write_text(text)
+        write_private(draft, text)
         draft.replace(path)
     except OSError:
         with contextlib.suppress(OSError):
             draft.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
-            path.write_text("")
+            write_private(path, "")

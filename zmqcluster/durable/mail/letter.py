@@ -32,7 +32,7 @@ from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.errors import CallRefused, ConfigError, DecodeError, EncodeError
-from zmqcluster.native.brief_text import brief_call, brief_value
+from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import decode_stored, encode_stored
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.store import Key
@@ -184,7 +184,7 @@ class Description(NamedTuple):
 
     status: str  # "parked", "retrying", "waiting" (for a release that can handle it), or "pending" until ``due_ms``
     method: str
-    call: str  # such as "credit(5)"; "credit(...)" if this program lacks the class of an argument
+    call: str  # such as "credit(int)"; "credit(...)" if this program lacks the class of an argument
     is_undelivered: bool  # it returns that call to the worker that has sent it
     sent_ms: int  # of a delayed letter: when it is due
     attempts: int
@@ -200,7 +200,7 @@ def describe(letter: Letter) -> Description:
     except DecodeError as error:
         return Description("parked" if is_parked else "waiting", "", "", False, time_of(letter), 0, 0, str(error))
     try:
-        call = brief_call(body.method, *body.decoded_arguments(), brief_value)
+        call = brief_call(body.method, *body.decoded_arguments())
     except DecodeError:
         call = f"{body.method}(...)"
     if is_parked:

@@ -35,7 +35,7 @@ def leave_note(directories: Iterable[Path], subscriber: str, publisher: str, sco
             folder = _folder(directory, subscriber)
             folder.mkdir(mode=0o700, exist_ok=True)
             has_room = len(os.listdir(folder)) < NOTES_MAX
-            (folder / f"{publisher if has_room else MANY_PUBLISHERS} {hash64(scope)}").touch()
+            (folder / f"{publisher if has_room else MANY_PUBLISHERS} {hash64(scope)}").touch(mode=0o600)
             is_written = True
     return is_written
 

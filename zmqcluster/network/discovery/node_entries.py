@@ -52,6 +52,7 @@ from zmqcluster.network.transport.node_entry import (
 )
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.support.private_files import write_private
 from zmqcluster.support.system.processes import process_status
 
 __all__ = ["NodeEntries", "NodeEntry", "list_entries"]
@@ -456,7 +457,7 @@ def _replace(path: Path, text: str) -> None:
     """Write a file atomically: a reader finds the old one, none, or the new one."""
     draft = path.with_suffix(DRAFT_SUFFIX)
     try:
-        draft.write_text(text)
+        write_private(draft, text)
         draft.replace(path)
     except OSError:
         draft.unlink(missing_ok=True)

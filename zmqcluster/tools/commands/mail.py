@@ -2,8 +2,10 @@
 
 $ python -m zmqcluster mail accounts --store bank.db
 accounts 'bob'
-  5d41402abc4b  parked    credit(5)  from enqueue, due 2027-03-22T09:00:00Z, attempts: 10
+  5d41402abc4b  parked    credit(int)  from enqueue, due 2027-03-22T09:00:00Z, attempts: 10
                 ValueError: the account is frozen
+
+A listing has the values of the arguments only if it is of one receiver, or in JSON.
 
 Each action replaces a letter only if it is stored unchanged, and a worker's commit is refused unless the letter that it
 consumes exists. So nodes may keep running: a letter is either handled, or returned or dropped, and never both.
@@ -19,6 +21,7 @@ from typing import Any
 from zmqcluster.durable.mail.letter import body_of, describe, is_returnable, retried, returned, short_id
 from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.errors import ConfigError, DecodeError
+from zmqcluster.native.brief_text import brief_call
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
@@ -121,7 +124,7 @@ async def _list(store: RowStore, options: Options) -> int:
         fields = readable_letter(letter, now_ms())
         if options.status in (None, fields["status"]):
             counts[fields["status"]] += 1
-            _print(letter, fields, options, is_first=letter.to != inbox)
+            _print(letter, fields, options, is_first=letter.to != inbox, shows_values=options.name is not None)
             inbox = letter.to
     summary = ", ".join(f"{count} {status}" for status, count in counts.items() if count)
     print_remark(summary or "no such message is stored")
@@ -148,7 +151,7 @@ async def _act(store: RowStore, options: Options, action: str) -> int:
             print_remark(f"zmqcluster: {short_id(letter)} was not {done}: {problem}")
             failed_count += 1
         else:
-            _print(letter, readable_letter(letter, now_ms()), options, is_first=True)
+            _print(letter, readable_letter(letter, now_ms()), options, is_first=True, shows_values=True)
             done_count += 1
         if wanted != ALL:
             break
@@ -166,7 +169,7 @@ def _is_selected(letter: Letter, wanted: str, status: str) -> bool:
     return short_id(letter) == wanted
 
 
-def _print(letter: Letter, fields: dict[str, Any], options: Options, *, is_first: bool) -> None:
+def _print(letter: Letter, fields: dict[str, Any], options: Options, *, is_first: bool, shows_values: bool) -> None:
     if options.json:
         print(to_json({"kind": letter.to.kind, "name": letter.to.name, **fields}))
         return
@@ -175,7 +178,10 @@ def _print(letter: Letter, fields: dict[str, Any], options: Options, *, is_first
     sender = "enqueue" if fields["sender"] is None else f"{letter.sender.kind} {letter.sender.name!r}"
     facts = [f"from {sender}", f"due {fields['due']}"]
     facts += [f"{name}: {fields[name]}" for name in ("attempts", "retry") if fields[name]]
-    print_text(f"  {fields['id']}  {fields['status']:8}  {_call(fields)}  {', '.join(facts)}")
+    call = _call(fields) if shows_values else brief_call(fields["method"], fields["arguments"], fields["keywords"])
+    if fields["is_undelivered"]:
+        call = f"Undelivered({call})"
+    print_text(f"  {fields['id']}  {fields['status']:8}  {call}  {', '.join(facts)}")
     if fields["problem"]:
         print_text(f"{'':16}{fields['problem']}")
 
@@ -184,8 +190,7 @@ def _call(fields: dict[str, Any]) -> str:
     parts = [json.dumps(value, ensure_ascii=False) for value in fields["arguments"] or ()]
     parts += [f"{name}={json.dumps(value, ensure_ascii=False)}" for name, value in (fields["keywords"] or {}).items()]
     text = ", ".join(parts)
-    call = f"{fields['method']}({text[:ARGUMENTS_LENGTH_MAX]}{'...' * (len(text) > ARGUMENTS_LENGTH_MAX)})"
-    return f"Undelivered({call})" if fields["is_undelivered"] else call
+    return f"{fields['method']}({text[:ARGUMENTS_LENGTH_MAX]}{'...' * (len(text) > ARGUMENTS_LENGTH_MAX)})"
 
 
 MAIL = Command("list stored messages between workers; retry or drop parked ones", _configure, _perform)

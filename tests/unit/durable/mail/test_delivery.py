@@ -224,7 +224,7 @@ async def test_an_unknown_class_or_format_waits_and_keeps_unknown_entries(office
     await asyncio.sleep(60)
     assert [(each.status, each.call) for each in office.letters()] == [
         ("waiting", "credit(...)"),
-        ("waiting", "credit(Coin(...))"),
+        ("waiting", "credit(Coin)"),
     ]
     assert [body_of(each).unknown for each in store.mail_table.letters()] == [(("priority", 1),)] * 2
 

@@ -156,7 +156,7 @@ async def test_a_delayed_letter_takes_its_place_when_it_is_due(office: PostOffic
     office.is_open = True
     await asyncio.sleep(10)
     assert office.saved("b") == ["before", "delayed", "after"]
-    assert [each.call for each in office.letters()] == ["credit('tomorrow')"]
+    assert [each.call for each in office.letters()] == ["credit(str)"]
 
 
 @pytest.mark.parametrize("method", ["credit", "tell"])

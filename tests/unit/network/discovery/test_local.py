@@ -19,6 +19,7 @@ from tests.support.node_process import free_port
 from tests.support.running import run_real
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery import node_entries
 from zmqcluster.network.discovery.address import Address
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.discovery.node_entries import (
@@ -218,7 +219,7 @@ def test_full_disk_then_named_once_and_the_entry_written_when_there_is_room(
         await strategy.announce(Host(A))
         (tmp_path / "nodes" / f"{A}.json").unlink()
         with monkeypatch.context() as patch:
-            patch.setattr(Path, "write_text", full)
+            patch.setattr(node_entries, "write_private", full)
             await asyncio.sleep(5 * KEEP_S)
         await asyncio.sleep(2 * KEEP_S)
         assert [entry.name for entry in list_entries(RunDirectories(tmp_path))] == [A]
@@ -376,7 +377,7 @@ def test_longest_patterns_fit_into_an_entry(tmp_path: Path) -> None:
 def test_subscription_that_could_not_be_written_is_written_later(tmp_path: Path, monkeypatch) -> None:
     entries = subscribed(tmp_path, ["frames"])
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "write_text", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        patch.setattr(node_entries, "write_private", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
         entries.announce_scope("shop", "orders")
     entries._write(entries._entry, entries._locks)  # as in each second
     assert may_want(entries, "orders")
