@@ -70,7 +70,9 @@ def _value_of_member(value: Any) -> Any:
         return value
     if isinstance(value, str):
         return str.__str__(value)
-    return next((base(value) for base in (int, float) if isinstance(value, base)), value)
+    if isinstance(value, int):
+        return int(value)
+    return float(value) if isinstance(value, float) else value
 
 
 def _duration(seconds: float) -> timedelta:
