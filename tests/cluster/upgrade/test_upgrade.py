@@ -22,7 +22,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
-from tests.support.postgres_server import new_database, new_database_for_all_releases
+from tests.support.postgres_server import new_database_for_all_releases
 from tests.support.releases import (
     NEW,
     OLD,
@@ -198,7 +198,8 @@ async def until(is_true) -> None:
 
 @pytest.fixture
 def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    made = Site(new_database() if request.param == "postgres" else str(tmp_path / "state.db"), tmp_path)
+    store = new_database_for_all_releases() if request.param == "postgres" else str(tmp_path / "state.db")
+    made = Site(store, tmp_path)
     with TemporaryDirectory(dir="/tmp") as run_dir:  # a short path, as sockets need
         monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", run_dir)
         yield made
