@@ -22,7 +22,7 @@ from typing import Any
 
 from zmqcluster.cluster.registry.server import RegistryServer
 from zmqcluster.cluster.registry.via import RegistryVia
-from zmqcluster.cluster.supervisor.departures import Departures, is_busy, stop_before_next_message
+from zmqcluster.cluster.supervisor.departures import Departures, is_busy, may_delay_stop, stop_before_next_message
 from zmqcluster.cluster.supervisor.loading_children import LoadingChildren
 from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.staggered_growth import PIDS, SHUTDOWN_TIMERS, START_ORDERS, add_item
@@ -50,12 +50,13 @@ from zmqcluster.runtime.process import cancel_timer, exit, send
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import ScopedKeys
 
-__all__ = ["DRAIN_SHARES", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
+__all__ = ["DELAY_STOP_S", "DRAIN_SHARES", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
 
 PROCESSES: ScopedKeys[ChildProcesses] = ScopedKeys("zmqcluster.processes:")  # by the scope of their supervisor
 
 # How a busy durable child's shutdown time is divided: draining its mailbox, the handler then running, and cleanup.
 DRAIN_SHARES = (0.5, 0.4, 0.1)
+DELAY_STOP_S = 0.1  # interval between two checks of a child that may finish its handler after that time
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,6 +221,9 @@ class ChildProcesses:
         """Kill a child whose shutdown time is over, or begin the next share of the time of a durable one."""
         pid, share = self._pids.get(run), self._draining.get(run, len(DRAIN_SHARES)) + 1
         if pid is None:
+            return
+        if share > 1 and may_delay_stop(pid):
+            self._set_timeout(run, DELAY_STOP_S)
             return
         if share >= len(DRAIN_SHARES):
             exit(pid, Kill())

@@ -39,7 +39,7 @@ from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.streams.open_streams import has_open_streams
 from zmqcluster.runtime.lifecycle.server_drains import drain_children, needs_drain
 
-__all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "stop_before_next_message"]
+__all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "may_delay_stop", "stop_before_next_message"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -60,6 +60,12 @@ STAYS = (
 def is_busy(pid: Pid) -> bool:
     """Whether an exit signal would interrupt a server of this node."""
     return any(_work_at(pid)) or has_open_streams(pid) or _waits_for_store(pid) or _runs_jobs(pid) or needs_drain(pid)
+
+
+def may_delay_stop(pid: Pid) -> bool:
+    """Whether a server that was told to stop may finish its handler, although its ``shutdown_s`` is over."""
+    server: Any = current_scheduler().server_of(pid)
+    return server is not None and server._durable is not None and bool(server._durable.may_delay_stop(server))
 
 
 def stop_before_next_message(parent: Pid, pid: Pid, reason: object) -> None:

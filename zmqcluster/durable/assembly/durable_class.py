@@ -217,6 +217,10 @@ class DurableClass(DurableFields):
 
     # --- draining a server that moves to another node
 
+    def may_delay_stop(self, server: Any) -> bool:
+        state = _state_of(server)
+        return state is not None and state.may_delay_stop()
+
     def set_moving(self, server: Any, is_moving: bool) -> None:
         jobs = _jobs_of(server)
         if jobs is not None:

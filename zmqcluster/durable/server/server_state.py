@@ -35,6 +35,7 @@ from zmqcluster.core import (
     exit_first,
     new_pair,
     put_first,
+    runs_handler,
 )
 from zmqcluster.durable.alarms.alarms import TRACES, Alarms
 from zmqcluster.durable.cleanup.retention import Retention
@@ -66,6 +67,7 @@ from zmqcluster.durable.state.state_format import (
     split_entries,
 )
 from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
+from zmqcluster.durable.state.workers_interface import handlers_time_left_s
 from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid
@@ -106,6 +108,8 @@ RESERVED_METHODS = ("@", "$")
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
 DUPLICATE = Shutdown("duplicate")
 NO_QUORUM = Shutdown("no quorum")
+
+LAST_COMMIT_S = 4.0  # for a worker whose slow handler has delayed its stop, from the end of that handler
 
 TASK_LEFT_BEHIND = (
     "%s %r restarts to roll back a stored message that it has refused. What its task has changed since the last commit "
@@ -351,6 +355,11 @@ class ServerState(IndexingState):
         if reason in (DUPLICATE, NO_QUORUM) or self._end_error is not None:
             return False
         return not is_linked or is_stopping()  # otherwise nothing enforces a deadline for the drain
+
+    def may_delay_stop(self) -> bool:
+        """Return whether a worker whose ``shutdown_s`` is over gets more time, because its node can still wait."""
+        has_just_returned = self.writer.now_s() - self.used_s < LAST_COMMIT_S
+        return handlers_time_left_s(self.store_key.kind) > 0 and (runs_handler(self.pid) or has_just_returned)
 
     def on_casts_left(self, casts: list[Any], reason: Any) -> None:
         """Keep or report the plain casts left in the mailbox at exit. Their senders do not retry them."""

@@ -8,11 +8,20 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from zmqcluster.core import current_scheduler
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["NODE_WORKERS", "SENT_CASTS", "NodeWorkers", "SentCasts", "Wakers"]
+__all__ = [
+    "HANDLER_DEADLINES",
+    "NODE_WORKERS",
+    "SENT_CASTS",
+    "NodeWorkers",
+    "SentCasts",
+    "Wakers",
+    "handlers_time_left_s",
+]
 
 
 class NodeWorkers(Protocol):
@@ -29,6 +38,15 @@ class NodeWorkers(Protocol):
 
 
 NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")
+# On a node that stops, for each kind whose ``Workers`` have no ``shutdown_s``: until when its handlers may run.
+HANDLER_DEADLINES: NodeKey[dict[str, float]] = NodeKey("durable.handler_deadlines")
+
+
+def handlers_time_left_s(kind: str) -> float:
+    """Return how much longer a stopping node waits for the handlers of a kind; 0 if only ``shutdown_s`` applies."""
+    scheduler = current_scheduler()
+    deadline_s = scheduler.node_local.get(HANDLER_DEADLINES, {}).get(kind)
+    return 0.0 if deadline_s is None else max(0.0, deadline_s - scheduler.loop.time())
 
 
 class SentCasts(Protocol):

@@ -86,7 +86,8 @@ class Workers(HandleSource, Generic[S]):
         supervisor: The supervisor of the workers, if it needs options, as in
             ``ClusterSupervisor("donors", redistribute=True)``. By default one is created.
         **options: ``restart``, ``shutdown_s``, ``max_restarts``, ``max_seconds`` and ``timeout_s``, as for
-            ``ClusterSupervisor.ensure``.
+            ``ClusterSupervisor.ensure``. Without ``shutdown_s``, a node that shuts down gives running handlers and
+            steps 80% of its own time limit.
     Raises:
         ConfigError: The class is not durable, its ``init`` requires arguments, or an option is invalid.
     """

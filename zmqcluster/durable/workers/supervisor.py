@@ -12,6 +12,7 @@ each worker moves to a node that keeps running as soon as it is idle, as in a vo
 
 If the node stops, the first of these supervisors takes the first two steps for all kinds: handlers of one kind call
 workers of another. A wait times out when the remaining work has not shrunk for a worker's ``shutdown_s``.
+Unless the program has set ``shutdown_s``, a slow handler and work that still shrinks get the time of the node.
 """
 
 from __future__ import annotations
@@ -27,12 +28,13 @@ from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.supervisor import server as supervisor_server
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.server import SupervisorServer
-from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler
+from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler, runs_handler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.sweeper import AwakeLimit
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.transactional.node_lookup import SCHEDULERS
-from zmqcluster.durable.state.workers_interface import NODE_WORKERS
+from zmqcluster.durable.state.state_writer import awake_servers
+from zmqcluster.durable.state.workers_interface import HANDLER_DEADLINES, NODE_WORKERS, handlers_time_left_s
 from zmqcluster.durable.workers.call import start_for_call, wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.directory import Directory, directory_of
 from zmqcluster.durable.workers.revival import leave_stopped, start_again
@@ -62,7 +64,7 @@ Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overlo
 RUNNING: NodeKey[dict[str, WorkersSupervisor]] = NodeKey("workers.running")
 # By kind: stops the workers that the test kit has started for a client, when the test starts them itself.
 STAND_INS: NodeKey[dict[str, Callable[[], Awaitable[None]]]] = NodeKey("workers.stand_ins")
-LIMITS_MAX = 4  # overall deadline, as a multiple of ``shutdown_s``: 20 s by default; Kubernetes kills after 30 s
+LIMITS_MAX = 4  # overall deadline of a wait, as a multiple of ``shutdown_s``, unless a stopping node offers more
 VACATE_S = 1.0  # steps that take longer do not keep the other workers on a stopping node
 PAUSE_S_MIN = 0.001
 PAUSE_S_MAX = 0.05
@@ -94,7 +96,7 @@ class WorkersSupervisor(Supervisor):
         self._kind = kind
         self._scope = starter.supervisor.scope
         self._limit_s = starter.shutdown_s
-        self._steps_s = starter.options.get("shutdown_s")
+        self._own_limit_s = starter.options.get("shutdown_s")
         directory = self._directory = Directory(starter, shards)
         at_end(current_pid(), Directory, lambda _: directory.close())
         queue = current_send_queue()
@@ -105,9 +107,9 @@ class WorkersSupervisor(Supervisor):
         waker_of(kind).on_workers_started()  # before the first worker starts
         SCHEDULERS[kind] = current_scheduler()
         list_workers_node(kind)
-        node_jobs().drain.open(kind, self._steps_s)
+        node_jobs().drain.open(kind, self._own_limit_s)
         node_jobs().limit_lingering(kind, starter.max_awake)
-        shutdown_plan().drains["workers"] = _begin_to_vacate  # after that of the jobs
+        shutdown_plan().drains["workers"] = _begin_to_stop  # after that of the jobs
         current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
         stop = await super().init(children)
         if stop is None:
@@ -128,7 +130,7 @@ class WorkersSupervisor(Supervisor):
         peers = () if replica is None else (*replica.peers, *clients)
         await super().terminate(reason)
         await _stop_leaving([self._directory])
-        node_jobs().drain.open(self._kind, self._steps_s)  # for servers of the class that are started without Workers
+        node_jobs().drain.open(self._kind, self._own_limit_s)  # for its servers that are started without Workers
         queue.abandon(self._kind)
         await self._wait_for_peers(peers)
 
@@ -158,33 +160,67 @@ class WorkersSupervisor(Supervisor):
 
 
 class DrainTimeout:
-    """Timeout for draining work: it restarts at each new lowest amount, up to an overall deadline."""
+    """Timeout for draining work: it restarts at each new lowest amount, up to an overall deadline.
+
+    It also restarts once after each lowest amount if handlers are running, because a slow handler shows no progress.
+    """
 
     def __init__(self, stopping: list[WorkersSupervisor]) -> None:
+        self._kinds = [each._kind for each in stopping]
         self._limit_s = max(each._limit_s for each in stopping)
         self._began_s = asyncio.get_running_loop().time()
+        self._until_s = self._began_s + max(LIMITS_MAX * self._limit_s, *map(handlers_time_left_s, self._kinds))
         self._progress_s = self._began_s
         self._lowest = math.inf
+        self._may_wait_for_handlers = True
 
     async def lasts(self, amount: int) -> bool:
         """Record the remaining work. Return False if the wait has timed out, else True after a short pause."""
-        now_s = asyncio.get_running_loop().time()
+        loop = asyncio.get_running_loop()
+        now_s = loop.time()
         if amount < self._lowest:
             self._lowest = amount
             self._progress_s = now_s
-        if now_s - self._progress_s >= self._limit_s or now_s - self._began_s >= LIMITS_MAX * self._limit_s:
+            self._may_wait_for_handlers = True
+        if now_s >= self._until_s:
             return False
+        if now_s - self._progress_s >= self._limit_s:
+            if not (self._may_wait_for_handlers and await _wait_for_handlers(self._kinds)):
+                return False
+            self._may_wait_for_handlers = False
+            self._progress_s = loop.time()
         await asyncio.sleep(min(max((now_s - self._began_s) / 4, PAUSE_S_MIN), PAUSE_S_MAX))
         return True
+
+
+async def _wait_for_handlers(kinds: list[str]) -> bool:
+    """Wait for the handlers that are running now, within the node's time. Return whether there were any."""
+    scheduler = current_scheduler()
+    patient = [kind for kind in kinds if handlers_time_left_s(kind)]
+    pids = [state.pid for kind in patient for state in awake_servers(kind).states()]
+    handlers = {pid: scheduler.coroutine_at(pid) for pid in pids if runs_handler(pid)}
+    if not handlers:
+        return False
+
+    def have_returned() -> bool:
+        return all(scheduler.coroutine_at(pid) is not handler for pid, handler in handlers.items())
+
+    await wait_until(have_returned, handlers_time_left_s(patient[0]))
+    return True
 
 
 def _running() -> dict[str, WorkersSupervisor]:
     return current_scheduler().node_local.setdefault(RUNNING, {})
 
 
-def _begin_to_vacate(_: float) -> asyncio.Future[None]:
-    """Move the idle workers while steps drain. The future is done: the shutdown waits only for those steps."""
+def _begin_to_stop(limit_s: float) -> asyncio.Future[None]:
+    """Note the node's deadline, and move the idle workers while steps drain.
+
+    The future is done: the shutdown waits only for those steps.
+    """
     scheduler = current_scheduler()
+    kinds = [kind for kind, each in _running().items() if each._own_limit_s is None]
+    scheduler.node_local.setdefault(HANDLER_DEADLINES, dict.fromkeys(kinds, scheduler.loop.time() + limit_s))
     if node_jobs().drain.attempts_count:
         scheduler.spawn(_vacate())
     done: asyncio.Future[None] = scheduler.loop.create_future()

@@ -202,6 +202,12 @@ def work_at(Pid pid not None):
     return process.phase != SERVING, deferred_count, process.mailbox.used
 
 
+def runs_handler(Pid pid not None):
+    """Whether a local server awaits in the handler of a message."""
+    cdef Process process = require_scheduler("runs_handler()").find_pid(pid)
+    return process is not None and process.phase == HANDLING
+
+
 def deferred_calls(Pid pid not None):
     """The calls whose replies a local server has deferred."""
     cdef Process process = require_scheduler("deferred_calls()").find_pid(pid)

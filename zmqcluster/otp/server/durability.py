@@ -169,6 +169,10 @@ class Durability(Protocol):
 
     # --- draining a server that moves to another node
 
+    def may_delay_stop(self, server: Any) -> bool:
+        """Return whether a server that was told to stop may finish its handler, although its ``shutdown_s`` is over."""
+        ...
+
     def set_moving(self, server: Any, is_moving: bool) -> None:
         """Let the running steps of its jobs finish, and begin no others; with False, let the jobs continue."""
 

@@ -442,14 +442,14 @@ def test_worker_does_not_start_elsewhere_while_it_drains_and_is_ended_in_time(cl
 
     async def read() -> None:
         await asyncio.sleep(1.0)
-        ended.append(await meters[key].read.within(30)())
+        ended.append(await meters[key].read.within(60)())
 
     cluster.spawn("b", hang)
     cluster.spawn("c", read)
     cluster.run_ms(100)
     began_ms = cluster.loop.now_ms
     cluster.stop("a")
-    assert cluster.loop.now_ms - began_ms < 5_500
+    assert cluster.loop.now_ms - began_ms < 49_000  # the handler has 80 % of the node's time
     cluster.run_ms(500)
     assert ended == [1, []]
 

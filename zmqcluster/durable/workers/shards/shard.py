@@ -38,8 +38,8 @@ from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
-from zmqcluster.cluster.supervisor.child_processes import DRAIN_SHARES
-from zmqcluster.cluster.supervisor.departures import Departures, is_busy, stop_before_next_message
+from zmqcluster.cluster.supervisor.child_processes import DELAY_STOP_S, DRAIN_SHARES
+from zmqcluster.cluster.supervisor.departures import Departures, is_busy, may_delay_stop, stop_before_next_message
 from zmqcluster.cluster.supervisor.handle import CALLS_MAX
 from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
 from zmqcluster.cluster.supervisor.make_spec import checked_id
@@ -369,16 +369,24 @@ class LocalShards:
 
     def _limit_drain(self, shard: Pid, pids: list[Pid], used_s: float = 0.0) -> None:
         """Schedule the steps that end a drain within ``shutdown_s``: hurry it, end it, and kill the workers."""
+        hurry_s, end_s, kill_s = (share * self._starter.shutdown_s for share in DRAIN_SHARES)
 
-        def for_each(step: Callable[[Pid], None]) -> None:
-            for pid in pids:
+        def for_each(step: Callable[[Pid], None], workers: list[Pid]) -> None:
+            for pid in workers:
                 step(pid)
 
-        delay_s = -used_s
-        steps = (hurry_drain, end_drain, lambda pid: self._scheduler.exit(shard, pid, Kill()))
-        for share, step in zip(DRAIN_SHARES, steps, strict=True):
-            delay_s += share * self._starter.shutdown_s
-            self._later(max(delay_s, 0.0), for_each, step)
+        def end(workers: list[Pid]) -> None:
+            delayed: list[Pid] = []
+            ending: list[Pid] = []
+            for pid in workers:
+                (delayed if may_delay_stop(pid) else ending).append(pid)
+            if delayed:
+                self._later(DELAY_STOP_S, end, delayed)
+            for_each(end_drain, ending)
+            self._later(kill_s, for_each, lambda pid: self._scheduler.exit(shard, pid, Kill()), ending)
+
+        self._later(max(hurry_s - used_s, 0.0), for_each, hurry_drain, pids)
+        self._later(max(hurry_s + end_s - used_s, 0.0), end, pids)
 
     def _register(self, busy: Table) -> None:
         """Register busy workers under their keys before the shard exits: its next node must have them."""
