@@ -145,6 +145,7 @@ class Committer(ChangeQueue):
         self.trusted_from_s = -math.inf
         self.awake_until_s = math.inf
         self.started_s = self.now_s()
+        self.set_alone(True)
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
 

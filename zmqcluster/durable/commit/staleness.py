@@ -10,6 +10,9 @@ matter: a closed connection may be a killed process or a firewall. After MISSING
 Until the node trusts its instances, each reply waits for the store: for the commit of its change, or else for a
 revision check. The first reply of each server after that period waits too. The core holds the replies:
 native/process/commit_tracker.pxi.
+
+A node without peers cannot know whether another program runs the same servers on its store, as under ``uvicorn
+--workers 2``. Each of its replies therefore waits for a revision check too, but only while the store answers.
 """
 
 from __future__ import annotations
@@ -71,6 +74,7 @@ class Staleness:
         assert self._node.links is not None
         before = self._peers
         self._peers = self._node.nodes_without_clients()
+        self._queue.set_alone(not self._peers)
         if len(self._peers) > len(before):
             self._joined_s = self._loop.time()
         self._lost = self._node.links.lost_nodes()

@@ -54,7 +54,7 @@ from zmqcluster.durable.server.rollback import roll_back
 from zmqcluster.durable.server.task_changes import keep_task_changes
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
-from zmqcluster.durable.state.lost_casts import report_lost_casts
+from zmqcluster.durable.state.lost_casts import report_lost_casts, report_lost_messages
 from zmqcluster.durable.state.saved_state import Forgotten, SavedState
 from zmqcluster.durable.state.state_format import (
     ALARMS,
@@ -337,6 +337,9 @@ class ServerState(IndexingState):
                 self._agenda.on_superseded()
             # A restart would run ``init``, which may create the state again, although only a grant had woken it.
             is_forgotten = self.writer.gate.take_announcement(self.store_key)
+            lost_count = 0 if self.is_refused or self.has_forgotten_itself else self.count_lost_messages()
+            if lost_count:
+                report_lost_messages(*self.store_key, lost_count)
             self._end(NotSaved(*self.store_key), FORGOTTEN if is_forgotten else Superseded(*self.store_key))
 
     def _end(self, problem: Exception, reason: ExitReason) -> None:

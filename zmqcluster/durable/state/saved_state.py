@@ -11,7 +11,6 @@ The functions at the end of the file find the state of the server that calls the
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -203,7 +202,7 @@ class SavedState(CommitTracker):
     async def wait(self) -> None:
         """Wait until all changes are committed or refused."""
         if self.has_unsaved():
-            await self.notify_when_saved(asyncio.get_running_loop().create_future())
+            await self.notify_when_saved(current_scheduler().promise())
 
 
 def is_dry_run() -> bool:

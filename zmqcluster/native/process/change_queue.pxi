@@ -9,6 +9,7 @@ cdef class ChangeQueue:
     cdef double clock_s                 # the last result of read_clock
     cdef public double trusted_from_s   # a server that the store has not confirmed since may be stale
     cdef public double awake_until_s    # if the clock is past it, the node was paused: ``on_pause`` is called
+    cdef bint is_alone                  # the node has no peers: see CommitTracker.check_for_reply
     cdef public bint is_late            # the open request to the store has taken long, or is being retried
     cdef readonly Py_ssize_t held_bytes  # of all servers
     cdef readonly dict backlogs         # PeerConnection -> ReplyBacklog
@@ -29,6 +30,10 @@ cdef class ChangeQueue:
         """Until then, have each reply wait for the store, because any server may be stale."""
         self.trusted_from_s = until_s
 
+    def set_alone(self, bint is_alone):
+        """Say whether the node has no peers. Each reply then waits for the store, unless that is late."""
+        self.is_alone = is_alone
+
     def expect_tick_by(self, double due_s):
         """Count the node as paused if the clock passes ``due_s`` before the next call."""
         self.awake_until_s = due_s
@@ -42,7 +47,7 @@ cdef class ChangeQueue:
     def add_change(self, change, Py_ssize_t size_bytes, answer):
         """Save a change that no server has made. The future ``answer`` is set to whether the store has accepted it."""
         cdef Submission submission = Submission.__new__(Submission)
-        submission.change, submission.size_bytes, submission.waiter = change, size_bytes, answer
+        submission.change, submission.size_bytes, submission.answer = change, size_bytes, answer
         submission.store_key, submission.writer = change.key, self
         self.save(submission)
 
@@ -59,6 +64,7 @@ cdef class ChangeQueue:
         for state in self.queue[:count_max]:
             state.sent_number = state.change_number
             state.is_change_sent = not state.only_checks
+            state.sent_unretried_count = state.unretried_count
             if state.only_checks:
                 unchanged.append(state)
                 checks.append(CommitTracker.last_change(state, change_type))

@@ -19,6 +19,11 @@ cdef inline bint has_same_objects(dict some, dict attributes) except -1:
     return True
 
 
+cdef inline bint is_unretried(object message) except -1:
+    """Whether it is a message of the program that is sent once, such as a broadcast."""
+    return message is not None and type(message) not in (Call, Exit, Down) and not isinstance(message, LocalMessage)
+
+
 cdef class CommitTracker(UseEntry):
     """The state of a durable server after its last message, and the replies that wait for its commit.
 
@@ -51,7 +56,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag has_crashed      # its attributes may be half changed: the last settled state stays
     cdef readonly Flag is_in_once       # a ``once`` call is running: nothing is settled until it has its reply
     cdef readonly Flag only_checks      # it is queued for a revision check, not for a change
-    cdef Flag may_skip_check            # it waits for nothing but the check of ``check_if_due``
+    cdef Flag may_skip_check            # it waits only for checks of ``check_if_due`` or ``check_for_reply``
     cdef Flag is_change_sent            # ``sent_number`` is a change, not a revision check
     cdef public Flag is_stored          # it has loaded or committed a state
     cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
@@ -59,11 +64,13 @@ cdef class CommitTracker(UseEntry):
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
     cdef Flag has_notes                 # a state had some, which durable/state/state_format.py must move
     cdef Flag is_hurried                # see draining.pxi, also for the next two
+    cdef int unretried_count            # messages with unsaved changes that no sender would retry, such as broadcasts
+    cdef int sent_unretried_count       # those of them up to ``sent_number``
     cdef int drain_count                # messages left to handle
     cdef readonly object drain_reason   # None unless it drains
     cdef Call receipt                   # of the cast that it handles, see durable_messages.pxi
     cdef list withheld                  # (call, reply): replies given during a ``once`` call
-    cdef object waiter                  # a future, done when all changes are saved or refused
+    cdef object waiter                  # a promise, done when all changes are saved or refused
     cdef dict hidden_attributes         # of the server, while the garbage collector does not see them
     cdef list held                      # (the change that the reply may show, call, reply, bytes), the oldest first
     cdef Py_ssize_t held_bytes          # of these, and grown_bytes
@@ -182,10 +189,10 @@ cdef class CommitTracker(UseEntry):
         """Whether a change or a revision check waits for the store."""
         return self.change_number != self.saved_number and not self.is_refused
 
-    def notify_when_saved(self, future):
-        """Return ``future``, which is done when ``has_unsaved`` becomes false."""
-        self.waiter = future
-        return future
+    def notify_when_saved(self, Call promise not None):
+        """Return ``promise``, which gets its reply when ``has_unsaved`` becomes false."""
+        self.waiter = promise
+        return promise
 
     cpdef bint may_be_stale(self) except -1:
         self.writer.read_clock()
@@ -200,6 +207,14 @@ cdef class CommitTracker(UseEntry):
         if self.change_number == self.saved_number and self.is_check_due():
             self.check_revision()
             self.may_skip_check = 1
+        return 0
+
+    cdef int check_for_reply(self) except -1:
+        """On a node without peers, another program may run this server on the same store, and nothing would tell."""
+        cdef bint may_skip = self.may_skip_check or self.change_number == self.saved_number
+        if self.has_served and not (self.writer.is_late or self.has_crashed):   # the answer to its start shows nothing
+            self.check_revision()
+            self.may_skip_check = may_skip
         return 0
 
     cdef int skip_check(self) except -1:
@@ -242,6 +257,9 @@ cdef class CommitTracker(UseEntry):
         if self.confirmed_s < self.writer.trusted_from_s:
             if not is_system_call(call):
                 self.check_revision()
+        elif self.writer.is_alone:
+            if self.change_number <= max(self.sent_number, self.saved_number) and not is_system_call(call):
+                self.check_for_reply()          # else a request that is still to be sent will confirm it
         elif self.is_check_due() and not is_system_call(call):
             self.check_if_due()
         if self.change_number == self.saved_number:
@@ -327,6 +345,8 @@ cdef class CommitTracker(UseEntry):
             self.stored_number = max(self.stored_number, self.sent_number)
             self.is_stored = 1
         self.confirmed_s = max(self.confirmed_s, self.writer.asked_s)
+        self.unretried_count -= self.sent_unretried_count
+        self.sent_unretried_count = 0
         self.set_grown(0)
         if self.rows is not None:
             self.rows.on_saved()
@@ -336,9 +356,12 @@ cdef class CommitTracker(UseEntry):
         cdef Call call
         cdef Py_ssize_t size_bytes, count = 0
         cdef list held = self.held
-        self.may_skip_check = 0
+        if self.change_number == self.saved_number:
+            self.may_skip_check = 0
         if self.paused is not None:
             end_store_pause(self)
+        if self.waiter is not None:             # first, so that a server that stops has exited when its caller goes on
+            self.end_wait()
         if held is not None:
             for change, call, reply, size_bytes in held:
                 if <uint64_t>change > self.saved_number:
@@ -350,16 +373,14 @@ cdef class CommitTracker(UseEntry):
                 self.held = None                # an empty list for each server would take time to collect
             else:
                 del held[:count]
-        if self.waiter is not None:
-            self.end_wait()
         return 0
 
     cdef int end_wait(self) except -1:
-        """Complete the future of ``notify_when_saved`` if nothing is left to save."""
+        """Complete the promise of ``notify_when_saved`` if nothing is left to save."""
         if self.waiter is None or self.change_number != self.saved_number:
             return 0
         if not self.waiter.done():             # else the waiting process was killed
-            self.waiter.set_result(None)
+            (<Call>self.waiter).reply_with(None)
         self.waiter = None
         return 0
 
@@ -384,6 +405,19 @@ cdef class CommitTracker(UseEntry):
         self.end_wait()
         self.change_number += 1
         self.sent_number = NEVER_SENT
+
+    def count_lost_messages(self):
+        """The store has refused a change. Return how many messages this instance takes along that nobody retries.
+
+        The plain casts in its mailbox do not count, because ``hand_over_casts`` reports them.
+        """
+        cdef Process process = require_scheduler("count_lost_messages()").find_pid(self.pid)
+        cdef Py_ssize_t count = self.unretried_count
+        if process is not None:
+            count += self.receipt is None and is_unretried(process.current_message)
+            for message in ring_list(&process.mailbox):
+                count += is_unretried(message) and not isinstance(message, Cast)
+        return count
 
     def on_deleted(self):
         """The server has deleted its saved state. Its replies need no revision check, and no later change is saved."""
@@ -413,14 +447,15 @@ cdef class Submission(CommitTracker):
     """A change that no server has made: see ``ChangeQueue.add_change``."""
     cdef object change
     cdef Py_ssize_t size_bytes
+    cdef object answer                  # a future
 
     def on_answer(self, answer, *, is_unsure=False):
-        if self.waiter.done():                  # the node stops
+        if self.answer.done():                  # the node stops
             return
         if isinstance(answer, Exception):
-            self.waiter.set_exception(answer)
+            self.answer.set_exception(answer)
         else:
-            self.waiter.set_result(bool(answer))
+            self.answer.set_result(bool(answer))
 
 
 def on_saved_all(states):

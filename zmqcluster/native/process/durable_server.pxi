@@ -40,6 +40,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
     cdef Call call = None
     cdef CommitTracker state = state_of(process.server)
     cdef bint is_settled = True
+    cdef uint64_t changes_before = state.change_number
     cdef bint has_reply = type(message) is Call and (
         is_scalar(value) or not (isinstance(value, ServerAction) or is_action_class(value)))
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
@@ -55,6 +56,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
             if state.receipt is not None:
                 send_receipt(state)
             elif message is not None and type(message) is not Call and not isinstance(message, LocalMessage):
+                state.unretried_count += state.change_number != changes_before and is_unretried(message)
                 state.check_if_due()            # it has no reply to hold, but a stale server must not keep running
         if has_reply and (<Call>message).is_held and value is not None:
             raise AlreadyReplied(repr(message))

@@ -13,7 +13,7 @@ from tests.unit.durable.rows.scripted import Chat, Note, contents, row_count, ru
 from tests.unit.durable.slow_store import SlowStore
 from zmqcluster.durable.once import kept_replies
 from zmqcluster.durable.rows.garbage import DELETED_ROWS_MAX
-from zmqcluster.durable.state.state_writer import CHECK_S
+from zmqcluster.durable.state.state_writer import CHECK_S, current_writer
 from zmqcluster.otp.state_machine import Answer, Called, Event, Keep, Result, State
 from zmqcluster.stores.row_store import RowChange, Stage
 from zmqcluster.stores.store import Change
@@ -81,6 +81,7 @@ async def test_append_read_and_start_cost_the_same_with_10_items_as_with_many(re
             assert await run(chat, lambda self: self.turns.last(20)) == ["item"] * 20
         return list(recording.requests)
 
+    current_writer().set_alone(False)  # as on a node with peers, which does not confirm each reply
     few, many = await requests_after(10), await requests_after(30_000)
     assert [name for name, _ in few] == [name for name, _ in many] == ["load", "save", "read", "check"]
     assert [more - size for (_, size), (_, more) in zip(few, many, strict=True)] == [2, 2, 0, 0]  # a longer integer

@@ -59,8 +59,9 @@ class Checks:
 
 @pytest.fixture
 async def checks(store: SlowStore, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Checks]:
-    """The servers are checked on use, as in shards."""
+    """The servers are checked on use, as in the shards of a node that has peers."""
     awake_servers(KIND).count_shards(1)
+    current_writer().set_alone(False)
     yield Checks(store, monkeypatch)
     for state in current_writer().awake():
         zc.exit(state.pid, zc.Kill())
