@@ -131,7 +131,7 @@ async def test_uncaught_error_commits_nothing(bounded, store, operation):
 async def test_caught_error_commits_what_came_before(bounded, operation):
     """The reply of ``once`` is stored although the commit is full."""
     added = await shops["a"].fill.once("key")(operation)
-    assert added > 10 and await shops["a"].fill.once("key")("append") == added
+    assert added > 10 and await shops["a"].fill.once("key")(operation) == added
     await asyncio.sleep(20)
     assert await shops["sink"].counts() == (0, added if operation.startswith("send") else 0)
 
