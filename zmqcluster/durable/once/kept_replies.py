@@ -1,7 +1,7 @@
 """Replies of ``once`` calls in the state of a durable server: the last REPLIES_MAX, beside its attributes.
 
-A store without rows has the replies only here. A store with rows has them as rows (reply_rows.py), and has a copy here
-for as long as it is of format 1.
+A store without rows has the replies only here. A store with rows has them as rows (reply_rows.py). Releases before
+0.10 keep a copy here for as long as the store is of format 1.
 
     "zc.replies"   {key: reply}, the latest last. A second method that is called with a key has "key\\0method"
     "zc.once"      bytes: a record for each reply, with hashes of its key, method and arguments, and its stamp

@@ -14,8 +14,7 @@ key has a reply for other arguments, the step's node holds the job: see jobs/reu
 A Bus adds a key to each stored message that it passes to a method. The method has not asked for that key, so it may
 still return an action or call ``saved()``. If it hits a capacity limit, the message waits for room, as a letter does.
 
-Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows. They are stored
-in both ways in a store that could not be migrated to format 2: release 0.1.0 can still open it, and reads no rows.
+Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows.
 """
 
 from __future__ import annotations
@@ -325,15 +324,11 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 
 
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
-    """Store a reply as a row, in the state, or in both ways, depending on the stage of the store."""
+    """Store a reply as a row, or in the state if the store has no rows."""
     in_state = KeptReplies(state.extra_fields)
     record = ReplyRecord(0, hash_of_method(call.method), call.checksum, call.stamp, call.fingerprint)
-    stage = state.writer.stage
-    if stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
+    if state.writer.stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
         in_state.record_dropped(in_state.keep(call.method, call.key, record, reply))
-        return
-    state.feature(ReplyRows).keep(call.key, record, reply)
-    if stage is Stage.UPGRADED:
-        in_state.clear()
     else:
-        in_state.keep(call.method, call.key, record, reply)
+        state.feature(ReplyRows).keep(call.key, record, reply)
+        in_state.clear()

@@ -300,7 +300,7 @@ async def test_replies_of_both_releases_survive_moves_and_the_upgrade(store: Cou
     store.present_stage = Stage.SHARED
     used: list[str] = []
     for turn in range(3):
-        await store.run_on_first_release([*used[-10:], *keys(f"old {turn}", LAST - 1)])
+        await store.run_on_first_release(keys(f"old {turn}", LAST - 1))
         till = await Till.start_link(name="x")
         used += [*keys(f"old {turn}", LAST - 1), *keys(f"new {turn}", 2 * LAST)]
         assert await add(till, used) == list(range(1, len(used) + 1))
