@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from zmqcluster.core import BoundCall, route_keyed_calls
 from zmqcluster.durable.jobs.attempt import NEW_CALL, REUSED_KEY
 from zmqcluster.durable.jobs.record import ReusedKey
-from zmqcluster.durable.jobs.steps import STEPS
-from zmqcluster.durable.jobs.tries import STEP
+from zmqcluster.durable.jobs.steps import STEPS, Steps
+from zmqcluster.durable.jobs.tries import STEP, RunningStep
 from zmqcluster.durable.once.kept_replies import STEP_KEY, encoded_text
 from zmqcluster.errors import KeyReused
 from zmqcluster.stores.store import Key
@@ -57,11 +57,20 @@ async def key_after_reuse(call: KeyedCall, error: KeyReused) -> str | None:
     """
     steps = STEPS.get()
     running = STEP.get()
-    if steps is None or running is None or error.key != call.key:  # the method may pass on the error of another call
+    is_own = error.key == call.key  # the method may pass on the error of another call
+    if steps is None or running is None or not running.is_running or not is_own:
         raise error
-    is_automatic = call.key.startswith(STEP_KEY)
-    if not (running.runs_again or (running.is_running and is_automatic)):
-        raise error
+    try:
+        if running.runs_again or call.key.startswith(STEP_KEY):
+            return await _decided_key(steps, running, call)
+        await steps.attempt.confirm()  # if this attempt is stale, its successor may have used the key
+    except asyncio.CancelledError:
+        steps.attempt.check()  # a thread that waits for the call would get a plain cancellation as an Exception
+        raise
+    raise error
+
+
+async def _decided_key(steps: Steps, running: RunningStep, call: KeyedCall) -> str | None:
     origin = encoded_text(repr((running.key, call.worker and tuple(call.worker), call.method, call.key)))
     reused = ReusedKey(blake2b(origin, digest_size=16).hexdigest(), running.retry)
     decision = steps.decision_on(reused)

@@ -567,11 +567,7 @@ class Steps:
         """Hold the job until an operator has decided on a call of the running try. Other steps may finish first."""
         running.hold()
         self.attempt.end_after_steps(held(problem)._replace(reused_key=reused), AWAKE_S_MAX)
-        try:
-            await self.wait_for_end(self._running_step())
-        except asyncio.CancelledError:
-            self.attempt.check()  # a thread that waits for the call would get a plain cancellation as an Exception
-            raise
+        await self.wait_for_end(self._running_step())
 
     async def wait_for_end(self, step: OpenStep | None) -> NoReturn:
         """Keep a step of a closing attempt waiting until the attempt ends."""
