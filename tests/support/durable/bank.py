@@ -25,6 +25,7 @@ __all__ = [
     "BOX_KIND",
     "KIND",
     "Book",
+    "Declined",
     "Entry",
     "Order",
     "main",
@@ -44,9 +45,13 @@ class Refused(Exception):
     """The payee does not accept the cheque."""
 
 
+class Declined(Exception):
+    """The payer refuses the order, after it has booked the order and sent the cheque."""
+
+
 @dataclass(frozen=True)
 class Order:
-    """``fate`` is "accepted", "refused", "poison": the payee always raises, or "void": the payer raises."""
+    """``fate`` is "accepted", "refused", "declined", "poison": the payee always raises, or "void": the payer raises."""
 
     number: int
     payee: str
@@ -74,7 +79,7 @@ class Account(zc.GenServer, durable=KIND):
     visits_count: int = 0
     audit: zc.Log[Entry]
 
-    @zc.call
+    @zc.call(raises=Declined)
     def pay(self, order: Order) -> None:
         self._book("paid", order.number, -order.amount)
         payee = ACCOUNTS[order.payee]
@@ -84,13 +89,18 @@ class Account(zc.GenServer, durable=KIND):
         (send.after(order.delay_s) if order.delay_s else send)(cheque, order.fate, works_at_s)
         if order.fate == "void":
             raise RuntimeError("the payer fails after it has sent the cheque")
+        if order.fate == "declined":
+            raise Declined
 
     @zc.call(raises=Refused)
     async def receive(self, cheque: str, fate: str, works_at_s: float) -> None:
+        number, amount = parse(cheque.encode())
+        if fate == "refused" and number % 2:
+            raise Refused
+        self._book("received", number, amount)
+        await asyncio.sleep(0.001)  # a commit must not take the half of a change
         if fate == "refused":
             raise Refused
-        self._book("received", *parse(cheque.encode()))
-        await asyncio.sleep(0.001)  # a commit must not take the half of a change
         fail_if_due(fate, works_at_s)
 
     @zc.cast

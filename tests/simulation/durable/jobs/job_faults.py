@@ -2,6 +2,8 @@
 
 At all times: a job runs only after the commit of its handler. A step is recorded once, and does not run again after
 that. Its payment to a worker counts once. No attempt writes after a later one, or after a cancel. No sleep ends early.
+A confirmed call has taken effect, and a refused one has not. A step that repeats a key with other arguments holds its
+job, on which an operator decides. An equal call holds no job, and no job gets KeyReused.
 After the last heal, without any call: every job that was committed has ended, and its steps' rows, its processes and
 its alarms are gone; a failed one keeps its rows. Its outcome is the planned one, which its waiters were told.
 
@@ -11,26 +13,45 @@ With ``200 5000`` it runs that range.
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from unittest.mock import patch
 
 import zmqcluster as zc
 from tests.simulation.durable.campaigns import run_command
-from tests.simulation.durable.jobs.job_workers import BUILDERS, KIND, PAYING, RESULT, Builder, Note, Plan, Step, Witness
-from zmqcluster.durable.jobs.record import ENDED, FAILED
+from tests.simulation.durable.jobs.job_workers import (
+    BUILDERS,
+    KIND,
+    PAYING,
+    RESULT,
+    SECOND_PAYMENT,
+    Builder,
+    Note,
+    Plan,
+    Step,
+    Witness,
+)
+from zmqcluster.durable.jobs.record import ENDED, FAILED, records_in
+from zmqcluster.durable.jobs.unstarted import REPAIR
+from zmqcluster.stores.store import Change
 from zmqcluster.testing import FaultRun
 
 __all__ = ["Jobs"]
 
 KEYS = [f"builder {number}" for number in range(3)]
-KINDS = [*PAYING, "plain", "stream", "stream", "flaky", "raise", "sleep", "sleep", "pair"]
+KINDS = [*PAYING, "plain", "stream", "stream", "flaky", "raise", "refused call", "sleep", "sleep", "pair"]
+DECISIONS = {"stamped": "accept", "next payment": "retry"}  # by the kind of the held step
+HELD_CALL = re.compile(r"of job (\d+), step (\d+), attempt 0;")  # in the problem of a job
 TAKES_S = (0.0, 0.05, 0.5, 3.0)
 AWAKE_S_MAX = 2.0  # instead of a minute, so that the longest sleeps here are alarms
-FATES = {"returns": 0.8, "raises": 0.1, "void": 0.1}
+FATES = {"returns": 0.75, "raises": 0.1, "void": 0.075, "declined": 0.075}
 JOBS_MAX = 8  # in a run
 INLINE_BYTES = (1_000, 0, 300)  # by seed: all rows of a job are inline, none, or its first ones
 SETTLE_S_MAX = 60.0
+POLL_S = 0.25
 
 
 class Jobs(Witness):
@@ -45,11 +66,43 @@ class Jobs(Witness):
         self.acknowledged: set[int] = set()
         self.plans: dict[int, Plan] = {}
         self.told: list[tuple[int, str]] = []  # the outcomes that waiters got, with the number of the job
+        self._holds: set[tuple[str, int]] = set()  # the id and the attempt of each job that was held
+        self._decisions: asyncio.Queue[tuple[str, str, str, int]] = asyncio.Queue()
+
+    async def scenario(self) -> None:
+        zc.spawn(self._operate)
+        await super().scenario()
 
     async def invariant(self) -> None:
         await self.wait_for_none(self._under_way, SETTLE_S_MAX)
         await self._compare_outcomes()
         self.check()
+
+    # --- the operator
+
+    def _on_state(self, change: Change) -> None:
+        super()._on_state(change)
+        for job_id, record in records_in(change.state).items():
+            if record.reused_key is None or (job_id, record.attempt) in self._holds:
+                continue
+            self._holds.add((job_id, record.attempt))
+            number, index = map(int, HELD_CALL.findall(record.problem)[0])
+            decision = DECISIONS.get(self.plans[number].steps[index % SECOND_PAYMENT].kind)
+            if decision is None:
+                self.fail(f"an equal call has held its job: {record.problem}")
+            else:
+                self.count(decision, f": job {number}, step {index}")
+                self._decisions.put_nowait((change.key.name, decision, job_id, record.attempt))
+
+    async def _operate(self) -> None:
+        while True:
+            zc.spawn(self._decide, *await self._decisions.get())
+
+    async def _decide(self, key: str, decision: str, job_id: str, attempt: int) -> None:
+        """Name the attempt, as the command ``jobs`` does, so that a repetition decides on no later call."""
+        repair = partial(getattr(BUILDERS[key], REPAIR), decision, job_id, attempt=attempt)
+        while not await self.attempt(f"{decision} {job_id}", repair):
+            await asyncio.sleep(POLL_S)
 
     # --- callers
 
@@ -99,7 +152,7 @@ class Jobs(Witness):
             told = {await outcome_of(plan, job_id), *(outcome for each, outcome in self.told if each == number)}
             planned = f"returned {number}" if plan.fate == "returns" else f"raised Declined: job {number}"
             is_cancelled = self.has("cancelled", number)
-            if plan.fate == "void" or told != {"cancelled" if is_cancelled else planned}:
+            if plan.fate in ("void", "declined") or told != {"cancelled" if is_cancelled else planned}:
                 self.problems.append(f"job {number} has a wrong outcome: {sorted(told)}")
             elif not is_cancelled:
                 self.problems += self._missing(plan)
@@ -112,6 +165,9 @@ class Jobs(Witness):
                 yield f"job {plan.number} has ended without a record of step {index}"
             if step.kind in PAYING and Note("paid", plan.number, index) not in self.notes[plan.number]:
                 yield f"job {plan.number} has ended without the payment of step {index}"
+            second = Note("paid", plan.number, index + SECOND_PAYMENT)
+            if step.kind == "next payment" and second not in self.notes[plan.number]:
+                yield f"job {plan.number} has ended without the second payment of step {index}"
 
     def _under_way(self) -> list[str]:
         store, simulation = self.store, self.simulation

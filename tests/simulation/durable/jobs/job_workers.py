@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import count
 from typing import ClassVar, NamedTuple
@@ -24,12 +24,15 @@ from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun
 from zmqcluster.testing.simulated_store import Commit
 
-__all__ = ["BUILDERS", "KIND", "PAYING", "Builder", "Note", "Plan", "Step", "Witness"]
+__all__ = ["BUILDERS", "KIND", "PAYING", "SECOND_PAYMENT", "Builder", "Note", "Plan", "Step", "Witness"]
 
 KIND = "test builders"
 RESULT = re.compile(rb"execution (\d+) of job (\d+), step (\d+), attempt (\d+);")
 NOTE = re.compile(rb"note (\w+) of job (\d+), step (\d+), attempt (\d+);")
-PAYING = ("call own", "call other", "enqueue")  # the kinds of steps that send a payment to a worker
+# These fail after their first call. The retry makes an equal call, one with a new timestamp, or the next payment.
+REPEATING = ("rewritten", "stamped", "next payment")
+PAYING = ("call own", "call other", "enqueue", *REPEATING)  # the kinds of steps that send a payment to a worker
+SECOND_PAYMENT = 200  # is added to the number of its step
 
 
 class Declined(Exception):
@@ -38,7 +41,7 @@ class Declined(Exception):
 
 @dataclass(frozen=True)
 class Step:
-    """``kind`` is one of PAYING, "plain", "stream", "flaky", "raise", "sleep", or "pair" of concurrent steps."""
+    """``kind`` is one of PAYING, "plain", "stream", "flaky", "raise", "refused call", "sleep", or "pair" of steps."""
 
     kind: str
     takes_s: float
@@ -47,7 +50,7 @@ class Step:
 
 @dataclass(frozen=True)
 class Plan:
-    """``fate`` is "returns", "raises", or "void": the handler raises after it has started the job."""
+    """``fate`` is "returns" or "raises". The handler starts the job, and then crashes if "void", or is "declined"."""
 
     number: int
     key: str
@@ -56,7 +59,7 @@ class Plan:
 
 
 class Note(NamedTuple):
-    """A write to a worker. ``what`` is "begun", "cancelled", "paid", or "between" or "token" from the job itself."""
+    """A write to a worker. ``what`` is "begun", "cancelled", "paid", "declined", or the job's "between" or "token"."""
 
     what: str
     number: int
@@ -124,7 +127,9 @@ class Witness(Workload):
     def _on_note(self, note: Note) -> None:
         self.count(note.what, f": {note}")
         earlier = self.notes[note.number]
-        if not note.attempt:
+        if note.what == "declined":
+            self.fail(f"a refused call has taken effect: {note}")
+        elif not note.attempt:
             if note in earlier and note.what != "cancelled":
                 self.fail(f"counts twice: {note}")
         elif self.has("cancelled", note.number):
@@ -166,6 +171,10 @@ class Witness(Workload):
         if self.results.get((number, step)) != result:
             self.fail(f"a job continues with a result that is not committed: {result}")
 
+    def on_confirmed(self, payment: Note) -> None:
+        if payment not in self.notes[payment.number]:
+            self.fail(f"a confirmed call has not taken effect: {payment}")
+
     def on_sleep(self, number: int, step: int) -> None:
         self._asleep_s.setdefault((number, step), self.simulation.loop.time())
 
@@ -187,6 +196,9 @@ class Builder(zc.GenServer, durable=KIND):
             self.notes.append(str(Note("begun", plan.number)))
         if plan.fate == "void":
             raise Declined("after the start of the job")
+        if plan.fate == "declined":
+            self.notes.append(str(Note("declined", plan.number)))
+            raise zc.Refusal(zc.UsageError("after the start of the job"))
         return self.job_ids[plan.number]
 
     @zc.call
@@ -200,8 +212,14 @@ class Builder(zc.GenServer, durable=KIND):
             self.notes.append(str(Note("cancelled", number)))
 
     @zc.call
-    def write(self, note: str) -> None:
+    def write(self, note: str, stamp: object = 0) -> None:
         self.notes.append(note)
+
+    @zc.call(raises=Declined)
+    async def write_and_refuse(self, note: str) -> None:
+        self.notes.append(note)
+        await asyncio.sleep(0.001)  # a commit must not take the half of a change
+        raise Declined
 
     @zc.cast
     def stream(self, note: str) -> None:
@@ -218,10 +236,14 @@ class Builder(zc.GenServer, durable=KIND):
             return result
 
         async def run_step(index: int, step: Step) -> None:
+            is_flaky = step.kind in ("flaky", *REPEATING)
             try:
-                result = await zc.step(f"step {index}", execute, index, step, retries=int(step.kind == "flaky"))
+                result = await zc.step(f"step {index}", execute, index, step, retries=int(is_flaky))
             except Declined as error:
                 result = str(error)
+            except zc.KeyReused:
+                witness.fail(f"job {number} gets KeyReused from step {index}, and may undo a payment")
+                raise
             witness.on_step_end(number, index, result)
 
         for index, step in enumerate(plan.steps):
@@ -245,7 +267,12 @@ BUILDERS = zc.Workers(Builder)
 
 async def perform(builder: Builder, step: Step, payment: Note, result: str) -> None:
     """Do the work of a step. It takes time after its payment, so that faults come between that and the commit."""
-    if step.kind in PAYING:
+    if step.kind in REPEATING:
+        await pay_repeatedly(step, payment, result)
+    elif step.kind == "refused call":
+        with suppress(Declined):
+            await BUILDERS[step.payee].write_and_refuse(str(payment._replace(what="declined")))
+    elif step.kind in PAYING:
         write = builder.write if step.kind == "call own" else BUILDERS[step.payee].write
         await (write.enqueue if step.kind == "enqueue" else write)(str(payment))
     for _ in range(3):
@@ -254,5 +281,20 @@ async def perform(builder: Builder, step: Step, payment: Note, result: str) -> N
         await asyncio.sleep(step.takes_s / 3)
     if step.kind == "raise":
         raise Declined(result)
-    if step.kind == "flaky" and not zc.current_job().retry:
+    if step.kind in ("flaky", *REPEATING) and not zc.current_job().retry:
         raise ConnectionError("the first try fails")
+
+
+async def pay_repeatedly(step: Step, payment: Note, result: str) -> None:
+    """Make the call of one of the REPEATING steps. Odd jobs choose its key themselves."""
+    write, is_retry = BUILDERS[step.payee].write, zc.current_job().retry
+    if payment.number % 2:
+        write = write.once(zc.step_key())
+    if step.kind == "rewritten":
+        await (write(stamp=1.0, note=str(payment)) if is_retry else write(str(payment), 1))
+    elif step.kind == "stamped":
+        await write(str(payment), result.upper())  # the witness would take the result in a hold for a saved one
+    else:
+        payment = payment._replace(step=payment.step + SECOND_PAYMENT * is_retry)
+        await write(str(payment))
+    Witness.current.on_confirmed(payment)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
+from tests.simulation.durable import call_bugs
 from tests.simulation.durable.jobs import job_bugs
 from tests.simulation.durable.jobs.job_faults import Jobs
 from tests.simulation.planted_bugs import search_from
@@ -28,7 +29,7 @@ def test_faults_with_more_seeds(soak_seeds: Sequence[int]) -> None:
 
 def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
     wanted = {"resumed", "repeated", "woken", "cancelled", "refused", "commit arrives late", "commit loses its answer"}
-    wanted |= {"inline", "in a row"}
+    wanted |= {"inline", "in a row", "accept", "retry"}
     counts: Counter[str] = Counter()
     for first in range(0, SEEDS_COUNT_MAX, 5):
         counts += Jobs.run_seeds(range(first, first + 5))
@@ -51,9 +52,13 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
         (job_bugs.inline_steps_are_not_loaded, "runs again after its commit", 0),
         (job_bugs.calls_of_steps_have_no_key, "counts twice", 0),
         (job_bugs.job_begins_before_the_commit, "its handler has not committed", 0),
-        (job_bugs.stale_attempt_reaches_the_live_worker, "has written", 1),
-        (job_bugs.resumed_sleep_ends_at_once, "is cut short", 28),
+        (job_bugs.stale_attempt_reaches_the_live_worker, "has written", 20),
+        (job_bugs.resumed_sleep_ends_at_once, "is cut short", 157),
         (job_bugs.steps_are_not_deleted, "a row is left", 1),
+        (call_bugs.refusal_keeps_its_change, "a refused call has taken effect", 0),
+        (call_bugs.other_arguments_get_the_first_reply, "a confirmed call has not taken effect", 0),
+        (call_bugs.arguments_are_compared_as_written, "an equal call has held its job", 0),
+        (call_bugs.step_that_runs_again_gets_the_error, "gets KeyReused", 0),
     ],
 )
 @pytest.mark.usefixtures("unshrunk")

@@ -2,6 +2,8 @@
 
 At every commit: the balances and the cheques under way add up to what the bank began with, and each audit log agrees
 with its balance. Between the calls: no order is paid or settled twice, early, or out of order for its pair.
+Some orders are refused after their change, and some keys are used for two orders at once. No refused order is paid. An
+equal retry, however it is written, gets KeyReused only if the other order with its key is paid.
 Beside the accounts, deposit boxes forget themselves if they are empty: no deposit is ever deleted, or there twice.
 After the last heal: every acknowledged order is paid, every cheque has arrived or was refunded, and no letter is left.
 
@@ -14,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import lru_cache
 from itertools import count, pairwise
 from typing import Any
@@ -22,12 +25,12 @@ import zmqcluster as zc
 from tests.simulation.durable.campaigns import run_command
 from tests.simulation.durable.workload import Workload
 from tests.support.durable import bank
-from tests.support.durable.bank import ACCOUNTS, BOX_KIND, BOXES, KIND, Book, Order
+from tests.support.durable.bank import ACCOUNTS, BOX_KIND, BOXES, KIND, Book, Declined, Order
 from zmqcluster.core import decode
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.testing import FaultRun
+from zmqcluster.testing import FaultRun, note
 from zmqcluster.testing.simulated_store import Commit
 
 __all__ = ["KEYS", "Bank"]
@@ -35,7 +38,8 @@ __all__ = ["KEYS", "Bank"]
 KEYS = [f"account {number}" for number in range(4)]
 ORDERS_COUNT = (1, 4)  # at a time
 STYLES = ("call", "call", "once", "enqueue", "enqueue once", "enqueue later", "visit")
-FATES = {"accepted": 0.75, "refused": 0.2, "void": 0.05}
+FATES = {"accepted": 0.65, "refused": 0.2, "declined": 0.1, "void": 0.05}
+RIVAL_SHARE = 0.3  # of the calls with a key, which another order uses too
 POISON_SHARE = 0.1  # of the seeds, because the retries of a poison cheque take long
 PATIENT_S = 30.0  # the timeout of a caller that outlasts a stop
 SETTLE_S_MAX = 120.0  # a poison cheque holds up its pair for 30 s
@@ -53,6 +57,8 @@ class Bank(Workload):
         self.fates = FATES | ({"poison": 0.05} if self.chance.random() < POISON_SHARE else {})
         self.orders: dict[int, Order] = {}
         self.acknowledged: set[int] = set()
+        self.refused: set[int] = set()  # the orders whose callers were told so
+        self.rivals: dict[int, int] = {}  # of each order, the other one that has its key
         self.repeated: list[tuple[str, str, Order]] = []  # style, payer, order: those with an idempotency key
         self.enqueued: list[tuple[str, int, int]] = []  # payer, and two orders that were enqueued one after the other
         self.boxes: list[str] = []  # each is opened empty, and gets deposits and requests to close while it is new
@@ -120,12 +126,21 @@ class Bank(Workload):
                 self.simulation.spawn(node, self.attempt, f"visit {payer}", ACCOUNTS[payer].visit)
                 continue
             orders = [self._new_order(style) for _ in range(self.chance.randint(1, 3))]
+            if style == "once" and self.chance.random() < RIVAL_SHARE:
+                self._call_with_same_key(payer, orders[0])
             self.repeated += [(style, payer, order) for order in orders if style.endswith("once")]
             if style == "enqueue":
                 self.simulation.spawn(node, self._enqueue_in_order, payer, orders)
             else:
                 for order in orders:
                     self.simulation.spawn(node, self._order, style, payer, order)
+
+    def _call_with_same_key(self, payer: str, order: Order) -> None:
+        """Have any node send another order with the key of ``order``."""
+        rival = self._new_order("once")
+        self.rivals |= {order.number: rival.number, rival.number: order.number}
+        self.repeated.append(("once", payer, rival))
+        self.simulation.spawn(self.chance.choice(self.awake), self._order, "once", payer, rival)
 
     async def _order_until_stop(self, payer: str) -> None:
         """Have an order in the commit whose answer is lost, with a caller that outlasts the stop."""
@@ -156,30 +171,47 @@ class Bank(Workload):
         self.simulation.spawn(node, self.attempt, "read", self._read, self.chance.choice(KEYS))
 
     def _new_order(self, style: str) -> Order:
-        """A payer that raises gets only plain calls: it would park an order that was enqueued."""
+        """A payer that crashes gets only plain calls. One that refuses would park an order that was enqueued."""
         fates = self.fates if style == "call" else self.fates | {"void": 0.0}
+        if style.startswith("enqueue"):
+            fates = fates | {"declined": 0.0}
         order = self.orders[len(self.orders) + 1] = bank.random_order(self.chance, len(self.orders) + 1, KEYS, fates)
         return order
 
-    async def _order(self, style: str, payer: str, order: Order) -> bool:
+    async def _order(self, style: str, payer: str, order: Order, is_rewritten: bool = False) -> bool:
+        """Return whether the order was acknowledged or refused."""
         method = ACCOUNTS[payer].pay.enqueue if style.startswith("enqueue") else ACCOUNTS[payer].pay
         if style.endswith("once"):
-            method = method.once(f"order {order.number}")
+            method = method.once(f"order {min(order.number, self.rivals.get(order.number, order.number))}")
         elif style.endswith("later"):
             method = method.after(0.5)
         elif style.startswith("patient"):
             method = method.within(PATIENT_S)
-        if is_done := await self.attempt(f"{style} of {payer}, {order}", method, order):
+        return await self.attempt(f"{style} of {payer}, {order}", self._send, method, payer, order, is_rewritten)
+
+    async def _send(self, method: Any, payer: str, order: Order, is_rewritten: bool) -> None:
+        equal = replace(order, is_cast=int(order.is_cast))
+        try:
+            await (method(order=equal) if is_rewritten else method(order))
+        except (Declined, zc.KeyReused) as error:
+            note(f"order {order.number} is refused: {type(error).__name__}")
+            self.counts[type(error).__name__] += 1
+            self.refused.add(order.number)
+            if isinstance(error, zc.KeyReused) and self.rivals.get(order.number) not in self._paid_by(payer):
+                self.problems.append(f"an equal retry of order {order.number} has raised KeyReused")
+        else:
             self.acknowledged.add(order.number)
-        return is_done
+
+    def _paid_by(self, payer: str) -> list[int]:
+        return [entry.number for entry in self.books[payer].entries if entry.what == "paid"]
 
     async def _enqueue_in_order(self, payer: str, orders: list[Order]) -> None:
         done = [order.number for order in orders if await self._order("enqueue", payer, order)]
         self.enqueued += [(payer, first, second) for first, second in pairwise(done)]
 
     async def _repeat_orders(self) -> None:
-        """Repeat the orders that have an idempotency key, whether they were acknowledged or not."""
-        done = await asyncio.gather(*(self._order(*each) for each in self.repeated))
+        """Repeat the orders that have an idempotency key, whether they were answered or not, as equal calls."""
+        done = await asyncio.gather(*(self._order(*each, is_rewritten=True) for each in self.repeated))
         self.problems += [f"no answer to {each}" for each, ok in zip(self.repeated, done, strict=True) if not ok]
 
     async def _read(self, key: str) -> Book:
@@ -201,6 +233,8 @@ class Bank(Workload):
     def check(self) -> None:
         problems = [*self.problems, *bank.wrong(self.books, self.orders, self.skew_s)]
         problems += self._overtaken()
+        paid = {number for payer in KEYS for number in self._paid_by(payer)}
+        problems += [f"order {number} was refused, and is paid" for number in sorted(self.refused & paid)]
         for box in self.boxes:
             saved = self.deposits.get(box, [])
             problems += [f"{box} has a deposit twice: {saved}"] * (len(saved) > len(set(saved)))
@@ -210,7 +244,7 @@ class Bank(Workload):
 
     def _overtaken(self) -> Iterable[str]:
         for payer, first, second in self.enqueued:
-            paid = [entry.number for entry in self.books[payer].entries if entry.what == "paid"]
+            paid = self._paid_by(payer)
             if second in paid and first not in paid[: paid.index(second)]:
                 yield f"{payer}: the enqueued order {first} was overtaken by {second}"
 

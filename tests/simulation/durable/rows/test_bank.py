@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
+from tests.simulation.durable import call_bugs
 from tests.simulation.durable.rows import bank_bugs
 from tests.simulation.durable.rows.bank_faults import Bank
 from tests.simulation.planted_bugs import search_from
@@ -27,7 +28,7 @@ def test_faults_with_more_seeds(soak_seeds: Iterable[int]) -> None:
 
 def test_seeds_have_refunds_stale_instances_and_lost_answers() -> None:
     wanted = {"refunded", "refused", "commit arrives late", "commit loses its answer", "read_mail loses its answer"}
-    wanted |= {"stop_after_lost_answer", "clock", "box is forgotten", "deletion is refused"}
+    wanted |= {"stop_after_lost_answer", "clock", "box is forgotten", "deletion is refused", "Declined", "KeyReused"}
     counts: Counter[str] = Counter()
     for first in range(0, SEEDS_COUNT_MAX, 5):
         counts += Bank.run_seeds(range(first, first + 5))
@@ -50,11 +51,14 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
         (bank_bugs.delete_in_own_transaction, "money is made", 0),
         (bank_bugs.hint_taken_for_the_message, r"money is made|is paid \d times", 0),
         (bank_bugs.lost_hint_is_not_made_up_for, "unfinished: a letter", 0),
-        (bank_bugs.retry_loses_its_place, "was overtaken", 0),
+        (bank_bugs.retry_loses_its_place, "was overtaken", 1),
         (bank_bugs.delay_is_ignored, "is early", 0),
         (bank_bugs.rows_of_later_handlers_are_dropped, "the audit log says", 0),
-        (bank_bugs.self_deletion_is_not_fenced, "is forgotten with the deposits", 6),
+        (bank_bugs.self_deletion_is_not_fenced, "is forgotten with the deposits", 9),
         (bank_bugs.lost_answer_is_forgotten_at_a_stop, r"is paid \d times|has a deposit twice", 9),
+        (call_bugs.refusal_keeps_its_change, "was refused, and is paid", 0),
+        (call_bugs.other_arguments_get_the_first_reply, "was acknowledged, and is not paid", 1),
+        (call_bugs.arguments_are_compared_as_written, "an equal retry of order", 0),
     ],
 )
 @pytest.mark.usefixtures("unshrunk")
