@@ -13,26 +13,26 @@ remains after its end. A *signal* is a value that is sent to a job by name.
 
     api.py               ``@job``, ``step``, ``sleep`` and ``wait``
     handles.py           the objects through which a program reaches jobs, and a job reaches its server
-    command_types.pyi    the types of their commands
+    command_types.pyi    the types of the commands of job handles
     listing.py           descriptions of jobs and their steps, for programs and people
     unstarted.py         the starts that are still letters, and other work that no worker has taken up
     history.py           descriptions of the jobs that have ended
     record.py            the stored form of a job, and its transitions
-    row_format.py        the stored form of its arguments, its steps and its outcome
+    row_format.py        the stored form of a job's arguments, steps and outcome
 
-    host.py              the side of the server: begins attempts, saves steps, and commits how an attempt has ended
-    commands.py          cancel, signal, accept, retry and discard
+    host.py              the server's side of jobs: begins attempts, saves steps, and commits how an attempt has ended
+    commands.py          the commands of a job: cancel, signal, accept, retry and discard
     cancel_letters.py    how a job at rest finds a cancellation that its server has not handled yet
     cancelled_starts.py  lets a handler cancel the starts that are still letters
-    signals.py           which wait gets a signal
+    signals.py           decides which wait of a job gets a signal
     retry.py             which saved steps the retry of a failed job removes
-    outcomes.py          what remains of a job that has ended
+    outcomes.py          the stored outcome of a job that has ended
 
     pool.py              which attempts of a node may run, and how they drain before a stop
-    suspects.py          when a job that may kill its node is given up, and how it is told from its neighbours
-    release.py           tells the running code from that of another deploy
+    suspects.py          isolates a job that may be killing its node, and decides when to give the job up
+    release.py           distinguishes the running code from the code of another deploy
     attempt.py           the process of an attempt, and its messages to its server
-    runner.py            what that process runs: loads the job, calls its function, and reports a failure
+    runner.py            the code of an attempt's process: loads the job, calls its function, and reports a failure
     steps.py             the life of a step
     tries.py             one try of a step
     waits.py             the waits of an attempt, and the suspension of a job that only waits
