@@ -63,6 +63,7 @@ from zmqcluster.errors import (
 from zmqcluster.native.error_copies import REFUSAL_LABELS, NoRoom
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.server.handler_call_format import note_handled
 from zmqcluster.otp.server.handler_calls import STORED_KEY, attach_traceback, unpacked_arguments, with_reply
 from zmqcluster.stores.row_store import Stage
 
@@ -208,7 +209,7 @@ def _run(
         _on_raised(server, call, calls[name], error)
         raise
     if inspect.iscoroutine(reply):
-        return _keep_later(server, call, calls[name], reply, is_letter)
+        return _keep_later(server, call, calls[name], reply, is_letter, arguments[0] if arguments else None)
     return _keep_reply(state, call, reply, is_letter)
 
 
@@ -226,9 +227,10 @@ def _stored_refusal(state: SavedState, call: OnceCall, is_retry: bool, rows: Row
 
 
 async def _keep_later(
-    server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any], is_letter: bool
+    server: Any, call: OnceCall, function: Any, handler: Coroutine[Any, Any, Any], is_letter: bool, first: object
 ) -> Any:
-    """As ``_run``, for the coroutine of an async method."""
+    """As ``_run``, for the coroutine of an async method. ``first`` is the method's first argument."""
+    note_handled(first)
     try:
         reply = await handler
     except Exception as error:

@@ -69,7 +69,7 @@ def test_handler_may_pass_on_its_id_with_another_value(world):
     assert (world.store.ids(), world.store.tasks()) == (["m", "m"], {})
 
 
-@pytest.mark.parametrize("server_class", [Summaries])
+@pytest.mark.parametrize("server_class", [Summaries, DurableSummaries])
 def test_method_may_pass_on_its_id_but_the_next_call_may_not(world, server_class):
     server = world.run("c", lambda: server_class.start(name="main"))
     consume(world, server.summarize)
