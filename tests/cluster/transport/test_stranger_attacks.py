@@ -196,3 +196,17 @@ async def test_unfinished_handshakes_up_to_the_descriptor_limit_keep_no_member_o
             # libzmq accepts the last ones before the node closes any
             await eventually(lambda: len(os.listdir(f"/proc/{target.pid}/fd")) < 160)
         assert "too many handshakes at once" in target.log()
+
+
+@on_loop
+async def test_unix_sockets_are_hidden_before_unfinished_handshakes_use_up_the_descriptors(
+    cluster: SocketCluster,
+) -> None:
+    """libzmq aborts the process if a program of this host connects to one while no descriptor is free."""
+    with contextlib.ExitStack() as stack, TargetNode(cookie=COOKIE, descriptors_max=160) as target:
+        assert list(target.run_dir.glob("*.ipc"))
+        for _ in range(30):
+            stack.enter_context(ZmtpConnection(target.frame_address))
+        await eventually(lambda: not list(target.run_dir.glob("*.ipc")))
+        member = await cluster.start("m", cookie=COOKIE)
+        assert await member.connect(target.name)

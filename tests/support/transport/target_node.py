@@ -100,6 +100,10 @@ class TargetNode:
     def pid(self) -> int:
         return self._process.pid
 
+    @property
+    def run_dir(self) -> Path:
+        return Path(self._folder.name)
+
     def memory_bytes(self) -> int:
         """Return its resident memory."""
         return int(Path(f"/proc/{self.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")

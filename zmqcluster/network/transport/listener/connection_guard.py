@@ -20,6 +20,7 @@ import resource
 from collections.abc import Callable
 
 from zmqcluster.network.transport.listener.inbound_connections import (
+    TOO_MANY_HANDSHAKES,
     InboundConnection,
     InboundConnections,
     RejectedConnection,
@@ -34,6 +35,7 @@ __all__ = ["ACCEPT_EVENTS", "ConnectionGuard"]
 HANDSHAKES_MAX = 128  # concurrent handshakes; at most an eighth of the descriptors, because there are two sockets
 CHECK_S = 0.01  # interval between checks of the pending handshakes; a handshake takes a few milliseconds
 PAUSE_S = 1.0
+EVENTS_MAX = 64  # in one turn; then the loop's other callbacks run
 NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 NOT_ALLOWED = "an address that is not allowed"
 HANDSHAKE_FAILED = "its handshake failed: probably it has another cookie than ours, or none, or encryption= differs"
@@ -60,6 +62,7 @@ class ConnectionGuard:
         networks: the allowed networks, as text; empty: all.
         token_problem: returns why the last auth token was refused.
         after_disconnect: called when an accepted connection has ended.
+        on_flood: called before connections are shut down because there are too many handshakes.
     """
 
     def __init__(
@@ -72,7 +75,9 @@ class ConnectionGuard:
         networks: str = "",
         token_problem: Callable[[], str] | None = None,
         after_disconnect: Callable[[], None] = lambda: None,
+        on_flood: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_flood = on_flood
         self._after_disconnect = after_disconnect
         self._loop = loop
         self._open_monitor = open_monitor
@@ -84,6 +89,7 @@ class ConnectionGuard:
         self._closed_by_peer = False  # the connection whose DISCONNECTED comes next
         self._check_timer: asyncio.TimerHandle | None = None
         self._resume_timer: asyncio.TimerHandle | None = None
+        self._next_read: asyncio.Handle | None = None
         self._is_closed = False
         self._monitor: SocketMonitor | None = None
         self._start()
@@ -118,8 +124,17 @@ class ConnectionGuard:
             self._pause()
 
     def _on_monitor(self) -> None:
-        while self._monitor is not None and (received := self._monitor.next()) is not None:
+        """Strangers that reconnect whenever they are shut down keep the monitor filled, so each turn has a limit."""
+        for _ in range(EVENTS_MAX):
+            if self._monitor is None or (received := self._monitor.next()) is None:
+                return
             self._on_event(*received)
+        if self._next_read is None:
+            self._next_read = self._loop.call_soon(self._read_rest)
+
+    def _read_rest(self) -> None:
+        self._next_read = None
+        self._on_monitor()
 
     def _on_event(self, event: MonitorEvent, value: int) -> None:
         match event:
@@ -160,6 +175,8 @@ class ConnectionGuard:
             self._check_later()
 
     def _shut_down(self, rejections: list[RejectedConnection]) -> None:
+        if any(each.problem == TOO_MANY_HANDSHAKES for each in rejections):
+            self._on_flood()
         for rejection in rejections:
             if shut_down(rejection.fd, rejection.address):
                 self._reports.refused(rejection.address, rejection.problem)

@@ -5,6 +5,7 @@ between fork and exec.
 
 libzmq 4.3.5 aborts the process if it has no descriptor left to accept an ipc connection; for tcp it only reports the
 error. While few are free, the ipc sockets are hidden, so the nodes of this host connect over tcp, or retry.
+Under a low limit they are also hidden after a flood of handshakes, which can use up all descriptors within a tick.
 Source: libzmq, ipc_listener.cpp, accept(): EMFILE is not among the errors it expects.
 """
 

@@ -22,9 +22,10 @@ from zmqcluster.network.transport.listener.refusal_reports import UNKNOWN_ADDRES
 from zmqcluster.network.transport.zeromq.connection_fds import ConnectionInfo
 from zmqcluster.support.frozen import frozen, mutable
 
-__all__ = ["InboundConnection", "InboundConnections", "RejectedConnection"]
+__all__ = ["TOO_MANY_HANDSHAKES", "InboundConnection", "InboundConnections", "RejectedConnection"]
 
 CONNECTIONS_PER_ADDRESS_MAX = 512  # limits the nodes of one host, or of a network behind NAT
+TOO_MANY_HANDSHAKES = "too many handshakes at once"
 EARLY_BYTES_MAX = 4_096  # accepted before a handshake completes; a valid one needs fewer than 1,000
 
 
@@ -119,7 +120,7 @@ class InboundConnections:
         surplus = len(self._pending) - self._pending_max
         if surplus > 0:  # reject a quarter more, or the next connection would cause another check of all
             oldest = list(self._pending.items())[: surplus + self._pending_max // 4]
-            rejections += [RejectedConnection(fd, each.address, "too many handshakes at once") for fd, each in oldest]
+            rejections += [RejectedConnection(fd, each.address, TOO_MANY_HANDSHAKES) for fd, each in oldest]
         for rejection in rejections:
             self._pending.pop(rejection.fd, None)
         return rejections

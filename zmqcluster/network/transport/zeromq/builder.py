@@ -101,6 +101,11 @@ class TransportParts:
         """Whether a frame is being handled now."""
         return self.router.is_draining or (self.acceptor is not None and self.acceptor.is_reading)
 
+    def hide_paths(self, is_hidden: bool) -> None:
+        """See ``SocketListener.hide``."""
+        for listening_socket in self.listening:
+            listening_socket.listener.hide(is_hidden)
+
 
 def remove_sockets(names: NameLocks, node: str) -> None:
     """Remove the socket files where the node holds its name."""
@@ -115,6 +120,7 @@ class TransportBuilder:
 
     Args:
         names: holds the node's name; the caller has put it into ``resources``.
+        on_flood: called when a port has too many handshakes at once.
     """
 
     def __init__(
@@ -126,6 +132,7 @@ class TransportBuilder:
         resources: contextlib.ExitStack,
         *,
         dial_ms_max: int,
+        on_flood: Callable[[], None],
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.resources = resources
@@ -136,6 +143,7 @@ class TransportBuilder:
         self.address = address
         self._security = security
         self._handler = handler
+        self._on_flood = on_flood
 
     def open_socket(self, kind: int) -> Socket:
         return self._closed_at_end(self.sockets.open(kind))
@@ -212,6 +220,7 @@ class TransportBuilder:
             networks=", ".join(map(str, self._security.networks)),
             token_problem=(lambda: token_handler.last_problem) if token_handler else None,
             after_disconnect=after_disconnect,
+            on_flood=self._on_flood,
         )
         self.resources.callback(guard.close)
         return ListeningSocket(socket, server, listener, guard)

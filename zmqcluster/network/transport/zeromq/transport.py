@@ -46,6 +46,7 @@ from zmqcluster.network.transport.listener.fd_limit import (
 )
 from zmqcluster.network.transport.listener.listener import ListenAddress
 from zmqcluster.network.transport.listener.own_host_name import ALL_ADDRESSES, listen_address
+from zmqcluster.network.transport.listener.tcp_port import BACKLOG
 from zmqcluster.network.transport.name_lock import acquire_name, read_loop_lag_ms
 from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
 from zmqcluster.network.transport.run_directory import (
@@ -85,6 +86,7 @@ if TYPE_CHECKING:
 __all__ = ["ZmqTransport"]
 
 DIAL_MS_MAX = 500  # for nodes of one host or data centre
+FLOOD_S = 30.0  # after too many handshakes at once, more such bursts are expected for this long
 GONE_CHECK_S = 0.02  # from the end of a connection until the ROUTER has dropped it
 DIAL_EVENTS = (ACCEPT_EVENTS & ~MonitorEvent.ACCEPTED) | MonitorEvent.CONNECTED | MonitorEvent.CONNECT_RETRIED
 
@@ -145,6 +147,7 @@ class ZmqTransport:
         self._parts: TransportParts | None = None
         self._has_raised_fd_limit = False
         self._count_fds_s = 0.0  # when to count the free descriptors again
+        self._flood_ends_s = 0.0  # until when strangers may use up the descriptors at any moment
         self._keep_s = 0.0  # when to check the files in the run directories again
 
     @property
@@ -190,7 +193,13 @@ class ZmqTransport:
             resources.callback(names.release)
             address = ListenAddress(self.name, names.held, bound, advertised)
             builder = TransportBuilder(
-                address, names, self._security, handler, resources, dial_ms_max=self._dial_ms_max
+                address,
+                names,
+                self._security,
+                handler,
+                resources,
+                dial_ms_max=self._dial_ms_max,
+                on_flood=self._on_flood,
             )
             ports = free_ports(self.name, "links") if port is None else (port,)
             self._parts, endpoints = self._build(builder, ports if self.has_ports else None)
@@ -501,11 +510,16 @@ class ZmqTransport:
         if now_s >= self._count_fds_s:
             spare_count = spare_fds()
             self._count_fds_s = now_s + min(spare_count / OPENED_PER_S_MAX, KEEP_S)
-            for listening_socket in parts.listening:
-                listening_socket.listener.hide(not spare_count)
+            parts.hide_paths(not spare_count or now_s < self._flood_ends_s)
         if now_s >= self._keep_s:
             self._keep_s = now_s + KEEP_S
             self._keep_files(parts)
+
+    def _on_flood(self) -> None:
+        """Hide the ipc sockets if a flood can use up the descriptors between two counts. See ``fd_limit`` for why."""
+        if (parts := self._parts) is not None and spare_fds() < len(parts.listening) * BACKLOG:
+            self._flood_ends_s = parts.loop.time() + FLOOD_S
+            parts.hide_paths(True)
 
     def rest(self, rest_s: float) -> None:
         if self._parts is not None:

@@ -196,3 +196,13 @@ async def test_closed_guard_reports_nothing(bench: Bench) -> None:
     bench.events.append((DISCONNECTED, 5))
     await asyncio.sleep(0)
     assert bench.reports == []
+
+
+@on_loop
+async def test_other_callbacks_run_while_the_monitor_stays_filled(bench: Bench) -> None:
+    """Strangers that reconnect at once would otherwise block the loop for as long as they like."""
+    bench.events.extend([(ACCEPTED, 5), (DISCONNECTED, 5)] * 5 * connection_guard.EVENTS_MAX)
+    bench.start()
+    await asyncio.sleep(0)
+    assert len(bench.events) == 9 * connection_guard.EVENTS_MAX
+    await bench.until(lambda: not bench.events)
