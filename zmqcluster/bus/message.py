@@ -59,14 +59,8 @@ class Stamped:
     def tries(self, count: int) -> None:
         self._tries = count
 
-    def _set_stored(self, message_id: str, tries: int, time_s: float, headers: dict[str, str]) -> None:
-        self._id = message_id
-        self._tries = tries
-        self.time_s = time_s
-        self._headers = headers
-
     def _set_stamps(self, number: int | None, time_s: float | None, headers: dict[str, str], *stored: Any) -> None:
-        """Restore the attributes of a message that was sent to a server. ``stored`` is its id and its tries."""
+        """Restore the attributes of a stored or sent message. ``stored`` is its id and its tries."""
         self.number = number
         self.time_s = time_s
         self._headers = headers

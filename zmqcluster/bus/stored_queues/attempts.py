@@ -117,7 +117,7 @@ class HandlerAttempt:
         lease, publisher, stored_headers, encoded = self._fetched
         headers = json.loads(stored_headers) if stored_headers else {}
         message = Message(lease.topic, options.decoder.decode(encoded, headers.pop(ENUM_HEADER, None)), publisher)
-        message._set_stored(lease.id, lease.failed_count + 1, lease.time_ms / 1000, headers)
+        message._set_stamps(None, lease.time_ms / 1000, headers, lease.id, lease.failed_count + 1)
         HANDLED_MESSAGE.set(message)
         function: Callable[..., object] = options.function
         tracer = current_tracer()

@@ -16,7 +16,7 @@ from zmqcluster.network.discovery.meetings import need
 from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.attendance import Question
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.broadcasts.promises import Owed
 
 __all__ = ["NAMES_SHOWN_MAX", "wait_for_subscribers"]
 
@@ -56,17 +56,6 @@ async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> lis
         inquiries.unfollow(question, changed.set)
 
 
-class OneTopic:
-    """The ``PublishedTopics`` of a single message."""
-
-    def __init__(self, scope: str, topic: str) -> None:
-        self.scopes = (scope,)
-        self._topic = topic
-
-    def matches(self, scope: str, pattern: str) -> bool:
-        return matches(pattern, self._topic)
-
-
 def _unmet_subscribers(topics: Topics, topic: str) -> list[str]:
     """Return the nodes of this host that have never answered, although their entries show a matching subscription.
 
@@ -77,7 +66,7 @@ def _unmet_subscribers(topics: Topics, topic: str) -> list[str]:
     local_nodes = scheduler.node_local.get(LOCAL_NODES)
     if local_nodes is None or topics.driver is None:
         return []
-    asked = OneTopic(topics.scope, topic)
+    asked = Owed({topics.scope: {topic: inf}}, (), ())  # entries answer as they do for a close after one message
     strangers = local_nodes.sought_nodes(scheduler.owner.connected_nodes("connected"))
     has_met = topics.driver.publishing.ledger.has_met  # a peer that was lost counts as gone, as for ``watch_programs``
     nodes = [each for each in strangers if not has_met(each) and local_nodes.may_subscribe(each, asked)]

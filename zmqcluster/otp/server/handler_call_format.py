@@ -65,7 +65,7 @@ def packed_gap(gap: Lagged) -> tuple[Any, ...]:
     return ("gap", gap.scope, gap.topic, gap.count, gap.cause, gap.publisher)
 
 
-def unpacked(argument: object) -> tuple[Any, Ticket | None]:
+def unpacked(argument: Any) -> tuple[Any, Ticket | None]:
     """Return the first argument of a hidden call as the method takes it, and the ticket of the call."""
     match argument:
         case ("message", topic, value, publisher, retained, number, time_s, headers, message_id, tries, *timed):

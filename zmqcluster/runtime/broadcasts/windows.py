@@ -137,17 +137,14 @@ class Windows(BaseWindows):
             return Obstacle(f"the connection to {program_name(unmet)}", is_brief=True)
         queues = self._addressing.table.queues_of(scope, topic)
         member_nodes = {member.node for members in queues.values() for member in members}
-        windows = self._own_windows(scope).matching(topic)
-        unanswered: list[Obstacle] = []
-        for link in list(self._links.values()):
-            if not link.is_hidden and (link.node in member_nodes or link.interest.wants(scope, topic)):
-                found = self._windows_on(link, scope, topic)
-                if isinstance(found, Obstacle):
-                    unanswered.append(found)
-                else:
-                    windows += found
-        if unanswered:
-            return unanswered[0]
+        windows = self._windows_on(None, scope).matching(topic)
+        visible = [link for link in self._links.values() if not link.is_hidden]
+        peers = [link for link in visible if link.node in member_nodes or link.interest.wants(scope, topic)]
+        for link, known in [(link, self._windows_on(link, scope)) for link in peers]:  # all are asked at once
+            if known.has_answered:
+                windows += known.matching(topic)
+            elif link.interest.has_listed(scope, topic) or not link.marks.is_overdue:
+                return Obstacle(f"{program_name(link.node)} to answer", is_brief=True)
         for window in windows:
             if window.state != OPEN or not self._reaches(window, topic):
                 return Obstacle(f"{program_name(window.node)} to finish subscribing", is_brief=True)
@@ -165,26 +162,18 @@ class Windows(BaseWindows):
         asked = {node: self._known(node, scope) for node, link in self._links.items() if not link.marks.is_overdue}
         return [node for node, known in asked.items() if known is not None and not known.has_answered]
 
-    def _own_windows(self, scope: str) -> NodeWindows:
-        known = self._known(self._node, scope)
-        if known is None:
-            known = self._add_known(self._node, scope)
-            known.has_answered = True
-            self._addressing.credits.on_notice(self._node, WindowsWanted(scope))
-        return known
-
-    def _windows_on(self, link: Link, scope: str, topic: str) -> list[CreditWindow] | Obstacle:
-        """Return the ordinary subscriptions of a peer. An overdue peer is awaited only if it has listed the topic."""
-        known = self._known(link.node, scope)
-        if known is None:
-            known = self._add_known(link.node, scope)
-            link.notify(WindowsWanted(scope))
-            link.marks.send(partial(self._on_answered, known))
-        if known.has_answered:
-            return known.matching(topic)
-        if link.interest.has_listed(scope, topic) or not link.marks.is_overdue:
-            return Obstacle(f"{program_name(link.node)} to answer", is_brief=True)
-        return []
+    def _windows_on(self, link: Link | None, scope: str) -> NodeWindows:
+        """Return the windows of a peer, or with None those of this node. The first call asks for them."""
+        by_scope = self._by_node.setdefault(self._node if link is None else link.node, {})
+        if scope not in by_scope:
+            known = by_scope[scope] = NodeWindows()
+            if link is None:
+                known.has_answered = True
+                self._addressing.credits.on_notice(self._node, WindowsWanted(scope))
+            else:
+                link.notify(WindowsWanted(scope))
+                link.marks.send(partial(self._on_answered, known))
+        return by_scope[scope]
 
     def _group_of(self, members: list[QueueTableMember]) -> list[CreditWindow]:
         """Return the windows of a queue group. A tool has none."""
@@ -207,9 +196,6 @@ class Windows(BaseWindows):
 
     def _known(self, node: str, scope: str) -> NodeWindows | None:
         return self._by_node.get(node, {}).get(scope)
-
-    def _add_known(self, node: str, scope: str) -> NodeWindows:
-        return self._by_node.setdefault(node, {}).setdefault(scope, NodeWindows())
 
     # --- credit
 
