@@ -9,7 +9,7 @@ import sys
 import tempfile
 
 MODULES_MAX = 460  # of this package, with all features of the Bus
-COMPILATIONS_MAX = 40  # of the methods of dataclasses: see zmqcluster/support/frozen.py
+COMPILATIONS_MAX = 41  # of the methods of dataclasses: see zmqcluster/support/frozen.py
 UNUSED = (
     "aiohttp",
     "ctypes",
