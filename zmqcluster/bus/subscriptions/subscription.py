@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
@@ -11,9 +12,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
 from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
+from zmqcluster.bus.lifecycle.callers import is_server_calling
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
+from zmqcluster.bus.lifecycle.signals import forget_block, leave_at_sigterm
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.portal import PortalCall
+from zmqcluster.bus.portal import Portal, PortalCall
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, GeneratorReader
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
@@ -55,6 +58,10 @@ class BaseSubscription(Generic[R]):
     def _check_unused(self) -> None:
         if self._reader is not None:
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
+
+    def _leaves_at_sigterm(self, attachment: BusAttachment) -> bool:
+        """Only a consumer in a queue group has messages to hand over. A server cannot end its program."""
+        return self._plan.queue is not None and not attachment.portal.is_virtual and not is_server_calling()
 
     def _prepare(self, attachment: BusAttachment, reader_class: type[R]) -> PortalCall[None]:
         """Make its reader, and return the call that subscribes."""
@@ -122,15 +129,27 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
         attachment = self._lifetime.attachment()
         self._check_unused()
         try:
+            if self._leaves_at_sigterm(attachment):
+                leave_at_sigterm(self)
             self._prepare(attachment, ThreadReader).result()
         except BaseException:
             self._reader = None
+            forget_block(self)
             raise
         return self
 
     def _begin_exit(self, error_type: object) -> Callable[[], None] | None:
         reader = self._reader
-        return None if reader is None else partial(reader.block.portal.result, self._unsubscribe(reader, error_type))
+        if reader is None:
+            forget_block(self)
+            return None
+        return partial(self._finish_exit, reader.block.portal, self._unsubscribe(reader, error_type))
+
+    def _finish_exit(self, portal: Portal, ended: Future[None]) -> None:
+        try:
+            portal.result(ended)
+        finally:
+            forget_block(self)
 
     def _reader_for_caller(self) -> ThreadReader | GeneratorReader:
         reader = self._reader or self._current_reader()  # which raises
@@ -176,18 +195,25 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
         attachment = await self._lifetime.attachment_to_receive()
         self._check_unused()
         try:
+            if self._leaves_at_sigterm(attachment):
+                leave_at_sigterm(self, asyncio.current_task())
             await self._prepare(attachment, TaskReader).outcome()
         except BaseException:
             self._reader = None
+            forget_block(self)
             raise
         return self
 
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
         reader = self._reader
-        if reader is not None:
+        if reader is None:
+            return
+        try:
             ended = self._unsubscribe(reader, error_type)
             if error_type is not GeneratorExit:  # a process that is killed cannot wait
                 await reader.block.portal.outcome(ended)
+        finally:
+            forget_block(self)
 
     def __aiter__(self) -> AsyncIterator[Message[T]]:
         return self._iterated_reader()
