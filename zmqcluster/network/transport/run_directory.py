@@ -60,8 +60,8 @@ TEMPORARY_DIRECTORY = Path("/tmp")
 ABSENT = (errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENAMETOOLONG)
 SEARCH_S = 10.0  # interval between searches for new directories
 OTHER_USERS = (
-    "programs of another user, such as root, are found only with a cookie and a name with an address, as on another "
-    "host, and so are those in another container; Multicast() can find them too, as in docs/bus/hosts.md"
+    "programs of another user, such as root, are found only by a name with an address, as on another host, "
+    "and so are those in another container; Multicast() can find them too, as in docs/bus/hosts.md"
 )
 
 
