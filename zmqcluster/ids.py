@@ -16,7 +16,18 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.support.constants import DEFAULT_PORT
 
-__all__ = ["NAME_CHARACTERS", "Addressee", "Destination", "NodeName", "Pid", "Ref", "Via", "is_name", "other_spelling"]
+__all__ = [
+    "NAME_CHARACTERS",
+    "Addressee",
+    "Destination",
+    "NodeName",
+    "Pid",
+    "Ref",
+    "Via",
+    "check_registrable",
+    "is_name",
+    "other_spelling",
+]
 
 NAME_CHARACTERS = "letters of ASCII (a-z, A-Z), digits, '_', '-' or '.'"
 NAME_CHARS_MAX = 255  # the wire format has one byte for the length
@@ -145,6 +156,12 @@ def is_name(name: object) -> bool:
         return name != ""
     cls: Any = type(name)
     return _is_name_class(cls) or (isinstance(name, Via) and not hasattr(name, "via"))
+
+
+def check_registrable(name: object) -> None:
+    """Let a Via of this package refuse its key where the program names a server, before the server starts."""
+    if (check := getattr(name, "check_registrable", None)) is not None:
+        check()
 
 
 @lru_cache  # checking a class against a protocol takes longer than starting a server

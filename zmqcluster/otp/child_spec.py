@@ -18,7 +18,7 @@ from typing import Any, Literal, Protocol, get_args, runtime_checkable
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import is_expected
-from zmqcluster.ids import is_name
+from zmqcluster.ids import check_registrable, is_name
 from zmqcluster.native.brief_text import outline
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.native.wire_names import wire_name
@@ -110,8 +110,10 @@ class ChildSpec:
             raise ConfigError(f"child {self.id!r}: shutdown_s is None or at least 0, not {self.shutdown_s!r}")
         if self.start_timeout_s is not None and not is_duration(self.start_timeout_s):
             raise ConfigError(f"child {self.id!r}: start_timeout_s is None or at least 0, not {self.start_timeout_s!r}")
-        if self.name is not None and not is_name(self.name):
-            raise ConfigError(f"child {self.id!r}: name is a non-empty string or a Via, not {self.name!r}")
+        if self.name is not None:
+            if not is_name(self.name):
+                raise ConfigError(f"child {self.id!r}: name is a non-empty string or a Via, not {self.name!r}")
+            check_registrable(self.name)
 
     @property
     def server_name(self) -> str:

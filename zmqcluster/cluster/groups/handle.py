@@ -32,6 +32,7 @@ from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.map_replica import CatchUp, MapReplica, pause_writer
 from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, replica_name
+from zmqcluster.cluster.shared_keys import check_shared_key
 from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local, relay_send
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember, UsageError
@@ -162,9 +163,10 @@ class Groups:
     """Named groups of processes across the cluster. You can list a group's members, pick one to balance the load, or
     send to all of them.
 
-    List the object among the children of a supervisor to start this node's replica. A group is identified by any
-    hashable value that can be encoded, and exists while it has members. Groups are compared exactly, so 1, 1.0 and True
-    are three different groups. Methods raise ``UsageError`` on a node where the replica is not running.
+    List the object among the children of a supervisor to start this node's replica. A group is identified by a
+    hashable value that can be encoded, such as a string or a tuple, and exists while it has members. Groups are
+    compared exactly, so 1, 1.0 and True are three different groups. Methods raise ``UsageError`` on a node where the
+    replica is not running.
 
     Example::
 
@@ -219,11 +221,14 @@ class Groups:
             group: The group.
             pids: One process of this node, or several. Defaults to the current process.
         Raises:
-            ConfigError: A process belongs to another node, or the group is not hashable. No process has joined.
+            ConfigError: A process belongs to another node, or the group is not hashable, or contains an instance of
+                your own class that has several fields. No process has joined.
             EncodeError: The group cannot be encoded.
         """
         core, own = self._core(), self._own(pids)
-        _check_hashable(group)
+        if type(group) is not str:
+            _check_hashable(group)
+            check_shared_key(group)
         alive = [pid for pid in own if is_alive(pid)]
         self._written(core, core.join(group, alive))
         driver = get_node_local(BROADCAST_DRIVER)

@@ -26,6 +26,7 @@ from zmqcluster.cluster.registry.server import PREFIX, RegistryServer, Resolve
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import notify_replica, replica_core, running_replica
 from zmqcluster.cluster.replica_keys import REGISTRIES, replica_name
+from zmqcluster.cluster.shared_keys import check_shared_key
 from zmqcluster.core import DEFAULT_TIMEOUT_S, check_pattern, current_scheduler, encode, select_rows
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NameTimeout, NoMeta
@@ -49,7 +50,8 @@ class ClusterRegistry:
     consistent: during a network partition, each side may have its own process for a name. If that is unacceptable, use
     ``StrongRegistry``.
 
-    A key is any value that can be encoded. Keys are compared exactly, so 1, 1.0 and True are three different keys.
+    A key is a value that can be encoded, such as a string or a tuple, but no instance of your own class with several
+    fields. Keys are compared exactly, so 1, 1.0 and True are three different keys.
     Methods raise ``UsageError`` on a node where the registry is not running. All arguments except ``scope`` are used
     only when the replica starts.
 
@@ -91,6 +93,7 @@ class ClusterRegistry:
         if resolve is not None and not callable(resolve):
             raise ConfigError(f"{self!r}: resolve is a function of a key and two entries, not {resolve!r}")
         for key, value in self._options["meta"].items():
+            check_shared_key(key)
             encode((key, value))
 
     def child_spec(self) -> ChildSpec:
@@ -116,17 +119,20 @@ class ClusterRegistry:
         """Register a process under a cluster-wide name. The call must be awaited.
 
         Args:
-            key: The name: any value that can be encoded.
+            key: The name, such as a string or a tuple.
             pid: The process. Defaults to the current process.
             value: A value that ``lookup`` returns together with the pid. Defaults to None.
             rank: Used by cluster supervisors to decide conflicts between their children. Leave it at 0.
         Raises:
             AlreadyRegistered: A process already has the name. That may be the same process.
+            ConfigError: The key contains an instance of your own class that has several fields.
             EncodeError: The key or the value cannot be encoded.
             NoProcessError: The process has exited.
             NoConnectionError: The process's node is unreachable. The name may have been registered.
             CallTimeout: The process's node did not answer in time. The name may still be registered.
         """
+        if type(key) is not str:
+            check_shared_key(key)
         return register_name(self._key, key, current_pid() if pid is None else pid, value, rank)
 
     def unregister(self, key: Any, pid: Pid | None = None) -> Awaitable[None]:
@@ -320,8 +326,10 @@ class ClusterRegistry:
             key: The key of the metadata, which is separate from the keys of processes.
             value: The value, which replaces any earlier one.
         Raises:
+            ConfigError: The key contains an instance of your own class that has several fields.
             EncodeError: The key or the value cannot be encoded.
         """
+        check_shared_key(key)
         encode(value)
         self._names_at_present().put_meta(key, value)
         notify_replica(self._name)

@@ -11,6 +11,7 @@ from zmqcluster.cluster.registry.registration import register_name, unregister_n
 from zmqcluster.cluster.registry.server import PREFIX, RegistryServer
 from zmqcluster.cluster.replica import replica_core, running_replica
 from zmqcluster.cluster.replica_keys import REGISTRIES
+from zmqcluster.cluster.shared_keys import check_shared_key
 from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
@@ -63,6 +64,9 @@ class RegistryVia:
         key = self.key
         entry = scheduler.live_entry(names.view, key if type(key) is str else encode_key(key))
         return None if entry is None else entry[PID]
+
+    def check_registrable(self) -> None:
+        check_shared_key(self.key)
 
     def register(self, pid: Pid) -> Awaitable[None]:
         return register_name(REGISTRIES[self.scope], self.key, pid, None, self.rank)

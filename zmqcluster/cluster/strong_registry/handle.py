@@ -21,6 +21,7 @@ from typing import Any, TypeVar, cast
 from zmqcluster.cluster.map_replica import stale_names
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES, replica_name
+from zmqcluster.cluster.shared_keys import check_shared_key
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
 from zmqcluster.cluster.strong_registry.protocol.lock_names import lock_name
 from zmqcluster.cluster.strong_registry.server import PREFIX, ClaimWithdrawn, StrongRegistryServer, Ticket
@@ -58,8 +59,11 @@ class StrongVia:
     def whereis(self) -> Pid | None:
         return StrongRegistry(self.scope).whereis(self.key)
 
+    def check_registrable(self) -> None:
+        check_shared_key(self.key)
+
     async def register(self, pid: Pid) -> None:
-        await StrongRegistry(self.scope).register(self.key, pid, wait=self.wait)
+        await StrongRegistry(self.scope)._claim("register", encode_key(self.key), _holder(pid), None, None, self.wait)
 
     async def unregister(self, pid: Pid) -> None:
         await StrongRegistry(self.scope).unregister(self.key, pid)
@@ -93,7 +97,8 @@ class StrongRegistry:
 
     List the object among the children of a supervisor to start this node's replica.
 
-    A key is any value that can be encoded. Keys are compared exactly, so 1, 1.0 and True are three different keys.
+    A key is a value that can be encoded, such as a string or a tuple, but no instance of your own class with several
+    fields. Keys are compared exactly, so 1, 1.0 and True are three different keys.
     Methods raise ``UsageError`` on a node where the registry is not running. All arguments except ``scope`` are used
     only when the replica starts.
 
@@ -163,7 +168,7 @@ class StrongRegistry:
         later.
 
         Args:
-            key: The name: any value that can be encoded.
+            key: The name, such as a string or a tuple.
             pid: The process. Defaults to the current process.
             value: A value that ``lookup`` returns together with the pid. Defaults to None.
             wait: If True, wait until the name is free instead of raising ``AlreadyRegistered``. Defaults to False.
@@ -175,10 +180,12 @@ class StrongRegistry:
             AlreadyRegistered: Another process holds the name.
             NoQuorum: No majority of the voters answered in time. The process does not hold the name.
             VotersDiffer: Another node has a different list of voters.
+            ConfigError: The key contains an instance of your own class that has several fields.
             EncodeError: The key or the value cannot be encoded.
             NoProcessError: The process has exited.
             NoConnectionError: The process's node is unreachable.
         """
+        check_shared_key(key)
         encode(value)
         return self._claim("register", encode_key(key), _holder(pid), timeout_s, value, wait)
 
@@ -230,6 +237,7 @@ class StrongRegistry:
             NoQuorum: No majority of the voters answered in time.
             VotersDiffer: Another node has a different list of voters, so a retry may not help.
         """
+        check_shared_key(key)
         return self._hold_lock(lock_name(key), current_pid(), wait, timeout_s)
 
     @asynccontextmanager
@@ -283,6 +291,7 @@ class StrongRegistry:
 
         Source: global:set_lock, where processes of different nodes may share a lock too.
         """
+        check_shared_key(key)
         asked_by = None if requester is None else encode_key(requester)
         return self._claim("set_lock", lock_name(key), current_pid(), timeout_s, asked_by, wait)
 

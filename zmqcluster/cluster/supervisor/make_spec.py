@@ -8,7 +8,7 @@ from typing import Any
 from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
 from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import is_name
+from zmqcluster.ids import check_registrable, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
@@ -47,6 +47,7 @@ def make_spec(
         _last_settings[server] = settings
     if name is not None and not is_name(name):
         raise ConfigError(f"child {child_id!r}: name is a non-empty string or a Via, not {name!r}")
+    check_registrable(name)
     if kwargs is not None and not isinstance(kwargs, Mapping):
         raise ConfigError(f"child {child_id!r}: kwargs is a dict, not {kwargs!r}")
     return ReplicatedChildSpec(

@@ -49,7 +49,7 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.exits import Kill, Normal, TimedOut
-from zmqcluster.ids import Pid, is_name
+from zmqcluster.ids import Pid, check_registrable, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
@@ -90,6 +90,8 @@ async def start_server(
     if name is not None and not is_name(name):
         advice = ": write name=str(key)" if isinstance(name, int | UUID) else ""
         raise ConfigError(f"name= takes a non-empty string or a Via such as registry.via(key), not {name!r}{advice}")
+    if name is not None:
+        check_registrable(name)
     scheduler = current_scheduler()
     parent = _parent() if link else None
     promise = scheduler.promise(cls.__name__, timeout_s)
