@@ -55,3 +55,20 @@ def test_program_is_hidden_until_it_has_restored_its_socket_and_its_entry(tmp_pa
         assert has_hidden_programs(directories, OWN)
         os.utime(run_dir / STAMP, (0, time.time() - RESTORED_S - 1))
         assert not has_hidden_programs(directories, OWN)
+
+
+@pytest.mark.parametrize(("bound_in", "is_hidden"), [("shared", True), ("tmp", False)], ids=["service", "container"])
+def test_only_the_directory_of_the_whole_host_counts(tmp_path, bound_in, is_hidden):
+    """A service with its own /tmp is only in the shared directory. Another container only seems to be in our /tmp."""
+    directories = [tmp_path / "tmp/nodes", tmp_path / "shared/nodes"]
+    for directory in directories:
+        directory.mkdir(parents=True)
+    if is_hidden:
+        (tmp_path / "tmp" / STAMP).touch()
+        os.utime(tmp_path / "tmp" / STAMP, (0, time.time() - RESTORED_S - 1))
+    path = socket_path(tmp_path / bound_in, OTHER)
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(path))
+        listener.listen()
+        path.unlink()
+        assert has_hidden_programs(directories, OWN) == is_hidden

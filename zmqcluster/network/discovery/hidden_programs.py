@@ -5,6 +5,9 @@ still lists the sockets at which those programs listen. On other systems they st
 
 An empty file, the *stamp*, tells how old a directory is. So only the first seconds of a directory cost a search, and a
 socket that a forked child has inherited from a dead parent delays nobody afterwards.
+
+Only the last run directory counts, because it belongs to exactly the programs of this host. A service may have its own
+``/tmp``, and a container that shares only the network lists sockets under the same paths in another ``/tmp``.
 """
 
 from __future__ import annotations
@@ -43,19 +46,17 @@ def stamps_of(directories: Iterable[Path]) -> list[os.stat_result]:
 def has_hidden_programs(directories: Sequence[Path], own_name: str) -> bool:
     """Return whether another program has yet to restore its socket or its entry. Call this before reading entries."""
     now_s = time.time()
-    if not directories or any(abs(now_s - each.st_mtime) > RESTORED_S for each in stamps_of(directories)):
+    if not directories or any(abs(now_s - each.st_mtime) > RESTORED_S for each in stamps_of(directories[-1:])):
         return False
-    run_dirs = {str(directory.parent.absolute()) for directory in directories}
-    bound_counts = Counter(path for path in listening_paths() if _is_for_frames(path, run_dirs))
-    present = {os.path.basename(path) for path in bound_counts if os.path.exists(path)}
-    removed = set(map(os.path.basename, bound_counts)) - present
+    run_dir = directories[-1].parent.absolute()
+    bound_counts = Counter(os.path.basename(path) for path in listening_paths() if _is_for_frames(path, run_dir))
+    removed = {name for name in bound_counts if not any(os.path.exists(each.parent / name) for each in directories)}
     # A restored socket is listed twice, because the old one stays open. A program that only starts has one.
-    restored = {os.path.basename(path) for path, count in bound_counts.items() if count > 1}
-    run_dir = directories[0].parent
+    restored = {name for name, count in bound_counts.items() if count > 1}
     if restored:
         restored -= {socket_path(run_dir, name).name for name in entry_names(directories)}
     return bool((removed | restored) - {socket_path(run_dir, own_name).name})
 
 
-def _is_for_frames(path: str, run_dirs: set[str]) -> bool:
-    return path.endswith(FRAMES_SUFFIX) and not path.endswith(GOSSIP_SUFFIX) and os.path.dirname(path) in run_dirs
+def _is_for_frames(path: str, run_dir: Path) -> bool:
+    return path.endswith(FRAMES_SUFFIX) and not path.endswith(GOSSIP_SUFFIX) and os.path.dirname(path) == str(run_dir)
