@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
+import logging
 import os
 import struct
 import sys
@@ -39,6 +40,7 @@ from zmqcluster.support.constants import (
     SETUP_MS_MAX,
     WINDOW_BYTES_MAX,
 )
+from zmqcluster.support.system.threads import Thread
 
 __all__ = [
     "DEALER",
@@ -65,6 +67,8 @@ __all__ = [
     "read_certificate",
 ]
 
+log = logging.getLogger("zmqcluster.transport")
+
 Socket = zmq.Socket[bytes]
 DEALER, PUB, ROUTER, SUB, XSUB = zmq.DEALER, zmq.XPUB, zmq.ROUTER, zmq.SUB, zmq.XSUB  # see gossip_uplink.py
 PULL = zmq.PULL
@@ -76,6 +80,7 @@ GOSSIP_FRAMES_MAX = 1_000  # in the queue to the heartbeat thread, or to one sub
 UPLINK_UNACKED_MS_MAX = 10_000  # then an XSUB reconnects, as a SUB does after its keepalive probes
 GATEWAY_QUEUE_MAX = 256  # messages of one connection, in each direction
 GATEWAY_LINGER_MS = 60_000  # longer than a graceful stop
+DESTROY_S_MAX = 5.0  # it usually takes less than a millisecond
 Z85_KEY_LENGTH = 40
 NEVER_MS = 2**29  # six days
 ZERO_COPY_RECV = 10  # a context option that pyzmq does not name. If it is on, a queued frame of 50 bytes holds 8 KiB
@@ -284,6 +289,19 @@ def authenticate_server(socket: Socket, credentials: Credentials, domain: bytes)
     socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # else libzmq admits every peer while there is no ZAP handler
 
 
+def _destroy(context: zmq.Context[Socket]) -> None:
+    """Close the remaining sockets and the context. libzmq's wait for its threads has no deadline of its own."""
+    thread = Thread(target=context.destroy, args=(0,), name="zmqcluster-close", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:  # no thread can start, as at the exit of some versions of Python
+        context.destroy(linger=0)
+        return
+    thread.join(DESTROY_S_MAX)
+    if thread.is_alive():
+        log.warning("libzmq has not stopped within %.0f s, so its threads are left behind", DESTROY_S_MAX)
+
+
 class Sockets:
     """Opens the sockets of one node, each with its options, and closes all that are left.
 
@@ -338,7 +356,7 @@ class Sockets:
         return socket
 
     def close(self) -> None:
-        self._context.destroy(linger=0)
+        _destroy(self._context)
 
 
 class ServerSocket:
@@ -525,7 +543,7 @@ class GatewaySockets:
         return MultipartSocket(socket)
 
     def close(self) -> None:
-        self._context.destroy(linger=0)
+        _destroy(self._context)
 
 
 def read_certificate(path: os.PathLike[str]) -> tuple[bytes, bytes | None]:
