@@ -112,3 +112,55 @@ def test_waiting_publisher_goes_on_once_an_unconnected_subscriber_counts_as_down
         os._exit(0)
     """)
     assert output(publisher) == "1"
+
+
+CONSUMER = f"""{ON_A_LARGE_HOST}
+    with zc.Bus("f") as bus, bus.subscribe("alarm", queue="guards") as alarms:
+        print("ready")
+        print(alarms.get(30).value)
+"""
+WITHOUT_DESCRIPTORS = f"""{ON_A_LARGE_HOST}
+    import contextlib, resource
+    files = []
+    def use_up_descriptors():
+        resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+        with contextlib.suppress(OSError):
+            while True:
+                files.append(os.open(os.devnull, os.O_RDONLY))
+"""
+
+
+def test_close_raises_if_a_first_message_has_left_without_a_look_for_subscribers(start):
+    start(CONSUMER)
+    publisher = start(f"""{WITHOUT_DESCRIPTORS}
+    try:
+        with zc.Bus("f") as bus, bus.subscribe("alarm") as own:
+            bus.subscribers("other")
+            use_up_descriptors()
+            bus.publish("alarm", 1)
+            print(own.get(30).value)  # the subscribers that it knows are still served
+    except zc.NoConnectionError as error:
+        print(error)
+    """)
+    value, error = publisher.communicate()[0].splitlines()
+    assert value == "1" and "the programs of this host" in error
+
+
+def test_first_message_waits_until_descriptors_are_free_again(start):
+    consumer = start(CONSUMER)
+    publisher = start(f"""{WITHOUT_DESCRIPTORS}
+    import logging
+    from zmqcluster.network.discovery import meetings
+    dial_plan.PATIENCE_MS = meetings.PATIENCE_MS = 60_000
+    has_failed = threading.Event()
+    logging.getLogger("zmqcluster.discovery").addFilter(lambda each: "failed" in each.msg and has_failed.set())
+    with zc.Bus("f") as bus:
+        bus.subscribers("other")
+        use_up_descriptors()
+        bus.publish("alarm", 1)
+        has_failed.wait()
+        for each in files:
+            os.close(each)
+    """)
+    output(publisher)
+    assert output(consumer) == "1"

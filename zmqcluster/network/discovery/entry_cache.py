@@ -26,11 +26,11 @@ class EntryCache:
         self._known: dict[str, CachedEntry] = {}
 
     def read_all(self, directories: Iterable[Path]) -> dict[str, CachedEntry]:
-        """Return the entries by name. Raises OSError if a directory cannot be listed."""
+        """Return the entries by name. Raises OSError if a directory cannot be listed, or no descriptors are left."""
         found: dict[str, CachedEntry] = {}
         for directory in directories:
             for name in entry_names([directory]) - found.keys():
-                if (cached := self._read(directory, name)) is not None:
+                if (cached := self._read(directory, name, must_read=True)) is not None:
                     found[name] = cached
         self._known = found
         return found
@@ -38,7 +38,7 @@ class EntryCache:
     def read(self, directories: Iterable[Path], name: str) -> CachedEntry | None:
         return next(filter(None, (self._read(directory, name) for directory in directories)), None)
 
-    def _read(self, directory: Path, name: str) -> CachedEntry | None:
+    def _read(self, directory: Path, name: str, *, must_read: bool = False) -> CachedEntry | None:
         try:
             status = os.stat(f"{directory}/{name}{SUFFIX}")
         except OSError:
@@ -46,7 +46,7 @@ class EntryCache:
         version = (status.st_ino, status.st_mtime_ns, status.st_size)
         if name in self._known and self._known[name].version == version:
             return self._known[name]
-        entry = read_entry(directory, name, tests_lock=False)
+        entry = read_entry(directory, name, tests_lock=False, must_read=must_read)
         if entry is None:
             return None
         return CachedEntry(entry, None if entry.needs is None else Needs(entry.needs), version)

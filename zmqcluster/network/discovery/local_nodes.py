@@ -58,6 +58,10 @@ class LocalNodes(Protocol):
         """Return the other live nodes that this one would connect to."""
         ...
 
+    def has_sent_unchecked(self) -> bool:
+        """Return whether a message has left although the run directory could not be read, and it still cannot."""
+        ...
+
 
 def announce_subscription(scheduler: Scheduler, scope: str, pattern: str) -> None:
     """Call this before a subscription begins, so that a publisher that closes afterwards waits for this node."""

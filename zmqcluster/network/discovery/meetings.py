@@ -19,13 +19,14 @@ from pathlib import Path
 from typing import Protocol
 
 from zmqcluster.core import Gap, Scheduler, hash64
-from zmqcluster.errors import LinkBusy
+from zmqcluster.errors import ConfigError, LinkBusy
 from zmqcluster.network.discovery.loss_notes import MANY_PUBLISHERS, leave_note, read_notes, remove_notes
-from zmqcluster.network.discovery.protocol.dial_plan import DialPlan
+from zmqcluster.network.discovery.protocol.dial_plan import PATIENCE_MS, DialPlan
 from zmqcluster.network.discovery.protocol.needs import SEND, SHARE, NeedPath, Needs, path_of
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
+    "HIDDEN_PROGRAMS",
     "MEETINGS",
     "TICK_MS",
     "Meetings",
@@ -45,7 +46,7 @@ MEETINGS: NodeKey[Meetings] = NodeKey("runtime.meetings")
 NEEDS_EVERYBODY: NodeKey[bool] = NodeKey("runtime.needs_everybody")  # a service of a node starts before its topologies
 CENSUS_S = 1.0  # a short script has ended by then
 TICK_MS = 50  # a late tick counts no more, because this node could not have answered meanwhile
-HIDDEN_PROGRAMS = "the programs of this host"  # in place of a name, while they restore their entries
+HIDDEN_PROGRAMS = "the programs of this host"  # in place of a name, while their entries cannot all be read
 
 
 class HostEntries(Protocol):
@@ -133,17 +134,20 @@ class Meetings:
 
     Attributes:
         followers: are called at once when a wait may have begun or ended.
+        has_sent_unchecked: a message has left while its subscribers were unknown, and they still are.
     """
 
     def __init__(self, scheduler: Scheduler, entries: HostEntries, dial: Callable[[], None]) -> None:
         self.plan = DialPlan(scheduler.node)
         self.followers: list[Callable[[], None]] = []
+        self.has_sent_unchecked = False
         self._scheduler = scheduler
         self._entries = entries
         self._dial = dial
         self._dialled: list[str] = []
         self._shares: dict[Hashable, NeedPath] = {}  # by member of a pool
         self._has_unchecked_need = False  # no look since then has seen all entries
+        self._unreadable_ms: int | None = None  # how long messages have waited, if the last look has failed
         self._hurries_count = 0
         self._is_closed = False
         self._end_of_wait: asyncio.Future[None] | None = None
@@ -197,8 +201,14 @@ class Meetings:
         try:
             others = entries.read_needs()
             look = self.plan.on_look(others, entries.confirm_running, is_whole=not entries.is_incomplete)
+        except (OSError, ConfigError):
+            self._unreadable_ms = self._unreadable_ms or 0
+            raise
+        else:
+            self._unreadable_ms = None
+            if not entries.is_incomplete:
+                self._has_unchecked_need = self.has_sent_unchecked = False
         finally:
-            self._has_unchecked_need = self._has_unchecked_need and entries.is_incomplete
             self._on_change()
         self._dialled = look.dialled
         for publisher, needs in look.ended.items():
@@ -235,7 +245,12 @@ class Meetings:
 
     @property
     def is_waiting(self) -> bool:
-        return self._has_unchecked_need or self.plan.is_waiting
+        return self._awaits_look or self.plan.is_waiting
+
+    @property
+    def _awaits_look(self) -> bool:
+        """A program that stays without free descriptors must still reach the subscribers that it has met."""
+        return self._has_unchecked_need and (self._unreadable_ms or 0) < PATIENCE_MS
 
     def end_of_wait(self) -> asyncio.Future[None]:
         if self._end_of_wait is None:
@@ -245,7 +260,7 @@ class Meetings:
     def _on_change(self) -> None:
         loop = self._scheduler.loop
         self.plan.give_up_on_suspended(self._entries.is_suspended)
-        if self._ticker is None and self.plan.is_waiting:
+        if self._ticker is None and self.is_waiting:
             self._ticker = loop.call_later(TICK_MS / 1000, self._tick)
         if self._end_of_wait is not None and not self.is_waiting:
             self._end_of_wait.set_result(None)
@@ -261,7 +276,10 @@ class Meetings:
         """A program that has ended is never met. Only a look finds that out."""
         self._ticker = None
         awaited = [node for node, each in self.plan.unmet.items() if each.is_awaited]
-        if awaited and not self._entries.is_running(awaited[0]):
+        if self._unreadable_ms is not None and self._awaits_look:
+            self._unreadable_ms += TICK_MS
+            self._dial()
+        elif awaited and not self._entries.is_running(awaited[0]):
             self._dial()
         self.plan.on_waited(TICK_MS)
         self._on_change()
@@ -283,7 +301,7 @@ class Meetings:
         path = path_of(scope, topic)
         if self.plan.needs.add(SEND, path):
             self._on_widened()
-        return HIDDEN_PROGRAMS if self._has_unchecked_need else self.plan.awaited_taker(path)
+        return HIDDEN_PROGRAMS if self._awaits_look else self.plan.awaited_taker(path)
 
     def late_subscriber(self, scope: str, topic: str) -> str | None:
         """``awaited_subscriber`` for ``wait=True``, which waits for as long as a connection would last."""
@@ -311,6 +329,7 @@ class Meetings:
         if node is not None and can_wait and not self._hurries_count:
             self.hold(scope, [topic])
             raise LinkBusy(node, "it is being connected")
+        self.has_sent_unchecked = self.has_sent_unchecked or self._has_unchecked_need
         if self.plan.unmet:
             self._leave_notes(self.plan.on_sent(scope, path_of(scope, topic)), scope)
 

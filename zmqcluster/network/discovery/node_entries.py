@@ -164,13 +164,16 @@ class NodeEntries:
         return False
 
     def is_suspended(self, node: str) -> bool:
-        """Return whether a connected peer would count a program as down. A blocked loop has longer than a signal."""
+        """Return whether a connected peer would count a program as down. A blocked loop has longer than a signal.
+
+        If the system does not tell whether the process is stopped, as on macOS, the program counts as busy.
+        """
         lag_ms = read_loop_lag_ms((each.parent for each in self._directories), node)
         if lag_ms is None or lag_ms < SUSPENDED_MS:
             return False
         cached = self._cache.read(self._directories, node)
         status = None if cached is None else process_status(cached.entry.pid)
-        return status is None or status.is_stopped or lag_ms >= HUNG_MS
+        return lag_ms >= HUNG_MS or (not self.is_running(node) if status is None else status.is_stopped)
 
     def _remove_leftovers(self) -> None:
         """Remove files of killed programs that nobody has needed. To test all locks would make a start quadratic.
@@ -369,6 +372,9 @@ class NodeEntries:
             return []
         entries = (live_entry(self._directories, name) for name in sorted(names - {own_name, *skipped}))
         return [each.name for each in entries if each is not None and self._is_sought(each)]
+
+    def has_sent_unchecked(self) -> bool:
+        return self.meetings is not None and self.meetings.has_sent_unchecked
 
     def _is_subscriber(self, entry: NodeEntry, published: PublishedTopics | None) -> bool:
         are_buses = self._bus_cluster is not None and entry.bus_cluster is not None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from collections.abc import Collection, Iterable, Iterator
@@ -114,8 +115,12 @@ def _patterns(field: Iterable[Any] | None) -> tuple[tuple[int, str], ...] | None
     return None if field is None else tuple((int(scope_hash), str(pattern)) for scope_hash, pattern in field)
 
 
-def read_entry(directory: Path, name: str, *, tests_lock: bool = True) -> NodeEntry | None:
-    """Return None if the file is malformed, or was removed meanwhile. Unless it ``tests_lock``, any node is alive."""
+def read_entry(directory: Path, name: str, *, tests_lock: bool = True, must_read: bool = False) -> NodeEntry | None:
+    """Return None if the file is malformed, or was removed meanwhile. Unless it ``tests_lock``, any node is alive.
+
+    Raises:
+        OSError: no descriptors are left, and it ``must_read``.
+    """
     try:
         with open(f"{directory}/{name}{SUFFIX}", "rb") as file:
             fields: dict[str, Any] = json.loads(file.read(ENTRY_BYTES_MAX))
@@ -133,6 +138,10 @@ def read_entry(directory: Path, name: str, *, tests_lock: bool = True) -> NodeEn
             patterns=_patterns(fields.get("patterns")),
             needs=None if fields.get("needs") is None else tuple(map(str, fields["needs"])),
         )
-    except (OSError, ValueError, KeyError, TypeError, OverflowError, RecursionError, ConfigError):
+    except OSError as error:
+        if must_read and error.errno in (errno.EMFILE, errno.ENFILE):
+            raise
+        return None
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError, ConfigError):
         return None
     return entry if entry.name == name else None

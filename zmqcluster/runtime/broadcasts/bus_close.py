@@ -18,6 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 
+from zmqcluster.network.discovery.meetings import HIDDEN_PROGRAMS
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.known_peers import KnownPeer, KnownPeers, LostSession
 from zmqcluster.runtime.broadcasts.link import Link
@@ -87,7 +88,11 @@ class BusClose:
     async def conclude(self) -> list[PeerFacts]:
         """Return the final facts. Even after the deadline, the connected peers get one round trip."""
         await wait_until(lambda: self._links.keys().isdisjoint(self._ask()), self._timing.round_trip_ms / 1000)
-        return self._facts()
+        facts = self._facts()
+        local_nodes = self._peers.local_nodes()
+        if self._owed.scopes and local_nodes is not None and local_nodes.has_sent_unchecked():
+            facts.append(PeerFacts(HIDDEN_PROGRAMS, Contact.FAILED))
+        return facts
 
     def _ask(self) -> list[str]:
         """Return the peers whose verdict is to wait. Send each a mark, or dial it if no topology would do so again."""

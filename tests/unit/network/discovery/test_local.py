@@ -30,6 +30,7 @@ from zmqcluster.network.discovery.node_entries import (
     list_entries,
 )
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.transport import node_entry
 from zmqcluster.network.transport.name_lock import NameLock
 from zmqcluster.network.transport.name_locks import KEEP_S
 from zmqcluster.network.transport.run_directory import (
@@ -147,6 +148,25 @@ def test_no_descriptors_left_then_the_search_of_a_close_warns(tmp_path: Path, ca
         patch.setattr(Path, "glob", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
         assert entries.sought_nodes(skipped=()) == []
     assert "cannot list the programs of this host" in caplog.text
+
+
+def test_no_descriptors_left_for_an_entry_then_the_look_fails(tmp_path: Path) -> None:
+    entries = announced(tmp_path, A)
+    announced(tmp_path, B)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node_entry, "open", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")), raising=False)
+        with pytest.raises(OSError, match="Too many"):
+            entries.read_needs()
+
+
+@pytest.mark.parametrize(("lag_ms", "is_suspended"), [(node_entries.SUSPENDED_MS, False), (node_entries.HUNG_MS, True)])
+def test_unknown_process_status_then_busy_until_hung(tmp_path: Path, lag_ms: int, is_suspended: bool) -> None:
+    entries = announced(tmp_path, A)
+    announced(tmp_path, B)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node_entries, "process_status", lambda _: None)
+        patch.setattr(node_entries, "read_loop_lag_ms", lambda *_: lag_ms)
+        assert entries.is_suspended(B) == is_suspended
 
 
 def test_list_entries_then_all_fields_of_the_node(tmp_path: Path) -> None:
