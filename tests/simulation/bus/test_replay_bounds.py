@@ -423,6 +423,24 @@ def test_skipped_broadcasts_are_not_reported_again_for_an_overlapping_filter(pai
     assert last_values(plain) == [39, "lost", "live"]
 
 
+@pytest.mark.parametrize("replay_s", [0, 10])
+def test_latest_gets_no_gap_for_a_skipped_topic_of_which_it_has_no_value(pair, monkeypatch, replay_s):
+    """The link is behind with another topic, so nothing outdated can arrive."""
+    links = SlowLinks(monkeypatch)
+    earlier = pair.subscribe("pose")
+    links.bytes_per_s["b"] = 2e5
+    pair.subscribe()
+    pair.publish(*[(number, bytes(100_000)) for number in range(40)])
+    pair.run("b", earlier.subscription.__aexit__, None, None, None)
+    pair.meet(8)
+    pair.publish("skipped", topic="pose")
+    display = pair.subscribe("pose", latest=True, replay_s=replay_s)
+    del links.bytes_per_s["b"]
+    pair.meet(5)
+    pair.publish("live", topic="pose")
+    assert display.read() == ["live"]
+
+
 def test_second_latest_gets_no_gap_for_what_the_first_has_wanted(pair, monkeypatch):
     links = SlowLinks(monkeypatch)
     first = pair.subscribe(latest=True)

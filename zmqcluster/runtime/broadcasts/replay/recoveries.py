@@ -238,10 +238,15 @@ class Recoveries:
 
         A publisher reports those when it confirms a filter, before any later message. So a subscription that has had a
         message from after the confirmations of its own filters is up to date, and the report is for another filter.
+        A subscription without any message of that topic and publisher has no outdated value to warn of.
         """
         node = report.publisher
         for subscriber in self.sinks_of(report.scope, topic):
             if subscriber not in self.subscribers:
+                continue
+            is_latest = all(each.is_latest for each in subscriber.filters)
+            if is_latest and not subscriber.has_newer(Delivery(topic, b"", node, time_ns=LAST_TIME_NS)):
+                yield subscriber
                 continue
             positions = [self._interest.confirmed_position(node, report.scope, each) for each in subscriber.filters]
             known = [each for each in positions if each is not None]
