@@ -71,16 +71,31 @@ def test_stop_waits_for_the_message_that_another_thread_handles(start, end):
     assert "gap" not in logged
 
 
-@pytest.mark.parametrize(("then", "is_unfinished"), [("sys.exit()", True), ("None", False)])
-def test_signal_handler_that_closes_and_exits_in_mid_message_is_logged(start, then, is_unfinished):
-    source = f"""
-        signal.signal(signal.SIGTERM, lambda *_: (bus.close(), {then}))
+def test_signal_handler_that_closes_and_exits_in_mid_message_is_a_gap(start):
+    leaving = start("""
+        signal.signal(signal.SIGTERM, lambda *_: (bus.close(), sys.exit()))
         with zc.Bus("f") as bus, bus.subscribe("orders", queue="packers") as orders:
             bus.publish("orders", 1)
+            bus.publish("orders", 2)
             for order in orders:
-                signal.raise_signal(signal.SIGTERM)
-    """
-    assert ("may be unfinished" in start(source).communicate()[1]) == is_unfinished
+                print("ready")
+                time.sleep(40)
+    """)
+    other = start("""
+        gaps = []
+        with zc.Bus("f") as bus, bus.subscribe("orders", queue="packers", on_lagged=gaps.append) as orders:
+            bus.subscribers("orders", min_count=2, timeout_s=20)
+            print("ready")
+            print(orders.get(20).value)
+            while not gaps:
+                try:
+                    orders.get(0.05)
+                except TimeoutError:
+                    pass
+            print(gaps[0].cause)
+    """)
+    leaving.terminate()
+    assert output(other).split() == ["2", "lost"]
 
 
 def test_bus_outlives_the_client_that_has_started_the_thread(start):

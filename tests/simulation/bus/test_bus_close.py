@@ -157,7 +157,7 @@ def test_unacked_message_is_a_gap_unless_its_reader_ends_gracefully(world, end):
     other = world.listen("b", queue="q")
     world.cluster.at("a", may_end.set)
     world.cluster.run_ms(10_000)
-    assert other == ([] if end in ("break", "close") else [zc.Lagged("pubsub", "f", "t", 0)])
+    assert other == ([] if end == "break" else [zc.Lagged("pubsub", "f", "t", 0)])
 
 
 async def test_cost_of_serve_does_not_grow_with_the_services(node):

@@ -139,9 +139,7 @@ class OpenSubscriptions:
         """The thread or task ``closer`` closes the Bus. With a ``failure``, the readers of the queues raise it."""
         for backlog, consumers in list(self._consumers.items()):
             backlog.close(failure)
-            self.unsubscribe_nowait(
-                backlog, consumers.ack_state_at_close(closer, has_message=backlog.has_unacked), limit_s
-            )
+            self.unsubscribe_nowait(backlog, consumers.ack_state_at_close(closer), limit_s)
         return list(self._drains.values())
 
     def close_backlogs(self, failure: Exception | None) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -29,13 +28,6 @@ __all__ = ["AsyncSubscription", "Subscription"]
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Reader)
-
-log = logging.getLogger("zmqcluster.bus")
-
-UNFINISHED = (
-    "a member of the queue %r has closed its Bus while it handled a message, and has then raised. The message may be "
-    "unfinished, and no other member can be told: leave the block of the subscription before closing the Bus"
-)
 
 
 class BaseSubscription(Generic[R]):
@@ -82,9 +74,7 @@ class BaseSubscription(Generic[R]):
         block: SubscriptionBlock = reader.block
         ack_state = AckState.HANDLED
         if self._consumers is not None:
-            ack_state = self._consumers.ack_state(current_consumer(), has_raised=error_type is not None)
-            if error_type is not None and self._consumers.was_closed_before_ack:
-                log.warning(UNFINISHED, block.backlog.queue)
+            ack_state = self._consumers.ack_state(current_consumer(), may_fail=error_type is not None)
         reader.end()
         self._has_ended = True
         subscriptions = block.attachment.endpoint.subscriptions
