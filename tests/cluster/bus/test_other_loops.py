@@ -101,13 +101,18 @@ def test_window_of_qt_shows_a_reading_and_closes_at_once(start):
 
 
 @needs("gevent")
-def test_greenlets_run_while_the_pool_waits(tmp_path):
-    """The reading is published only after a greenlet has run for a while."""
-    publish = "    gevent.spawn_later(0.6, bus.publish, 'oven.temperature', 180)\n    reading ="
-    source = recipe("integrations/other-loops.md#gevent").replace("    reading =", publish)
+def test_greenlets_run_while_the_pool_waits_and_a_timeout_loses_nothing(tmp_path):
+    """The reading is published only after several waits have timed out."""
+    publish = """
+    for _ in range(3):
+        with gevent.Timeout(0.2, False):
+            inbox.get()
+    bus.publish("oven.temperature", 180)
+    with gevent.Timeout"""
+    source = recipe("integrations/other-loops.md#gevent").replace("\n    with gevent.Timeout", publish)
     environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": str(tmp_path / "run")}
     ran = subprocess.run([sys.executable, "-c", source], env=environment, capture_output=True, text=True, timeout=40)
-    assert ran.stdout == "180 degrees\n" and "greenlets" not in ran.stderr, ran.stderr
+    assert ran.stdout == "180 degrees\n" and "Traceback" not in ran.stderr, ran.stderr
 
 
 @needs("gevent")

@@ -33,7 +33,7 @@ GREEN_THREADS = (
     "{0} has replaced the threads of this program, and zmqcluster needs a real one for its node: "
     "run gunicorn with workers of the kind gthread or sync, or write {1}"
 )
-GEVENT_POOL = "pass each call that waits to gevent's thread pool, as in gevent.get_hub().threadpool.apply(messages.get)"
+GEVENT_POOL = "pass each call that waits to gevent's thread pool, as docs/integrations/other-loops.md shows"
 FROZEN_GREENLETS = f"a call of a Bus is waiting in gevent's main thread, which stops all greenlets: {GEVENT_POOL}"
 UWSGI_MASTER = (
     "a node is starting in uWSGI's master. If it still runs when uWSGI forks, the workers cannot use zmqcluster, and "
