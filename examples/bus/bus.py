@@ -45,7 +45,7 @@ def feed(bus: zc.Bus, symbols: list[str]) -> None:
 
 def desk(bus: zc.Bus, pattern: str) -> None:
     """Read the ticks that match a pattern, and ask for the price of every 25th."""
-    with bus.subscribe(pattern, Tick, on_lagged=lambda gap: counts.update(lost=gap.count)) as ticks:
+    with bus.subscribe(pattern, Tick, backlog_max=10_000, on_lagged=lambda gap: counts.update(lost=gap.count)) as ticks:
         for tick in ticks:
             counts["done"] += 1
             if tick.value.number % 25 == 0:
