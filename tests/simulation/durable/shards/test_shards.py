@@ -230,7 +230,7 @@ def test_timeout_names_the_deadlock_of_workers_on_two_nodes(cluster: Simulation)
     cluster.spawn("c", relay, one, other)
     cluster.spawn("c", relay, other, one)
     cluster.run_ms(3_000)
-    assert len(errors) == 2 and all("Meter.add('relayed')" in error for error in errors)
+    assert len(errors) == 2 and all("Meter.add(str)" in error for error in errors)
 
 
 def test_starts_that_wait_for_the_store_are_bounded(cluster: Simulation, monkeypatch) -> None:
