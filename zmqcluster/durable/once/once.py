@@ -280,7 +280,7 @@ def _keep_reply(state: SavedState, call: OnceCall, reply: Any, is_letter: bool) 
     elif call.key.startswith(STEP_KEY):
         reply = _keep_action(state, call, reply, is_letter)
     else:
-        raise UsageError(f"a method that is called with once() must return its reply, not {reply!r}")
+        raise UsageError(f"a method that is called with once() must return its reply, not {type(reply).__name__}")
     state.resume_settling()
     return reply
 
