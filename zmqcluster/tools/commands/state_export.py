@@ -26,7 +26,7 @@ from zmqcluster.stores.row_store import Letter, RowStore, row_store_of
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Saved, Store
 from zmqcluster.tools.commands.command import DONE, FAILED, print_remark, to_json
-from zmqcluster.tools.commands.readable_jobs import jobs_with_rows, jobs_with_steps, readable_jobs
+from zmqcluster.tools.commands.readable_jobs import jobs_with_steps, readable_jobs
 from zmqcluster.tools.commands.readable_letter import readable_letter
 from zmqcluster.tools.commands.readable_rows import ReadableRows
 from zmqcluster.tools.monitoring.readable_state import is_internal, may_have_secret, readable_state, shown
@@ -35,7 +35,6 @@ __all__ = ["export_states", "state_line"]
 
 ATTEMPTS_MAX = 5  # to read a server between two of its commits
 HELD_BYTES_MAX = 1024 * 1024  # lines of a server are held back up to this size; a larger one has one attempt
-INLINE_BYTES_MAX = 4 * 1024 * 1024  # of the stored replies in the one line of a server
 LINE_ROWS_MAX, LINE_BYTES_MAX = 500, 64 * 1024  # of a line with internal rows
 USE_BACKUP = "For one point in time, run backup, and export from its file"
 
@@ -142,9 +141,6 @@ class StateExport:
         if readable.attributes and self._rows is not None and "state" in line:
             line["state"] |= await readable.overviews(self._rows, Key(self._kind, name), life)
         elif life and not omitted:
-            whole = None if sys.stdout.isatty() else await self._with_rows(name)
-            if whole is not None:
-                return whole
             omitted.append("rows of jobs" if JOBS_COUNT in entries else "replies of once")
         if may_have_secret(saved.state) and "encoded" in line:
             omitted.append("secrets")
@@ -155,26 +151,6 @@ class StateExport:
         if JOBS_COUNT in entries and self._rows is not None:
             line |= readable_jobs(await jobs_with_steps(self._rows, Key(self._kind, name), saved.state))
         return line
-
-    async def _with_rows(self, name: str) -> Line | None:
-        """Return the one line of a server without a Log or a Table: release 0.1.0 had its replies there.
-
-        Returns None if that line would be too long, or would contain a secret.
-        """
-        for _ in range(ATTEMPTS_MAX):
-            saved = await self._load(name)
-            if self._rows is None or saved.state is None or may_have_secret(saved.state):
-                return None
-            rows, size_bytes = [], 0
-            async for row in self._rows.rows_of(Key(self._kind, name), _life_with_rows(_entries(saved))):
-                rows.append(row)
-                size_bytes += len(row.key) + len(row.value)
-                if size_bytes > INLINE_BYTES_MAX or may_have_secret(row.value):
-                    return None
-            if (await self._load(name)).revision == saved.revision:
-                line = state_line(self._kind, name, saved) | {"encoded_rows": _encoded([[*row] for row in rows])}
-                return line | readable_jobs(jobs_with_rows(saved.state, rows))
-        return None
 
     # --- all lines of a server
 

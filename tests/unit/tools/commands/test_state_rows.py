@@ -23,7 +23,7 @@ from tests.unit.tools.commands.stored_business import Terminal
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.tools.commands import state_export, state_import
+from zmqcluster.tools.commands import state_import
 
 Lines = list[dict[str, Any]]
 ADA = Key(KIND, "ada")
@@ -92,8 +92,7 @@ def test_imported_workers_have_their_rows_replies_mail_and_refunds(terminal: Ter
     assert run_accounts(terminal.stores["newer"], balances, 2 * LATER_S) == {"ada": 95, "bob": 0, "cy": 0, "ice": 0}
 
 
-@pytest.mark.parametrize("flags", [[], ["--all"]])
-def test_a_worker_whose_only_rows_are_jobs_is_exported_whole(terminal: Terminal, flags: list[str]) -> None:
+def test_a_worker_whose_only_rows_are_jobs_is_exported_whole(terminal: Terminal) -> None:
     async def begin() -> str:
         await zc.Supervisor.start([reminders])
         job_id = await reminders["ada"].begin("call bob")
@@ -106,11 +105,9 @@ def test_a_worker_whose_only_rows_are_jobs_is_exported_whole(terminal: Terminal,
 
     NODE_NAMES[:] = ["new", "old"]
     job_id = run(begin, store=terminal.stores["old"])
-    lines = terminal.lines("states", "state_rows.reminders", *flags)
-    if not flags:
-        steps = {"id": job_id, "name": "remind", "status": "sleeping", "steps": ["first", "wait"]}
-        assert lines[0]["jobs"] == [steps]
-    assert terminal.load(lines) == 0
+    (overview,) = terminal.lines("states", "state_rows.reminders")
+    assert overview["jobs"] == [{"id": job_id, "name": "remind", "status": "sleeping", "steps": ["first", "wait"]}]
+    assert terminal.load(terminal.lines("states", "state_rows.reminders", "--all")) == 0
     assert run(result, store=terminal.stores["new"]) == ("call bob", "old")
 
 
@@ -286,7 +283,7 @@ def test_an_export_of_a_changing_worker_is_consistent_or_says_so(terminal: Termi
 
 
 @pytest.mark.parametrize(("stage", "target"), [(Stage.UPGRADED, Stage.NEW), (Stage.NO_ROWS, Stage.NO_ROWS)])
-def test_the_one_line_of_a_plain_class_keeps_replies_and_alarms_through_an_edit(
+def test_the_export_of_a_plain_class_keeps_replies_and_alarms_through_an_edit(
     terminal: Terminal, monkeypatch: pytest.MonkeyPatch, stage: Stage, target: Stage
 ) -> None:
     async def add(key: str) -> int:
@@ -294,25 +291,18 @@ def test_the_one_line_of_a_plain_class_keeps_replies_and_alarms_through_an_edit(
 
     terminal.stores["first"].present_stage, terminal.stores["new"].present_stage = stage, target
     run(add, "card 1", store=terminal.stores["first"])
-    (line,) = terminal.lines("states", "state_rows.counters", store="first")
-    assert line["state"] == {"total": 1} and terminal.load([line | {"state": {"total": 5}}]) == 0
+    line, *rest = terminal.lines("states", "state_rows.counters", "--all", store="first")
+    assert line["state"] == {"total": 1} and terminal.load([line | {"state": {"total": 5}}, *rest]) == 0
     assert terminal.stores["new"].alarms == terminal.stores["first"].alarms != {}
     assert [run(add, key, store=terminal.stores["new"]) for key in ("card 1", "card 2")] == [1, 6]
 
 
-@pytest.mark.parametrize("reason", ["terminal", "size"])
-def test_the_one_line_omits_replies_on_a_terminal_and_above_a_bound(
-    terminal: Terminal, monkeypatch: pytest.MonkeyPatch, reason: str
-) -> None:
+def test_the_overview_omits_the_replies_of_once(terminal: Terminal) -> None:
     async def add() -> int:
         return await (await Counter.start(name="ada")).add.once("card 1")()
 
     terminal.stores["first"].present_stage = Stage.UPGRADED
     run(add, store=terminal.stores["first"])
-    if reason == "terminal":
-        monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    else:
-        monkeypatch.setattr(state_export, "INLINE_BYTES_MAX", 0)
     (line,) = terminal.lines("states", "state_rows.counters", store="first")
     assert line["omitted"] == "replies of once"
 
