@@ -61,35 +61,6 @@ def test_the_first_reply_is_only_a_row_whatever_stage_the_store_had(stage: Stage
     assert "zc.replies" not in decode_entries(store.rows[Key(KIND, "a")][1].state)
 
 
-@pytest.fixture
-def old_b(monkeypatch) -> None:
-    """The node "b" announces the capabilities of release 0.2."""
-    describe = zc.Node._describe
-
-    def as_old_release(node: zc.Node, endpoints):
-        if node.name.startswith("b@"):
-            node.capabilities = tuple(each for each in node.capabilities if each != "indexes")
-        return describe(node, endpoints)
-
-    monkeypatch.setattr(zc.Node, "_describe", as_old_release)
-
-
-def test_a_node_that_has_refused_an_old_peer_changes_nothing(old_b) -> None:
-    store = MemoryStore()
-    store.present_stage = Stage.SHARED
-
-    async def start() -> None:
-        assert not await zc.node().connect(cluster.node("b").name)
-        with pytest.raises(zc.ClusterError, match=r"b@\S+ runs a release before 0\.8\.0.*stop all nodes"):
-            await Meter.start(name="a")
-
-    with Simulation(seed=1, nodes=2, store=store) as cluster:
-        for name in cluster.names:
-            cluster.start(name)
-        cluster.run_on("a", start)
-    assert (store.present_stage, store.rows) == (Stage.SHARED, {})
-
-
 def test_stalled_alarms_ring_again_and_a_search_is_repeated_until_it_has_ended(monkeypatch) -> None:
     store, searches = MemoryStore(), []
     states = store.states

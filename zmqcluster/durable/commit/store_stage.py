@@ -11,13 +11,11 @@ from zmqcluster.stores.store import Store
 
 __all__ = ["POLL_S", "StoreStage"]
 
-POLL_S = 30.0  # between two reads of the stage of a store that is not fully migrated
+POLL_S = 30.0  # between two reads of the stage of a store that lacks the tables of rows and mail
 
 
 class StoreStage:
     """How far the node's store is migrated, as the node has last read it.
-
-    The node may know an earlier stage than the store has. That is safe: it then writes the replies of ``once`` twice.
 
     Attributes:
         may_have_rows: the store is of a kind that has rows, even if its tables are missing.
@@ -55,5 +53,5 @@ class StoreStage:
 
     def poll(self) -> None:
         """Read the stage again if that is due, to notice a migration by another node or by an administrator."""
-        if self.may_have_rows and self.present is not Stage.UPGRADED and self._now_s() - self._polled_s >= POLL_S:
+        if self.may_have_rows and self.present is Stage.NO_ROWS and self._now_s() - self._polled_s >= POLL_S:
             self.refresh()

@@ -4,7 +4,7 @@ With ``store="copies"`` there is nothing to migrate, but the program fails if it
 it: the states are in the memory of the old nodes, and a rolling upgrade that continued would lose them.
 
 The node serves after START_S at the latest, with the schema that the store has then. Clients and the hidden nodes of
-commands change nothing. The *stage* of a store says which releases may write to it; UPGRADED locks out release 0.1.0.
+commands change nothing.
 
 A repeating alarm is *stalled* if release 0.1.0 has rung it. That release keeps the schedule but removes the alarm, so
 the worker is never due again. The repair makes the worker due, and the worker resumes its schedule when it starts.
@@ -85,21 +85,19 @@ class StoreUpgrade:
 
     async def _upgrade(self) -> None:
         store = self._store
-        stages = self._stages
         if getattr(store, "is_in_cluster", False):
             spawn(self._refuse_old_nodes)  # there is nothing to migrate, so no load waits for it
             return
-        is_format_1 = stages.may_have_rows and stages.present is not Stage.UPGRADED
         if isinstance(store, SqlStore):
             migrated = asyncio.get_running_loop().create_future()
             spawn(self._migrate, store, migrated)
             await asyncio.wait([migrated], timeout=START_S)
+            if self._stages.present is Stage.NO_ROWS:  # the migration may have granted this role the tables
+                await self._requests.ask(self._stages.update, [None])
         else:
-            if isinstance(store, RowStore) and stages.present in (Stage.NEW, Stage.SHARED):
+            if isinstance(store, RowStore) and self._stages.present in (Stage.NEW, Stage.SHARED):
                 await self._requests.ask(change_to_upgraded, [store])
             spawn(self._repair)
-        if is_format_1:
-            await self._requests.ask(stages.update, [None])
 
     async def _refuse_old_nodes(self) -> None:
         """Fail the program if the node finds one that is too old to join it."""
@@ -118,16 +116,15 @@ class StoreUpgrade:
         except ConfigError as problem:
             log.warning(NOT_MIGRATED, store, problem)
         migrated.set_result(None)
-        if self._stages.present is not Stage.UPGRADED:
+        if self._stages.present is Stage.NO_ROWS:
             await asyncio.wait([self._stages.refresh()])
         await self._repair()
 
     async def _repair(self) -> None:
         """Repair the stalled alarms. An outage of the store only delays that."""
         while True:
-            is_final = not self._stages.may_have_rows or self._stages.present is Stage.UPGRADED
             try:
-                return await repair_stalled_alarms(self._writer, is_final=is_final)
+                return await repair_stalled_alarms(self._writer)
             except OSError:  # the state writer reports an outage
                 await asyncio.sleep(RETRY_S)
             except Exception as problem:
@@ -149,20 +146,15 @@ async def change_to_upgraded(stores: list[RowStore]) -> list[Stage]:
     return [stage]
 
 
-async def repair_stalled_alarms(writer: Committer, *, is_final: bool) -> None:
-    """Make the workers with a stalled alarm due at once.
-
-    Args:
-        is_final: release 0.1.0 is locked out, so no later search is needed.
-    """
+async def repair_stalled_alarms(writer: Committer) -> None:
+    """Make the workers with a stalled alarm due at once."""
     store = writer.store
     me = f"repair {current_pid()!r} {current_pid().incarnation}"
     for kind, marker in [each async for each in store.states(MARKER) if each[1].state != SEARCHED]:
         async for name, saved in store.states(kind):
             if _is_stalled(saved.state):  # the change is refused if the worker has started meanwhile
                 await edit_stored(writer, Key(kind, name), saved, _make_due, editor=me)
-        if is_final:
-            await writer.submit(Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED))
+        await writer.submit(Change(Key(MARKER, kind), me, marker.revision, marker.version, SEARCHED))
 
 
 def _make_due(state: StoredState) -> None:
