@@ -204,11 +204,6 @@ def __dir__() -> list[str]:
     return sorted({*names_in(__name__), *__all__})
 
 
-def load_all() -> None:
-    """Import all modules that have public names, and make the lookup of these names fast."""
-    _load(everything=True)
-
-
 def _load(everything: bool) -> None:
     import zmqcluster.network.transport.zeromq.transport  # noqa: F401  each node with a name needs it
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from tests.support.postgres_server import new_database, sql
 from tests.support.stores.released_schema import OF_0_2
 from tests.unit.stores.test_sqlite_files import OLD_TABLES
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Change, Key
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-import zmqcluster
+from zmqcluster.support.lazy_imports import import_all
 from zmqcluster.testing import plugin
 
 pytest_plugins = ["pytester"]
 
-zmqcluster.load_all()  # the runs below restore sys.modules, so a lazy import in one of them would be repeated
+import_all()  # the runs below restore sys.modules, so a lazy import in one of them would be repeated
 HEAD = """
 import asyncio
 import pytest

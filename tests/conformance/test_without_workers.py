@@ -5,17 +5,16 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import zmqcluster
 from zmqcluster.runtime.remote import exported_functions
 from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
 from zmqcluster.stores.index_store import IndexRange
-from zmqcluster.support.lazy_imports import is_durable
+from zmqcluster.support.lazy_imports import import_all, is_durable
 
 ASKED_ONLY_OF_HOSTS = {"zmqcluster.workers:work_if_stopping"}
 
 PROGRAM = """
 import zmqcluster as zc
-from zmqcluster.support.lazy_imports import uses_durable
+from zmqcluster.support.lazy_imports import import_all, uses_durable
 
 RANGE = {index_range}
 ARGUMENTS = {{
@@ -41,7 +40,7 @@ async def answers():
 async def main():
     without_import = await answers()
     assert not uses_durable()
-    zc.load_all()
+    import_all()
     assert without_import == await answers()
     print(len(without_import))
 
@@ -57,7 +56,7 @@ def test_answers_need_no_import_and_are_those_of_the_real_functions() -> None:
 
 
 def test_each_exported_function_of_durable_workers_has_an_answer() -> None:
-    zmqcluster.load_all()
+    import_all()
     exported = exported_functions._exported
     names = {name for name, function in exported.items() if is_durable(function.__module__)}
     assert names - ASKED_ONLY_OF_HOSTS == WITHOUT_WORKERS.keys()

@@ -15,7 +15,7 @@ import pytest
 from tests.reference.queue_model import Message, QueueModel
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.queues import cancelling, progress, repairs
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope

@@ -107,7 +107,7 @@ class Lagged(ExplainedGap):
         return [getattr(self, name) for name in self._state_names()]
 
     def __setstate__(self, state: list[Any]) -> None:
-        for name, value in zip(self._state_names(), state, strict=False):  # a pickle of 0.5 has only the fields
+        for name, value in zip(self._state_names(), state, strict=True):
             object.__setattr__(self, name, value)
 
     def _state_names(self) -> list[str]:

@@ -28,7 +28,8 @@ from tests.support.running import run_real, until
 from tests.support.stores.released_schema import STATES_DDL
 from zmqcluster.__main__ import main as command
 from zmqcluster.durable.commit import store_requests
-from zmqcluster.stores.postgres import PostgresStore, backup, batch, client, connection
+from zmqcluster.stores.postgres import backup, batch, client, connection
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
 

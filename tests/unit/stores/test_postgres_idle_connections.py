@@ -6,9 +6,10 @@ from contextlib import closing
 import pytest
 
 from tests.support.postgres_server import as_superuser, new_database, sql
-from zmqcluster.stores.postgres import PostgresStore, connection
+from zmqcluster.stores.postgres import connection
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.queues.store import QueueStore
 

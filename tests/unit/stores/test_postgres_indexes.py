@@ -15,9 +15,10 @@ from tests.support.running import until
 from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import ask
 from zmqcluster.stores.index_store import IndexRange, Repair
-from zmqcluster.stores.postgres import PostgresStore, index_queries, indexes
+from zmqcluster.stores.postgres import index_queries, indexes
 from zmqcluster.stores.postgres import store as postgres_store
 from zmqcluster.stores.postgres.backup import read_rows, restore_rows
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import Entries, IndexedChange, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key
 

@@ -19,8 +19,9 @@ from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import as_shop, ask
 from zmqcluster.__main__ import main as command
 from zmqcluster.stores.migrations import MIGRATIONS
-from zmqcluster.stores.postgres import PostgresStore, migrator
+from zmqcluster.stores.postgres import migrator
 from zmqcluster.stores.postgres.backup import read_rows
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
 

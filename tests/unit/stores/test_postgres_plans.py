@@ -11,10 +11,11 @@ import pytest
 from tests.support.postgres_server import new_database, sql
 from tests.unit.stores.test_postgres_indexes import change
 from zmqcluster.stores.index_store import IndexRange, Repair
-from zmqcluster.stores.postgres import PostgresStore, short_inboxes
+from zmqcluster.stores.postgres import short_inboxes
 from zmqcluster.stores.postgres import store as postgres_store
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites
 from zmqcluster.stores.store import Change, Key

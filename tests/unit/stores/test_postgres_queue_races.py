@@ -12,7 +12,7 @@ import pytest
 from tests.support.postgres_server import WITHIN_S, new_database, sql, with_store_path
 from tests.support.running import until
 from tests.support.stores.queue_exchanges import exchange
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import NotCommitted
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope

@@ -13,7 +13,7 @@ from tests.support.stores.either_store import remove_stored_queues
 from tests.unit.stores.test_postgres_migrations import add_once, psql
 from tests.unit.stores.test_postgres_stages import ask
 from zmqcluster.__main__ import main as command
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 
 GRANTS_OF_0_6 = """
 GRANT SELECT, INSERT, UPDATE, DELETE ON zmqcluster_state, zmqcluster_rows, zmqcluster_mail, zmqcluster_stage TO {0};

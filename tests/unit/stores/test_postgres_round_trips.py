@@ -20,8 +20,9 @@ from zmqcluster.durable.cleanup import sweeper
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers import due_scan, waker
 from zmqcluster.stores.index_store import IndexRange
-from zmqcluster.stores.postgres import PostgresStore, client, shared_reads
+from zmqcluster.stores.postgres import client, shared_reads
 from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites
 from zmqcluster.stores.store import Change, Key
 

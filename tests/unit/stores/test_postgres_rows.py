@@ -16,8 +16,9 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.postgres_server import WITHIN_S, new_hosted_database, pgbouncer, sql, with_store_path
 from tests.support.running import until
-from zmqcluster.stores.postgres import PostgresStore, row_queries, short_inboxes
+from zmqcluster.stores.postgres import row_queries, short_inboxes
 from zmqcluster.stores.postgres.batch import statements_for
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites, StoredRow
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
 from zmqcluster.testing import IndexStoreContract, ServerRowStoreContract

@@ -17,7 +17,7 @@ from tests.support.stores.released_schema import OF_0_2
 from tests.unit.stores.test_postgres_indexes import change, save
 from tests.unit.stores.test_postgres_migrations import program, psql
 from tests.unit.stores.test_postgres_stages import ask
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import RowChange, RowWrites
 from zmqcluster.stores.store import Key
 

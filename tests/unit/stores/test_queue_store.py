@@ -11,7 +11,7 @@ from tests.support.running import until
 from tests.support.stores.either_store import execute, remove_stored_queues
 from zmqcluster.__main__ import main as command
 from zmqcluster.bus.stored_queues.node_queues import NODE_QUEUES
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.queues.store import QueueStore
 
 

@@ -17,7 +17,7 @@ from zmqcluster.stores import sql_rows
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.open_store import open_store
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.testing import ServerStoreContract, StoreContract

@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.unit.stores import test_stores
 from zmqcluster.stores import memory_tables
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.postgres import PostgresStore
+from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import RowStoreContract, ServerRowStoreContract

@@ -23,7 +23,7 @@ __all__ = ["DEFAULT_PROFILE", "LAST_RESORTS", "Candidates", "NodeProfile", "Pick
 
 POINTS_PER_JOIN = 128  # shares differ by about 9 %. The same in all releases, or their nodes would disagree about keys
 # The members of this group are picked even while their node stops, if a group has no other member. Each is drained when
-# it leaves this group. Release 0.8 never picks them on such a node.
+# it leaves this group.
 LAST_RESORTS = "\0last resorts"
 
 
