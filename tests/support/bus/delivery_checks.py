@@ -619,7 +619,7 @@ class Flow:
         if rival.message.life is self.publisher:
             return rival.message.is_of_pubsub
         if self.subscription.option != "latest":  # only a newer message hides it
-            return rival.time_s is not None and rival.message.done_s >= value.began_s
+            return rival.message.done_s >= value.began_s
         is_comparable = rival.retained and rival.time_s is not None and not value.is_of_pubsub
         is_older = is_comparable and rival.message.done_s < value.began_s - self.pair.calm_s
         return not is_older
