@@ -11,6 +11,7 @@ The functions at the end of the file find the state of the server that calls the
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -203,6 +204,9 @@ class SavedState(CommitTracker):
         """Wait until all changes are committed or refused."""
         if self.has_unsaved():
             await self.notify_when_saved(current_scheduler().promise())
+            # After a ``Stop``, the exit precedes the reply, so that the caller can start the server again.
+            if not self.ends_by_itself:
+                await asyncio.sleep(0)  # its streams first pass on what the commit has confirmed
 
 
 def is_dry_run() -> bool:
