@@ -28,10 +28,16 @@ class GuardedBlock:
     """Base class of a context manager whose end always begins. An interrupt ends only the wait for it."""
 
     def __exit__(self, error_type: object = None, *_: object) -> None:
-        wait = run_to_end(self._begin_exit, error_type)
-        if wait is not None:
-            wait()
+        try:
+            wait = run_to_end(self._begin_exit, error_type)
+            if wait is not None:
+                wait()
+        finally:
+            run_to_end(self._after_exit)
 
     def _begin_exit(self, error_type: object) -> Callable[[], object] | None:
         """A step of ``run_to_end``. Return the function that waits for the end, if there is something to wait for."""
         raise NotImplementedError
+
+    def _after_exit(self) -> None:
+        """A step of ``run_to_end``, which follows the wait even if that was interrupted."""

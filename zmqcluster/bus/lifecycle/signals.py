@@ -96,15 +96,15 @@ def leave_at_sigterm(block: object, task: asyncio.Task[Any] | None = None) -> No
 
 def forget_block(block: object) -> None:
     """Idempotent."""
-    if block in _blocks:
-        del _blocks[block]
-        _update_default_action()
+    _blocks.pop(block, None)
+    _update_default_action()
 
 
 def _update_default_action() -> None:
     """The waits and the blocks of several tasks may end in any order."""
-    if _is_main_thread() and signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _leave_blocks):
-        signal.signal(signal.SIGTERM, _leave_blocks if _blocks else signal.SIG_DFL)
+    unwanted, wanted = (signal.SIG_DFL, _leave_blocks) if _blocks else (_leave_blocks, signal.SIG_DFL)
+    if _is_main_thread() and signal.getsignal(signal.SIGTERM) == unwanted:
+        signal.signal(signal.SIGTERM, wanted)
 
 
 def _leave_blocks(number: int, frame: FrameType | None) -> None:

@@ -15,7 +15,7 @@ from zmqcluster.bus.lifecycle.callers import is_server_calling
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.signals import forget_block, leave_at_sigterm
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.portal import Portal, PortalCall
+from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, GeneratorReader
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
@@ -130,16 +130,10 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
 
     def _begin_exit(self, error_type: object) -> Callable[[], None] | None:
         reader = self._reader
-        if reader is None:
-            forget_block(self)
-            return None
-        return partial(self._finish_exit, reader.block.portal, self._unsubscribe(reader, error_type))
+        return None if reader is None else partial(reader.block.portal.result, self._unsubscribe(reader, error_type))
 
-    def _finish_exit(self, portal: Portal, ended: Future[None]) -> None:
-        try:
-            portal.result(ended)
-        finally:
-            forget_block(self)
+    def _after_exit(self) -> None:
+        forget_block(self)
 
     def _reader_for_caller(self) -> ThreadReader | GeneratorReader:
         reader = self._reader or self._current_reader()  # which raises
