@@ -58,7 +58,7 @@ SEQUENCE, MAPPING, SET, RATIO, NUMBER, INSTANT, TIME, RECORD, ENCODED, UNKNOWN =
 Normalize = Callable[[Any], object]
 
 
-def hashes_of(cls: type[Any], method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> tuple[int, int]:
+def hashes_of(cls: Any, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> tuple[int, int]:
     """Return the checksum and the fingerprint of a call of a typed method. The fingerprint has 31 bits; 0 is none."""
     parameters = _parameters_of(cls, method)
     try:
@@ -151,6 +151,7 @@ def _normalizer(cls: type[Any]) -> Normalize:
 
 def _field_defaults(cls: Any) -> dict[str, object] | None:
     """Return the compared fields of a class by name, each with its default in normal form; None if it has no fields."""
+    fields: dict[str, tuple[object, object]]
     if has_fields(cls):
         fields = {each.name: (each.default, each.default_factory) for each in record_fields(cls) if each.compare}
     elif is_model(cls):
@@ -158,8 +159,8 @@ def _field_defaults(cls: Any) -> dict[str, object] | None:
             name: (MISSING if each.is_required() or each.default_factory else each.default, each.default_factory)
             for name, each in cls.model_fields.items()
         }
-    elif issubclass(cls, tuple) and hasattr(cls, "_field_defaults"):
-        fields = {name: (cls._field_defaults.get(name, MISSING), None) for name in cls._fields}  # type: ignore[attr-defined]
+    elif tuple in cls.__mro__ and hasattr(cls, "_field_defaults"):
+        fields = {name: (cls._field_defaults.get(name, MISSING), None) for name in cls._fields}
     else:
         return None
     return {name: _normal_default(*fields[name]) for name in sorted(fields)}

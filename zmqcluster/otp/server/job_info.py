@@ -41,13 +41,13 @@ class JobInfo:
         name: The name of the job's method. For a Django task, the path of its function.
         status: ``"running"``, ``"sleeping"`` in ``zc.sleep``, ``"suspended"`` in ``zc.wait`` or for a limit,
             ``"retrying"`` a step, ``"interrupted"`` by a crash or a shutdown, ``"waiting"`` for a release that can run
-            the job, or ``"failed"``. ``handle_job_ended`` can also get ``"cancelled"``. While the job's start is still
-            a stored message, the status is ``"pending"``, ``"delayed"`` or ``"parked"``. Only the command
-            ``zmqcluster jobs`` shows ``"done"`` and ``"discarded"``.
+            the job or for an operator, or ``"failed"``. ``handle_job_ended`` can also get ``"cancelled"``. While the
+            job's start is still a stored message, the status is ``"pending"``, ``"delayed"`` or ``"parked"``. Only the
+            command ``zmqcluster jobs`` shows ``"done"`` and ``"discarded"``.
         attempt: Starts at 1, and increases each time that the job resumes.
         started_ms: When the job was started.
         wake_ms: When the job resumes or retries next. None while it runs, or if no such time is set.
-        problem: For the status ``"waiting"``, why this release cannot run the job.
+        problem: For the status ``"waiting"``, why the job is held.
         steps: The finished steps. Only listings that are read from the store include them.
         signals: The names of the signals for which the job waits.
         step: The name of the step that is being retried, or that has failed the job.

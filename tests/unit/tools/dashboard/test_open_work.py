@@ -182,3 +182,12 @@ def test_keys_and_signals_stay_text_in_commands(key, is_named):
     job = zc.JobInfo("12ab", "pay", "suspended", 1, 0, signals=("-it's ok",))
     words = shlex.split(job_commands(Key(KIND, key), job)[0][1])
     assert words[3:] == ["jobs", KIND, *[key] * is_named, "--id", "12ab", "--send=-it's ok", "--value=JSON"]
+
+
+@pytest.mark.parametrize(
+    ("problem", "labels"),
+    [("it has no job 'pay'", ["accept", "cancel"]), ("KeyReused: its step", ["accept", "retry", "cancel"])],
+)
+def test_only_a_job_that_is_held_for_a_reused_key_offers_a_retry(problem, labels):
+    job = zc.JobInfo("12ab", "pay", "waiting", 1, 0, problem=problem)
+    assert [label for label, _ in job_commands(Key(KIND, "a"), job)] == labels

@@ -10,7 +10,7 @@ const overdueEntry = ({ job, alarm }, when) => job ? jobEntry(job, when) : alarm
 // By status, those that need a person first: the title, the advice, and how an item is drawn.
 const GROUPS = {
   failed: ["Failed jobs", "A retry repeats no finished step.", jobEntry],
-  held: ["Held jobs", "This release cannot run them. Roll it back, or accept their saved results.", jobEntry],
+  held: ["Held jobs", "If this release cannot run a job, roll it back, or accept the saved results. After KeyReused, accept skips the call and retry runs it.", jobEntry],
   "held mail": ["Held starts and messages", "This release cannot handle them, and later ones of their sender wait too. Deploy one that can, or cancel them.", letterEntry],
   parked: ["Parked mail", "It is not delivered until you retry it.", letterEntry],
   "overdue mail": ["Overdue starts and messages", "They have been due for over a minute. Open a worker to see whether it runs, and its last crash.", letterEntry],
