@@ -93,6 +93,7 @@ class Waiting:
         try:
             await bus.publish(call.topic, value, wait=True, timeout_s=self.chance.choice((None, None, None, 0, 0.5)))
             call.outcome = "sent"
+            call.life.tasks_s.append(self.campaign.now_s())
         except TimeoutError:
             call.outcome = "timeout"
         finally:
@@ -103,6 +104,7 @@ class Waiting:
         while life.closing_s == inf and self.campaign.is_changing:
             for _ in range(self.chance.choice((1, 8))):
                 await bus.publish(self.chance.choice(TOPICS), (None, b""))
+            life.tasks_s.append(self.campaign.now_s())
             await self.campaign.sleep(self.chance.uniform(0.5, 4))
 
     # --- subscribers
@@ -116,6 +118,7 @@ class Waiting:
 
     def options_of(self, reader: Reader) -> dict[str, Any]:
         self.readers.append(reader)
+        reader.life.has_worker |= reader.queue is not None
         return {"queue": reader.queue, "backlog_max": self.chance.choice((1, 3, 20)), "on_lagged": lambda gap: None}
 
     async def on_message(self, reader: Reader, message: zc.Message[Any]) -> None:

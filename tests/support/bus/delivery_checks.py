@@ -126,7 +126,15 @@ class Checks:
             return True
         was_absent = self.pairs[publisher, life].has_break(publisher.closing_s, publisher.ended_s)
         flows = [Flow(self, publisher, each) for each in self.subscriptions if each.life is life]
-        return was_absent and any(each.may_have_lost_in_close() for each in flows)
+        has_lost_message = any(each.may_have_lost_in_close() for each in flows)
+        return was_absent and (has_lost_message or self.may_have_lost_task(life, publisher))
+
+    def may_have_lost_task(self, life: Life, publisher: Life) -> bool:
+        """The last close of a node also answers for the queue group of bus_waiting.py, which has a scope of its own."""
+        pair = self.pairs[publisher, life]
+        trouble = pair.trouble_at(publisher.closing_s)
+        since_s = trouble.from_s if trouble else publisher.closing_s
+        return life.has_worker and len(pair.breaks) > 1 and any(each >= since_s for each in publisher.tasks_s)
 
     def replayed_count(self) -> int:
         """Return how many messages have arrived for which their publisher had no session, apart from its start."""

@@ -74,6 +74,8 @@ class Life:
     may_serve: bool = True
     unreached: list[str] | None = None  # the nodes that its close has named; None if its end promises nothing
     published: list[Published] = field(default_factory=list)  # by ``began_s``
+    tasks_s: list[float] = field(default_factory=list)  # when it sent to the queue group of bus_waiting.py
+    has_worker: bool = False  # it has had a consumer in that group
     sessions: dict[Life, list[Session]] = field(default_factory=lambda: defaultdict(list))
     faults: list[Span] = field(default_factory=list)
     events: list[list[Any]] = field(default_factory=list)  # as in journal.py, of service_load.py and presence_load.py
