@@ -61,6 +61,7 @@ from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.runtime.lifecycle.phase import phase_of
+from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.testing import Simulation
 
 __all__ = ["run_seed", "run_seeds", "with_features"]
@@ -531,14 +532,21 @@ class QuietCampaign(BusCampaign):
         self.drain()
         self.cluster.trace.add("all", "rest")
         since_s = self.now_s()
+        overloads = self.overloads()
         with logged_warnings() as warnings:
             self.cluster.run_ms(self.chance.choice(RESTS_MS))
         for life in self.lives.values():
             for peer, sessions in life.sessions.items():
                 assert not any(since_s < each.down_s < inf for each in sessions), f"lost in a rest: {peer} by {life}"
+        # The line for a drop comes up to 10 s later, so the counts tell whether it has happened in the rest.
+        assert self.overloads() == overloads, f"overload in a rest: from {overloads} to {self.overloads()}"
+        warnings = [each for each in warnings if each.name != "zmqcluster.overload"]
         assert not warnings, f"warning in a rest: {warnings[0].getMessage()}"
         unwatched = self.cluster.node(CLIENT)._network.detector.watch_list.unwatched
         assert self.cluster.full_name("a") in unwatched, "watched in a rest: the fault would meet no quiet pair"
+
+    def overloads(self) -> dict[str, list[tuple[str, str, int]]]:
+        return {name: overload_counts(self.cluster.node(name).scheduler) for name in self.cluster.running}
 
 
 @contextmanager
