@@ -478,6 +478,13 @@ class QuietCampaign(BusCampaign):
         let_clients_use_ipc(patch)
         return QuietSimulation(seed, nodes, clients=clients, hosts=[host], of_buses=of_buses, timing=zc.Timing.lan())
 
+    def record_fault(self, name: str, span: Span) -> None:
+        super().record_fault(name, span)
+        _, _, clients = layout_of(self.cluster.seed)
+        for life in self.lives.values():
+            if life.program in clients and name not in clients:
+                life.relay_faults.append(span)
+
     def drain(self) -> None:
         """A slow link to a node also delays what it relays between clients."""
         super().drain()

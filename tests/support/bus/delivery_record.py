@@ -78,6 +78,7 @@ class Life:
     has_worker: bool = False  # it has had a consumer in that group
     sessions: dict[Life, list[Session]] = field(default_factory=lambda: defaultdict(list))
     faults: list[Span] = field(default_factory=list)
+    relay_faults: list[Span] = field(default_factory=list)  # for a client, those of the nodes that may relay for it
     events: list[list[Any]] = field(default_factory=list)  # as in journal.py, of service_load.py and presence_load.py
 
     def __repr__(self) -> str:
@@ -195,7 +196,9 @@ class Pair:
         self.has_goodbye = bool(self.seen) and self.seen[-1].has_goodbye
         self.breaks = [] if publisher is subscriber else list(self._breaks(publisher, subscriber))
         self._troubles: list[Span] = []
-        for from_s, to_s in sorted([*self.breaks, *publisher.faults, *subscriber.faults]):
+        is_relayed = publisher is not subscriber and bool(subscriber.relay_faults)
+        relay_faults = publisher.relay_faults if is_relayed else []
+        for from_s, to_s in sorted([*self.breaks, *publisher.faults, *subscriber.faults, *relay_faults]):
             trouble = Span(from_s - calm_s, to_s + calm_s)
             if self._troubles and self._troubles[-1].to_s >= from_s:
                 earlier = self._troubles.pop()
