@@ -4,7 +4,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
-from math import nan
+from math import inf, nan
+from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -12,12 +14,21 @@ from zmqcluster.bus.stored_queues.reused_ids import has_equal_value
 from zmqcluster.bus.values import encode_value
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+REPEATED_HOUR = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
 @dataclass
 class Parcel:
     contents: object
     packed_s: float = field(default=0, compare=False)
+
+
+@dataclass
+class Stamped:
+    contents: object
+
+    def __post_init__(self):
+        self.stamp = uuid4()
 
 
 @dataclass(eq=False)
@@ -48,6 +59,10 @@ def are_equal(one, other):
         (10, 10.0),
         (Decimal(10), Decimal("10.00")),
         ({"a": 1, "b": nan}, {"b": nan, "a": 1.0}),
+        ([nan, complex(nan, 1)], [-nan, complex(-nan, 1)]),
+        (nan, inf - inf),
+        (REPEATED_HOUR, REPEATED_HOUR.astimezone(UTC)),
+        (Stamped(nan), Stamped(nan)),
         (NOON, NOON.astimezone(timezone(timedelta(hours=2)))),
         (Parcel(1, packed_s=1), Parcel(1, packed_s=2)),
         ([Crate({"a": Size.SMALL, "b": 2})], [Crate({"b": 2, "a": Size.SMALL})]),
@@ -68,6 +83,10 @@ def test_equal_values(one, other):
         ([1, nan], [1, nan, 2]),
         (2**53 + 1, float(2**53)),
         (Decimal("sNaN"), Decimal(1)),
+        (nan, None),
+        (complex(nan, 1), complex(nan, 2)),
+        (Parcel([nan, 1]), Parcel([nan, 2])),
+        (NOON, NOON.replace(tzinfo=None)),
         (Size.SMALL, Size.LARGE),
         (Parcel(1), Parcel(2)),
         (Crate(1), Crate(2)),
@@ -87,6 +106,26 @@ def test_arrays_are_compared_by_shape_and_elements():
     assert not are_equal(np.ones((2, 2)), np.ones(2))
     assert not are_equal(np.ones(2), 1)
     assert not are_equal(np.ones(0), 1)
+    assert not are_equal(np.int64(1), [1])
+
+
+def test_what_equality_ignores_is_also_ignored_beside_an_array():
+    np, attrs, pydantic = map(pytest.importorskip, ["numpy", "attrs", "pydantic"])
+
+    @attrs.define
+    class Sample:
+        values: object
+        taken_s: float = attrs.field(eq=False)
+
+    class Batch(pydantic.BaseModel):
+        values: object
+        count: int = 1
+
+    values = np.arange(3)
+    assert are_equal(Sample(values, 1), Sample(values, 2))
+    assert are_equal(Batch(values=values), Batch(values=values, count=1))
+    assert not are_equal(Batch(values=values), Batch(values=values, count=2))
+    assert are_equal(np.float32("nan"), nan)
 
 
 def test_classes_may_have_moved():

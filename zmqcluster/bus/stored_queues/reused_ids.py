@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import fields, is_dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 from zmqcluster.bus.message import HANDLED_MESSAGE
@@ -20,6 +20,8 @@ from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import split_enum_values
 from zmqcluster.errors import DecodeError, EncodeError, KeyReused
+from zmqcluster.native.shapes.model_shape import UNSET
+from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.queues.appending import EarlierMessage
 from zmqcluster.stores.queues.records import NewMessage
@@ -101,21 +103,32 @@ def _are_equal(one: Encoded, other: Encoded) -> bool:
     with suppress(Exception):  # as from an array within a container, or a signalling NaN
         if _compares_equal(plain(one), given):
             return True
-    uncompared = {each.name for each in fields(given) if not each.compare} if is_dataclass(given) else set()
-    one_parts, other_parts = _parts_of(one, uncompared), _parts_of(other, uncompared)
+    one_parts, other_parts = _parts_of(one, type(given)), _parts_of(other, type(given))
     if not one_parts or type(opened(one)) is not type(opened(other)) or one_parts.keys() != other_parts.keys():
         return False
     return all(_are_equal(part, other_parts[place]) for place, part in one_parts.items())
 
 
 def _compares_equal(one: Any, other: Any) -> bool:
+    if isinstance(one, datetime) and isinstance(other, datetime) and one.tzinfo and other.tzinfo:
+        return one.astimezone(UTC) == other.astimezone(UTC)  # == is wrong in the hour that a zone repeats
+    if isinstance(one, float) and isinstance(other, float):  # a computed NaN may have a sign
+        return one == other or (one != one and other != other)
     result = one == other
-    if getattr(result, "ndim", 0):  # arrays compare their elements
-        return one.shape == other.shape and bool((result | ((one != one) & (other != other))).all())
+    if hasattr(result, "ndim"):  # numpy compares each element
+        have_one_shape = result.shape == getattr(one, "shape", ()) == getattr(other, "shape", ())
+        return have_one_shape and bool((result | ((one != one) & (other != other))).all())
     return bool(result)
 
 
-def _parts_of(value: Encoded, uncompared: set[str]) -> dict[object, Encoded]:
+def _is_compared(cls: Any, name: str) -> bool:
+    """Return whether ``==`` looks at this part of an instance. The names are those of native/shapes/shape.py."""
+    if name.startswith("."):
+        return not has_fields(cls) or cls.__eq__ is object.__eq__
+    return name != UNSET and all(each.compare for each in record_fields(cls) if each.name == name)
+
+
+def _parts_of(value: Encoded, cls: type) -> dict[object, Encoded]:
     """Return the parts of a sequence, a dict, an object or an enum's member by their places. Others have none."""
     match opened(value):
         case list(parts) | tuple(parts):
@@ -123,7 +136,7 @@ def _parts_of(value: Encoded, uncompared: set[str]) -> dict[object, Encoded]:
         case dict(parts):
             return {plain(key): part for key, part in parts.items()}
         case SentObject(tag=tag, parts=parts):
-            return {(bare_name(tag), name): part for name, part in parts.items() if name not in uncompared}
+            return {(bare_name(tag), name): part for name, part in parts.items() if _is_compared(cls, name)}
         case SentMember(tag=tag, name=name):
             return {bare_name(tag): Encoded(encode_value(name))}
         case _:
