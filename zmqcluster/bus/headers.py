@@ -7,12 +7,14 @@ from contextlib import suppress
 
 from zmqcluster.core import encode, headers_prefix
 from zmqcluster.errors import ConfigError, EncodeError
+from zmqcluster.native.codec import ENUM_HEADER
 
 __all__ = ["checked_headers", "encode_headers", "with_carrier"]
 
 HEADERS_BYTES_MAX = 16 * 1024  # of one message, encoded
 EXAMPLE = "write headers={'tenant': 'a'}"
 TOO_LONG = f"the headers of a message have at most {HEADERS_BYTES_MAX // 1024} KiB: put long texts into its value"
+RESERVED = f"the header {ENUM_HEADER!r} is reserved, and no receiver would see it: choose another name"
 OF_TRACE = ("baggage", "tracestate")  # the headers of the W3C that belong to a ``traceparent``
 
 
@@ -33,7 +35,18 @@ def checked_headers(headers: object) -> dict[str, str]:
         if length > HEADERS_BYTES_MAX:
             raise ConfigError(TOO_LONG)
         checked[str.__str__(name)] = str.__str__(text)
+    if ENUM_HEADER in checked and not _is_json_object(checked[ENUM_HEADER]):  # a recording of ``tap`` may have one
+        raise ConfigError(RESERVED)
     return checked
+
+
+def _is_json_object(text: str) -> bool:
+    import json  # slow to import
+
+    try:
+        return isinstance(json.loads(text), dict)
+    except (ValueError, RecursionError):
+        return False
 
 
 def with_carrier(headers: dict[str, str], carrier: dict[str, str]) -> dict[str, str]:

@@ -155,6 +155,7 @@ def test_any_mapping_of_texts_is_accepted(pair):
         ([("token", "secret")], "headers is a dict of texts, not a value of type list"),
         ("", "headers is a dict of texts"),
         ({1: "secret"}, "the name of a header is a str, not int"),
+        ({"zc.enums": "mine"}, "the header 'zc.enums' is reserved"),
         ({"token": b"secret"}, "the header 'token' must be a str, not bytes"),
         ({"token": "secret\ud800"}, "valid Unicode"),
         ({"token": "secret" * HEADERS_BYTES_MAX}, "at most 16 KiB"),
