@@ -534,6 +534,37 @@ async def test_queue_retries_and_keeps_the_error_of_each_try(node, sent, failure
     assert sent == [(True, "RUNNING", 1), (True, "RUNNING", 2), (True, "RUNNING", 3), (False, status, 3)]
 
 
+@task
+def announce():
+    """Enqueue another value in each run, and fail in the first two."""
+    runs.append(None)
+    zc.Bus("tasks").enqueue("runs", len(runs), id="the same")
+    if len(runs) <= 2:
+        raise ValueError
+
+
+def test_task_that_runs_again_may_enqueue_another_value_under_its_id(tmp_path):
+    async def finished(result, status):
+        async with asyncio.timeout(30):
+            while result.status != status:
+                await after(0.01, result)
+        return [error.exception_class for error in result.errors]
+
+    async def serve():
+        result = await announce.aenqueue()
+        assert await finished(result, "FAILED") == [ValueError, ValueError]
+        assert await operations.retry_task(children[-1], result.id)
+        assert await finished(result, "SUCCESSFUL") == []
+
+    children = queue_with(running=1, retries=1)
+    background = zc.Background(children, store=str(tmp_path / "tasks.db"))
+    try:
+        background.run(serve)
+    finally:
+        background.stop()
+        BACKGROUNDS.discard(background)  # the system check would find it later
+
+
 def test_retry_that_is_not_due_is_not_counted_when_its_node_restarts():
     with Simulation(seed=1, nodes=1, store=SimulatedStore()) as cluster:
         cluster.start("a", type("Retrying", (zc.Supervisor,), {"children": queue_with(retries=5)}))

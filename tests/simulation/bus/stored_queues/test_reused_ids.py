@@ -49,9 +49,9 @@ class DurableSummaries(Summaries, durable="reused_ids.summaries"):
 summaries = zc.Workers(DurableSummaries)
 
 
-def supervise(world, name):
+def supervise(world, name, workers=summaries):
     async def main():
-        await zc.Supervisor.start_link([summaries])
+        await zc.Supervisor.start_link([workers])
         await zc.forever()
 
     world.cluster.spawn(name, main)
@@ -76,6 +76,16 @@ def test_method_may_pass_on_its_id_but_the_next_call_may_not(world, server_class
     assert (world.store.ids(), world.store.tasks()) == (["m", "m"], {})
     with pytest.raises(zc.KeyReused):
         world.run("a", server.correct, "m")
+
+
+@pytest.mark.parametrize("shards", [None, 2])
+def test_worker_may_pass_on_its_id_with_another_value(world, shards):
+    workers = zc.Workers(DurableSummaries, shards=shards)
+    supervise(world, "b", workers)
+    consume(world, workers["x"].summarize)
+    assert (world.store.ids(), world.store.tasks()) == (["m", "m"], {})
+    with pytest.raises(zc.KeyReused):
+        world.run("b", workers["x"].correct, "m")
 
 
 @pytest.mark.parametrize(("topic", "message_id"), [("t", "m"), ("results", "used")])
