@@ -48,6 +48,12 @@ def greet() -> None:
 
 
 @pytest.fixture(autouse=True)
+def store_for_tests(monkeypatch):
+    """A node refuses a store that only the settings name, because it may be the program's real one."""
+    monkeypatch.setenv("ZMQCLUSTER_STORE", URL)
+
+
+@pytest.fixture(autouse=True)
 def new_connections():
     yield
     connections.close_all()
