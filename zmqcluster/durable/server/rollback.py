@@ -2,7 +2,8 @@
 
 The server returns to its last settled state, whose encoding the core keeps to detect changes. A call therefore pays
 nothing for the rollback until it is refused. If a task may change the state too, a *savepoint* preserves the task's
-changes: see task_changes.py.
+changes: see task_changes.py. The savepoint also has the object in each field, and the rollback restores the contents of
+that object. Otherwise a task or another attribute would go on changing an object that is no longer saved.
 
 The rollback is made in place, because a restart would reorder the waiting calls, and end streams and deferred replies.
 A feature that changes something only in memory registers a function that undoes the change with ``on_rollback``.
@@ -10,6 +11,9 @@ A feature that changes something only in memory registers a function that undoes
 
 from __future__ import annotations
 
+from collections import deque
+from contextlib import suppress
+from dataclasses import fields, is_dataclass
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -18,8 +22,9 @@ from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ClusterError, UsageError
+from zmqcluster.native.shapes.model_shape import is_model
 
-__all__ = ["Savepoint", "encoding_or_id", "is_at_savepoint", "roll_back", "set_savepoint"]
+__all__ = ["Savepoint", "encoding_or_id", "is_at_savepoint", "roll_back", "set_savepoint", "set_settled_savepoint"]
 
 REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
 
@@ -29,6 +34,12 @@ class Savepoint(NamedTuple):
 
     encoded: bytes
     writes: WriteSet | None  # a copy of the rows and letters that are not settled
+    objects: dict[str, Any]  # the attributes of the server, not copied
+
+
+def set_settled_savepoint(state: SavedState, server: Any) -> None:
+    """As ``set_savepoint``, for a state that has just been settled."""
+    state.set_savepoint(Savepoint(state.encoded, None, vars(server).copy()))
 
 
 def set_savepoint(state: SavedState, server: Any) -> None:
@@ -40,7 +51,7 @@ def set_savepoint(state: SavedState, server: Any) -> None:
     if state.rows is not None and state.rows.unsettled is not None:
         writes = WriteSet()
         writes.extend(state.rows.unsettled)
-    state.set_savepoint(Savepoint(encoded, writes))
+    state.set_savepoint(Savepoint(encoded, writes, vars(server).copy()))
 
 
 def is_at_savepoint(state: SavedState, server: Any) -> bool:
@@ -60,9 +71,11 @@ def roll_back(state: SavedState, server: Any) -> None:
     state.replace_extra_fields(server._durable.load(restored, savepoint.encoded))
     attributes = vars(server)
     for name, value in vars(restored).items():
-        is_unchanged = name in attributes and encoding_or_id(attributes[name]) == encode(value)
-        if not is_unchanged:  # the others keep their identity
-            attributes[name] = value
+        encoded = encode(value)
+        kept = savepoint.objects.get(name, attributes.get(name))
+        if name in savepoint.objects and type(kept) is type(value) and encoding_or_id(kept) != encoded:
+            _copy_contents(value, kept)
+        attributes[name] = kept if encoding_or_id(kept) == encoded else value
     if state.rows is not None:
         state.rows.discard()
         if savepoint.writes is not None:
@@ -85,8 +98,26 @@ def encoding_or_id(value: object) -> bytes | int:
         return id(value)
 
 
+def _copy_contents(source: Any, target: Any) -> None:
+    """Make a container, a dataclass or a model equal to another one of its class. Other objects stay unchanged."""
+    if type(target).__hash__ is not None:  # it may be a constant
+        return
+    if isinstance(target, dict | set):
+        target.clear()
+        target.update(source)
+    elif isinstance(target, list | deque | bytearray):
+        target.clear()
+        target.extend(source)
+    elif is_dataclass(target):
+        for field in fields(target):
+            with suppress(AttributeError):  # a field with ``init=False`` may be unset
+                object.__setattr__(target, field.name, getattr(source, field.name))
+    elif is_model(type(target)):
+        target.__setstate__(source.__getstate__())
+
+
 def _savepoint_of(state: SavedState) -> Savepoint:
-    return state.savepoint or Savepoint(state.encoded, None)
+    return state.savepoint or Savepoint(state.encoded, None, {})
 
 
 def _encoded_state(state: SavedState, server: Any) -> bytes | None:

@@ -50,7 +50,7 @@ from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
 from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
-from zmqcluster.durable.server.rollback import roll_back
+from zmqcluster.durable.server.rollback import roll_back, set_settled_savepoint
 from zmqcluster.durable.server.task_changes import keep_task_changes
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
@@ -313,6 +313,10 @@ class ServerState(IndexingState):
         was_raised = refusal.__traceback__ is not None  # else the handler has failed some other call, which waited
         if was_raised and self.fields.roll_back_refusals and not self.has_crashed:
             roll_back(self, server)
+
+    def on_shared_call(self, server: Any) -> None:
+        """A call begins while something besides the process refers to the server, or to the value of a field."""
+        set_settled_savepoint(self, server)
 
     def watch_call(self, server: Any, handler: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
         """Return the coroutine to run in place of an async handler, beside which a task may change the state."""

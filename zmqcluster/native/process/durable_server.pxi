@@ -71,8 +71,12 @@ cdef bint settle_result(Process process, object message, object value) except -1
     return has_reply and (<Call>message).is_held
 
 
+cdef inline bint is_mutable(object value) except -1:
+    return not is_scalar(value) and type(value).__hash__ is None
+
+
 cdef bint has_exclusive_state(Process process, CommitTracker state) except -1:
-    """Whether no task or callback has the server, a Log or Table of it, or the list, dict or set in a field."""
+    """Whether no task or callback has the server, a Log or Table of it, or the mutable value of a field."""
     cdef PyObject* value
     if Py_REFCNT(<PyObject*>process.server) != 1:
         return False
@@ -83,7 +87,7 @@ cdef bint has_exclusive_state(Process process, CommitTracker state) except -1:
     attributes = state.hidden_attributes or process.server.__dict__
     for name in <tuple>state.fields.names:
         value = PyDict_GetItemWithError(<PyObject*>attributes, <PyObject*>name)
-        if value != NULL and Py_REFCNT(value) > 1 and isinstance(<object>value, (list, dict, set)):
+        if value != NULL and Py_REFCNT(value) > 1 and is_mutable(<object>value):
             return False
     return True
 
@@ -99,6 +103,8 @@ cdef int prepare_rollback(Process process, CommitTracker state) except -1:
     """
     state.settle(process.server, None, None)
     state.is_exclusive = has_exclusive_state(process, state)
+    if not state.is_exclusive:
+        state.on_shared_call(process.server)
     return 0
 
 
