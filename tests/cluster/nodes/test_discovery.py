@@ -41,13 +41,12 @@ def expect_mesh(*processes: NodeProcess) -> None:
         process.expect_peers(*processes)
 
 
-@pytest.mark.parametrize("cookie", [COOKIE, ""], ids=["signed", "without a cookie"])
-def test_multicast_then_three_nodes_meet_and_a_stranger_does_not(cookie: str, nodes: Nodes) -> None:
+def test_multicast_then_three_nodes_meet_and_a_stranger_does_not(nodes: Nodes) -> None:
     topology = f"Multicast(port={free_port()})"
-    first, second = (nodes.start(free_name(letter), topology, cookie) for letter in "ab")
+    first, second = (nodes.start(free_name(letter), topology, COOKIE) for letter in "ab")
     expect_mesh(first, second)
     stranger = nodes.start(free_name("x"), topology, "another cookie than theirs")
-    expect_mesh(first, second, nodes.start(free_name("c"), topology, cookie))
+    expect_mesh(first, second, nodes.start(free_name("c"), topology, COOKIE))
     stranger.expect_peers()
 
 

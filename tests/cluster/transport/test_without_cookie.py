@@ -1,4 +1,4 @@
-"""A node without a cookie uses no TCP. It meets the programs of its user, and of nobody else."""
+"""A node without a cookie uses neither TCP nor UDP. It meets the programs of its user, and of nobody else."""
 
 import select
 import socket
@@ -32,6 +32,16 @@ async def main():
     print(*zc.nodes())
 zc.run(main, name={own!r}, topologies=[zc.Static([{name!r}])])
 """
+MULTICAST_SERVICE = """
+with zc.Bus("payroll", topologies=[zc.Multicast(port={port})]) as bus:
+    bus.serve("salary", lambda: 5000)
+    print("ready")
+    bus.wait()
+"""
+MULTICAST_CLIENT = """
+with zc.Bus("payroll", topologies=[zc.Multicast(port={port})]) as bus:
+    print(bus.request("salary", timeout_s=20))
+"""
 PROBLEM = """
 async def main():
     assert not await zc.node().connect({name!r}, endpoints={endpoints!r})
@@ -54,6 +64,15 @@ def test_node_opens_no_port_and_another_account_is_told_to_make_a_cookie(start):
     assert "needs a cookie: run `zmqcluster cookie gen`" in output(
         start(PROBLEM.format(name=name, endpoints=()), host="other")
     )
+
+
+@needs_proc
+@pytest.mark.parametrize("of_client", [pytest.param(NEW, id="new"), pytest.param(OLD, id="old", marks=needs_release)])
+def test_buses_with_multicast_meet_without_a_datagram_socket(start, of_client):
+    port = free_port()
+    service = start(MULTICAST_SERVICE.format(port=port))
+    assert output(start(MULTICAST_CLIENT.format(port=port), python=of_client)).split() == ["5000"]
+    assert open_ports(service.pid) == []
 
 
 @pytest.mark.parametrize("is_announced", [False, True])

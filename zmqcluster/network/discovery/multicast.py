@@ -6,8 +6,8 @@ A new node and the existing ones discover each other within two datagrams. A hea
 
     "zmqcluster/discovery/1 " + JSON {"node": ..., "incarnation": ..., "endpoints": [...]}
 
-and is signed with the cookie, see datagram_crypto.py. A node without a cookie sends it as it is, over the loopback
-interface alone.
+and is signed with the cookie, see datagram_crypto.py. A node without a cookie opens no datagram socket, because any
+account of the host could read and forge its heartbeats. Such a node finds others only through ``Local``.
 
 Source: libcluster's Gossip strategy, whose heartbeats have no signature and can be replayed by anybody.
 """
@@ -30,6 +30,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.discovery.host_addresses import is_of_this_host
+from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.transport import run_directory
 from zmqcluster.network.transport.addresses import is_loopback, tcp_address, tcp_endpoint
@@ -51,7 +52,7 @@ SILENT_INTERVALS = 4  # a node that was not heard for this many intervals is no 
 REPEATS_S = (0.25, 1.0, 2.0)  # after the start. A heartbeat may be lost, and a script ends before the next regular one
 WARNING_S = 30.0  # as for a node without any peer
 LISTED_MAX = 4  # interfaces, senders or nodes in one message
-ANY, LOOPBACK = IPv4Address("0.0.0.0"), IPv4Address("127.0.0.1")
+ANY = IPv4Address("0.0.0.0")
 
 log = logging.getLogger("zmqcluster.discovery")
 
@@ -67,7 +68,7 @@ class Multicast(Discovery):
     same cookie.
 
     A Bus with this topology and a cookie listens on free ports of the network interface, so it needs no address in its
-    name.
+    name. Without a cookie, a Bus finds only the Buses of its own host and user, and a node needs ``Local`` to start.
 
     Args:
         port: The UDP port, which must be the same on all nodes. Defaults to 45892.
@@ -112,7 +113,7 @@ class Multicast(Discovery):
         self._destination = str(self._group), port
         self._port, self._ttl, self._interface, self._is_broadcast = port, multicast_ttl, interface, broadcast
         self._secret = secret if secret is None or isinstance(secret, Keyring) else Keyring(secret)
-        self._crypto: DatagramCrypto | None = None
+        self._crypto: DatagramCrypto | None = None  # None without a cookie
         self._heartbeat = b""
         self._transport: asyncio.DatagramTransport | None = None  # hears the group
         self._sender: socket.socket | None = None
@@ -128,14 +129,14 @@ class Multicast(Discovery):
         """Heartbeats begin with the first ``find``, so a network that is not there yet does not fail the start.
 
         Raises:
-            ConfigError: the node has no cookie, and the datagrams would not stay on this host.
+            ConfigError: the node has neither a cookie nor ``Local``, which each Bus has.
         """
-        keyring = self._secret or host.keyring
-        if keyring is None and (self._is_broadcast or self._group.version == 6):
+        if host.keyring is None and not any(isinstance(each, Local) for each in getattr(host, "topologies", ())):
             raise ConfigError(
-                "Multicast needs a cookie for broadcast=True and for IPv6: without one it stays on this host. "
-                f"To get one, {GENERATE_ADVICE}"
+                f"Multicast needs a cookie: {GENERATE_ADVICE}. "
+                "Nodes of one host and user need no cookie with topologies=[zc.Local()]"
             )
+        keyring = host.keyring and (self._secret or host.keyring)
         self._crypto = DatagramCrypto(keyring, lambda: int(time.time() * 1000)) if keyring else None
         fields = {"node": host.name, "incarnation": host.incarnation, "endpoints": host.endpoints}
         self._heartbeat = HEADER + json.dumps(fields, separators=(",", ":")).encode()
@@ -162,13 +163,15 @@ class Multicast(Discovery):
             OSError: the network cannot be used now.
         """
         self._news.clear()
+        if self._crypto is None:
+            return []
         if self._transport is None or self._transport.is_closing():
             await self._open()
         now_s = asyncio.get_running_loop().time()
         silent_s = self.interval_s * SILENT_INTERVALS
         self._heard = {node: heard for node, heard in self._heard.items() if now_s - heard.at_s < silent_s}
         try:
-            self._send_heartbeat()
+            self._send(self._crypto.seal(self._heartbeat))
         except OSError:
             if not self._heard:  # else this node connects to the others, which need not hear it then
                 raise
@@ -251,10 +254,9 @@ class Multicast(Discovery):
 
     def on_datagram(self, datagram: bytes, sender: str) -> None:
         """Remember the node that has sent a heartbeat. All others are dropped, and logged once a minute."""
+        assert self._crypto is not None
         try:
-            if self._crypto is None and not ip_address(sender).is_loopback:
-                raise ValueError("it comes from another host, and this node has no cookie")
-            address = _parse(self._crypto.open(datagram) if self._crypto else datagram)
+            address = _parse(self._crypto.open(datagram))
         except (DatagramRefused, ValueError) as error:
             self.refused_count += 1
             problem = error.problem if isinstance(error, DatagramRefused) else error
@@ -271,11 +273,11 @@ class Multicast(Discovery):
         if before is None or before.address != address:
             self._news.set()
 
-    def _send_heartbeat(self) -> None:
+    def _send(self, datagram: bytes) -> None:
         """Raises OSError. The next call uses a new socket then, because the addresses of this host may have changed."""
         sender, self._sender = self._sender or self._sending_socket(), None
         try:
-            sender.sendto(self._crypto.seal(self._heartbeat) if self._crypto else self._heartbeat, self._destination)
+            sender.sendto(datagram, self._destination)
         except OSError:
             sender.close()
             raise
@@ -332,8 +334,6 @@ class Multicast(Discovery):
         Raises:
             OSError: there is no interface of this name.
         """
-        if self._crypto is None:
-            return LOOPBACK, 0
         try:
             address = IPv4Address(self._interface or self._host_address)
         except ValueError:

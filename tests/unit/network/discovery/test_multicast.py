@@ -1,4 +1,4 @@
-"""``Multicast`` without a cookie stays on this host. Nodes that meet are in tests/cluster/nodes/test_discovery.py."""
+"""The options and heartbeats of ``Multicast``. Nodes that meet are in tests/cluster/nodes/test_discovery.py."""
 
 from __future__ import annotations
 
@@ -23,20 +23,19 @@ class Host:
     keyring: Keyring | None = None
 
 
-@pytest.mark.parametrize(("sender", "count"), [("127.0.0.1", 1), ("10.0.0.9", 0)])
-def test_datagram_without_a_signature_then_it_counts_only_from_this_host(sender: str, count: int) -> None:
+def test_datagram_without_a_signature_is_refused_even_from_this_host() -> None:
     async def main() -> None:
         topology = Multicast(port=free_port())
-        await topology.announce(Host())
-        topology.on_datagram(topology._heartbeat, sender)
-        assert len(topology._heard) == count
+        await topology.announce(Host(keyring=Keyring("a cookie")))
+        topology.on_datagram(topology._heartbeat, "127.0.0.1")
+        assert (topology._heard, topology.refused_count) == ({}, 1)
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("topology", [Multicast(broadcast=True), Multicast(multicast_addr="ff15::7a6d")])
-def test_no_cookie_and_datagrams_that_would_leave_the_host_then_config_error(topology: Multicast) -> None:
-    with pytest.raises(ConfigError, match="needs a cookie"):
+@pytest.mark.parametrize("topology", [Multicast(), Multicast(broadcast=True), Multicast(secret="a secret")])
+def test_node_without_a_cookie_is_told_how_to_make_one(topology: Multicast) -> None:
+    with pytest.raises(ConfigError, match="needs a cookie: run `zmqcluster cookie gen`"):
         asyncio.run(topology.announce(Host()))
 
 
