@@ -480,7 +480,7 @@ class Unregistered:
 UNSENDABLE: list[tuple[str, str, Callable[[], Any]]] = [
     ("message", "type function", lambda: starts_a_server),
     ("message[1]", "type object", lambda: ("fine", object())),
-    ("message['items'][3].callback", "cannot be encoded", lambda: {"items": [1, 2, 3, Order(object())]}),
+    ("message[<key at index 0>][3].callback", "cannot be encoded", lambda: {"items": [1, 2, 3, Order(object())]}),
     ("message[0]", "decorate the class with @message", lambda: [Unregistered()]),
 ]
 PATHS = [path for path, _, _ in UNSENDABLE]

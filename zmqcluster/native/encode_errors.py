@@ -1,7 +1,10 @@
-"""Texts of an EncodeError: the path to the value that cannot be sent (``message['items'][3].callback``), and why.
+"""Texts of an EncodeError: the path to the value that cannot be sent (``message.items[3].callback``), and why.
 
 The encoders do not track paths, because nearly all messages can be sent. After an error the message is searched from
 the top: the first element that cannot be encoded by itself is the next step of the path.
+
+A path has names of fields and positions. It has no keys of dicts and no elements of sets, because these are values of
+the program, and the text of an error reaches logs.
 """
 
 from __future__ import annotations
@@ -21,7 +24,6 @@ __all__ = ["describe_problem", "not_registered", "path_to_problem"]
 
 ROOT = "message"
 STEPS_MAX = 16  # a message that contains itself has an endless path
-REPR_CHARS_MAX = 60
 # Types that are easily converted to one that can be sent; the first match counts.
 CONVERSIONS: dict[type, str] = {
     str: "str",
@@ -62,7 +64,7 @@ def path_to_problem(
             return path
         step, value, is_key = failing
         if is_key:
-            return f"the key {_short_repr(value)} of {path}"
+            return f"a key of {path}"
         path, depth = path + step, depth + 1
     return path + "…"
 
@@ -153,20 +155,12 @@ def _parts(value: object) -> Iterator[tuple[str, object, bool]]:
             if hasattr(value, name):
                 yield f".{name}", getattr(value, name), False
     elif isinstance(value, dict) and cls is dict:
-        for key, part in list(value.items()):
+        for index, (key, part) in enumerate(list(value.items())):
             yield "", key, True
-            yield f"[{_short_repr(key)}]", part, False
+            yield f"[<key at index {index}>]", part, False
     elif isinstance(value, list | tuple) and cls in (list, tuple):
         for index, part in enumerate(list(value)):
             yield f"[{index}]", part, False
     elif isinstance(value, set | frozenset) and cls in (set, frozenset):
         for part in list(value):
-            yield f"{{{_short_repr(part)}}}", part, False
-
-
-def _short_repr(value: object) -> str:
-    try:
-        text = repr(value)
-    except Exception:
-        text = f"<{type(value).__qualname__}>"
-    return text if len(text) <= REPR_CHARS_MAX else text[: REPR_CHARS_MAX - 1] + "…"
+            yield "{…}", part, False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
+from collections.abc import Iterable
 from contextlib import suppress
 from operator import is_
 from typing import Any
@@ -117,10 +118,15 @@ class MappingConverter(Converter):
         if has_class and has_exact_keys and self._item.exact.issuperset(map(type, value.values())):
             return value
         keys = [self._converted_key(key) for key in value]
-        items = [self._item.part(item, "[{!r:.80}]", key) for key, item in zip(keys, value.values(), strict=True)]
+        items = self._items(keys, value.values())
         if has_class and all(map(is_, keys, value)) and all(map(is_, items, value.values())):
             return value
         return self._filled(self._empty(value) if has_class else self._new(), keys, items)
+
+    def _items(self, keys: list[Any], items: Iterable[Any], plan: Plan | None = None) -> list[Any]:
+        """An error names a key only to the operator who has typed it. The errors of programs reach logs."""
+        step, names = ("[{!r:.80}]", keys) if self.rules.is_printed else ("[<key at index {}>]", range(len(keys)))
+        return [self._item.part(item, step, name, plan) for name, item in zip(names, items, strict=True)]
 
     def _converted_key(self, key: Any) -> Any:
         """In JSON every key is a text, such as "7" or "null"."""
@@ -153,7 +159,7 @@ class MappingConverter(Converter):
 
     def prepare_parts(self, outer: Any, plan: Plan) -> Any:
         keys = [self._prepared_key(key, plan) for key in outer]
-        items = [self._item.part(item, "[{!r:.80}]", key, plan) for key, item in zip(keys, outer.values(), strict=True)]
+        items = self._items(keys, outer.values(), plan)
         is_rebuilt = plan.converts and not isinstance(outer, self.cls)
         return self._filled(self._new() if is_rebuilt else self._empty(outer), keys, items)
 

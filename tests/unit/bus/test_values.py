@@ -159,6 +159,7 @@ def test_a_value_is_converted_by_the_annotations(kind: Any, sent: Any, expected:
     [
         (Probe, Probe("4.5"), "value.value must be float, not str"),  # type: ignore[arg-type]
         (list[Probe], [{"value": None}], "value[0].value must be float, not NoneType"),
+        (dict[str, int], {"a": 1, "secret token": "x"}, "value[<key at index 1>] must be int"),
         (Probe, {"scale": "c"}, "'value'"),
         (Probe, {"other": 1}, "none of the fields of Probe"),
         (Probe, Siren(1), "must be Probe, not"),

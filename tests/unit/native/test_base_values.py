@@ -72,7 +72,7 @@ def test_order_is_that_of_the_subclass():
 def test_value_with_further_content_is_refused_with_its_path(cls, cause):
     with pytest.raises(zc.EncodeError, match=cause) as raised:
         encode_value(Settings(rows=Rows([1, cls()])))
-    assert "message['rows'][1]" in str(raised.value)
+    assert "message[<key at index 0>][1]" in str(raised.value)
 
 
 def test_subclass_that_contains_itself_is_refused():

@@ -224,7 +224,7 @@ def test_encode_and_decode_have_the_same_depth_limit(codec: Any) -> None:
 def test_encode_of_a_value_that_contains_itself_raises(codec: Any) -> None:
     values: list[Any] = []
     values.append({"again": (values,)})
-    with pytest.raises(EncodeError, match=r"message\[0\]\['again'\]\[0\]\[0\].*…: nested deeper than 128"):
+    with pytest.raises(EncodeError, match=r"message\[0\]\[<key at index 0>\]\[0\]\[0\].*…: nested deeper than 128"):
         codec.encode(values)
 
 

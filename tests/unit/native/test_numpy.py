@@ -108,7 +108,7 @@ def test_what_would_lose_data_is_refused_with_its_path(make: Callable[[], object
     for encode in (codec.encode, reference.encode):
         with pytest.raises(EncodeError, match=problem) as caught:
             encode({"x": [make()]})
-        assert caught.value.path == "message['x'][0]"
+        assert caught.value.path == "message[<key at index 0>][0]"
 
 
 def test_a_huge_view_is_refused_before_it_is_copied() -> None:

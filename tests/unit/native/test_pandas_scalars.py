@@ -37,7 +37,7 @@ def test_the_records_of_a_frame_can_be_sent():
 def test_what_would_not_arrive_equal_is_refused_with_its_place(value, problem):
     with pytest.raises(zc.EncodeError, match=problem) as caught:
         zc.encode({"part": value})
-    assert caught.value.path == "message['part']"
+    assert caught.value.path == "message[<key at index 0>]"
 
 
 @dataclass

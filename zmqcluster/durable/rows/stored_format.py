@@ -143,7 +143,7 @@ def encode_table_key(key: object) -> bytes:
     encoded = _encoded(key)
     if len(encoded) > KEY_BYTES_MAX:
         raise UsageError(
-            f"a key of a Table has at most {KEY_BYTES_MAX} bytes, and {key!r:.40}… has {len(encoded)}: use a hash of it"
+            f"a key of a Table has at most {KEY_BYTES_MAX} bytes, and this one has {len(encoded)}: use a hash of it"
         )
     return encoded
 
@@ -181,7 +181,7 @@ def _encoded(key: object) -> bytes:
         return DATE_TAG + key.toordinal().to_bytes(4)
     raise UsageError(
         "a key of a Table is a str, int, bytes, UUID, date or datetime, or a tuple of these, "
-        f"not the {type(key).__qualname__} {key!r:.40}"
+        f"not {type(key).__qualname__}"
     )
 
 

@@ -264,9 +264,8 @@ class DurableFields:
         for name, default in self.defaults.items():
             has_changed = name in before and before[name] != now.get(name)
             if has_changed and now.get(name) == encode(default):
-                saved = decode(before[name])
                 raise UsageError(
-                    f"{self.cls.__qualname__}.{init} sets {name!r} to {default!r}, and {saved!r:.100} was saved: "
+                    f"{self.cls.__qualname__}.{init} sets {name!r} to {default!r}, and another value was saved: "
                     f"write the default beside the annotation, and leave it out of {init}"
                 )
 

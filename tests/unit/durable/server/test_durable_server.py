@@ -406,7 +406,7 @@ async def test_an_init_that_would_erase_the_state_is_refused(store: SlowStore) -
     first = await Converted.start(name="x")
     await first.add(7)
     await zc.stop(first)
-    with pytest.raises(zc.StartFailed, match="init sets 'total' to 0, and 7 was saved"):
+    with pytest.raises(zc.StartFailed, match="init sets 'total' to 0, and another value was saved"):
         await Converted.start(name="x")
     assert saved(store, "x", "test converted") == {"total": 7}
 

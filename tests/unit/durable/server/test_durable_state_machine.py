@@ -434,7 +434,7 @@ async def test_an_initial_that_would_erase_the_data_is_refused(store: SlowStore)
     machine = await Forgetful.start(name="x")
     zc.cast(machine, "count")
     await zc.stop(machine)
-    with pytest.raises(zc.StartFailed, match=r"initial sets 'total' to 0, and 1 was saved.*leave it out of initial"):
+    with pytest.raises(zc.StartFailed, match=r"initial sets 'total' to 0, and another value.*out of initial"):
         await Forgetful.start(name="x")
 
 
