@@ -26,6 +26,7 @@ from zmqcluster.durable.jobs.steps import STEPS, Steps
 from zmqcluster.durable.jobs.tries import STEP, RunningStep
 from zmqcluster.durable.once.kept_replies import STEP_KEY, encoded_text
 from zmqcluster.errors import KeyReused
+from zmqcluster.otp.server.handler_calls import STORED_KEY
 from zmqcluster.stores.store import Key
 
 __all__ = ["KeyedCall", "call_with_key", "key_after_reuse"]
@@ -95,13 +96,13 @@ def _send_to_server(bound: BoundCall[..., Any], arguments: tuple[Any, ...], keyw
     """Send a call with a key to a durable server that is no worker. Return a future of the reply."""
     first = bound._send(arguments, keywords)
     running = STEP.get()
-    if running is None or not running.runs_again:
+    assert bound.once_key is not None
+    if running is None or bound.once_key.startswith(STORED_KEY):  # a stored message is always the same call
         return first
 
     def send(key: str) -> Awaitable[Any]:
         return first if key == bound.once_key else bound.once(key)._send(arguments, keywords)
 
-    assert bound.once_key is not None
     return asyncio.create_task(call_with_key(KeyedCall(None, bound.name, bound.once_key, arguments, keywords), send))
 
 

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of
 from zmqcluster.testing import Simulation
@@ -21,20 +23,25 @@ class Ledger(zc.GenServer, durable="ledgers of stale attempts"):
         return self.stamps
 
     @zc.job
-    async def settle(ledger):
-        return await zc.step("book", book)
+    async def settle(ledger, is_worker):
+        return await zc.step("book", book, is_worker)
+
+
+class Server(Ledger, durable="servers of stale attempts"):
+    pass
 
 
 ledgers = zc.Workers(Ledger)
 
 
-async def book():
+async def book(is_worker):
     attempt = zc.current_job().attempt
     if attempt == 1:
         while not EVENTS:
             await asyncio.sleep(0.01)
+    payee = ledgers["payee"] if is_worker else await Server.start(name="payee")
     try:
-        return await ledgers["payee"].book.once("invoice")(attempt)
+        return await payee.book.once("invoice")(attempt)
     except zc.KeyReused:
         EVENTS.append("compensated")
     finally:
@@ -46,13 +53,14 @@ async def main():
     await zc.forever()
 
 
-def test_stale_attempt_does_not_get_the_error_for_the_call_of_its_successor():
+@pytest.mark.parametrize("is_worker", [True, False], ids=["worker", "server"])
+def test_stale_attempt_does_not_get_the_error_for_the_call_of_its_successor(is_worker):
     EVENTS.clear()
     with Simulation(seed=1, nodes=2) as cluster:
         for name in cluster.names:
             cluster.start(name, main)
         cluster.run_ms(5_000)
-        job_id = cluster.run_on("a", lambda: ledgers["payer"].settle.start())
+        job_id = cluster.run_on("a", lambda: ledgers["payer"].settle.start(is_worker))
         stale = short_name(cluster.at("a", lambda: node_of(ledgers, "payer")))
         [other] = set(cluster.names) - {stale}
         cluster.cut({stale}, {other})
