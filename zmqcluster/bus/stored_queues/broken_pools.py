@@ -15,6 +15,7 @@ from traceback import walk_tb
 from typing import Literal
 from weakref import WeakSet
 
+from zmqcluster.runtime.introspection import variable_in
 from zmqcluster.stores.queues.records import TaskLease
 
 __all__ = ["BrokenPools", "broken_pool_error"]
@@ -35,7 +36,7 @@ def broken_pool_error(error: BaseException) -> BrokenExecutor | None:
 def _refusing_pool(error: BrokenExecutor) -> Executor | None:
     """Return the pool whose ``submit`` has raised the error. A future raises the same class."""
     for frame, _ in list(walk_tb(error.__traceback__))[-1:]:
-        if frame.f_code.co_name == "submit" and isinstance(pool := frame.f_locals.get("self"), Executor):
+        if frame.f_code.co_name == "submit" and isinstance(pool := variable_in(frame, "self"), Executor):
             return pool
     return None
 
