@@ -202,9 +202,7 @@ def test_delayed_messages_are_counted_apart_and_can_be_removed(
 
 
 @pytest.mark.parametrize("target_kind", ["sqlite", "postgres"])
-def test_backup_keeps_delays_and_cancellations(
-    bus: zc.Bus, store: str, target_kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_backup_keeps_delays_and_cancellations(bus: zc.Bus, store: str, target_kind: str, tmp_path: Path) -> None:
     enqueue(bus, "d", delay_s=3600)
     enqueue(bus, "cw")
     assert bus.stored_queue("q").cancel("c")
@@ -213,8 +211,8 @@ def test_backup_keeps_delays_and_cancellations(
     assert command(["backup", str(tmp_path / "backup.db"), "--store", store]) == 0
     assert command(["restore", str(tmp_path / "backup.db"), "--store", target]) == 0
     with zc.Bus("docs", store=target) as restored:
-        enqueue(restored, "c")
-        assert "cancelled" in caplog.text
+        with pytest.raises(zc.KeyReused, match="cancelled"):
+            enqueue(restored, "c")
         assert [restored.stored_queue("q").status(each) for each in "dcw"] == ["delayed", "done", "waiting"]
         restored.consume(">", print, queue="later").stop()
         assert restored.stored_queue("later").status("d") == "delayed"

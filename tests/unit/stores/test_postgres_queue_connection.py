@@ -6,6 +6,7 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
+from tests.support.bus.queue_scripts import await_value
 from tests.support.postgres_server import WITHIN_S, Server, new_database, pgbouncer, sql
 from tests.support.running import until
 from tests.support.stores.counting_proxy import counting_proxy
@@ -138,12 +139,17 @@ def test_frozen_producer_holds_no_lock(is_pooled):
         WHERE datname = current_database() AND wait_event = 'ClientRead' AND locktype = 'advisory'"""
     busy = """SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'zmqcluster'
         AND wait_event IS DISTINCT FROM 'ClientRead'"""
-    counts = []
+    freezes = []
 
-    def on_freeze():
+    def locks_at_rest():
         while observer.execute(busy).rowcount:
             pass
-        counts.append(observer.execute(waiting_with_locks).fetchone()[0])
+        return observer.execute(waiting_with_locks).fetchone()[0]
+
+    def on_freeze():
+        """A pooler forwards a write in parts, so the server may hold a lock until the last part has arrived."""
+        await_value(locks_at_rest, 0)
+        freezes.append(True)
 
     async def test(database):
         await database.run(batch("first", 1, 1))
@@ -156,7 +162,7 @@ def test_frozen_producer_holds_no_lock(is_pooled):
     with ExitStack() as stack:
         observer = stack.enter_context(psycopg.connect(url, autocommit=True))
         with_database(stack.enter_context(pgbouncer(url)) if is_pooled else url, test)
-    assert set(counts) == {0}
+    assert freezes
 
 
 @pytest.mark.parametrize("count", [1, 3])

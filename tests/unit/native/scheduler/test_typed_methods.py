@@ -131,8 +131,8 @@ def test_call_that_is_not_awaited_then_it_is_sent_and_a_warning_names_it() -> No
         assert await echo.echo("next") == "next"
         lost = "was never awaited: its result or error is lost. PYTHONASYNCIODEBUG=1 shows the line"
         assert [str(each.message) for each in warned] == [
-            f"the call echo('dropped') to Echo {echo.pid} {lost}",
-            f"the call 'dropped' to {echo} {lost}",
+            f"the call echo(str) to Echo {echo.pid} {lost}",
+            f"the call str to {echo} {lost}",
         ]
 
     with pytest.warns(RuntimeWarning) as warned:  # out here: without the GIL each context has its own filters

@@ -86,7 +86,7 @@ signal.signal(signal.SIGUSR1, wait_for_node)
 Ours().start()
 """
 HEARTBEAT = """
-from tests.unit.native.test_heartbeat import ThreadSockets, native_thread
+from tests.unit.native.test_heartbeat import ThreadSockets
 
 def stacks():
     '''The start and the size of each mapping that follows a guard page.'''
@@ -95,7 +95,7 @@ def stacks():
     guards = {end for (start, end), row in zip(spans, rows) if row[1] == "---p" and end - start <= 64 * 1024}
     return {start: end - start for start, end in spans if start in guards}
 
-sockets = ThreadSockets(native_thread)
+sockets = ThreadSockets()
 earlier = stacks()
 sockets.thread.start()
 print(json.dumps([size for start, size in stacks().items() if start not in earlier]))

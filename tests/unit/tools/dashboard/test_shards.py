@@ -137,4 +137,4 @@ def test_a_timeout_names_the_worker_and_not_its_address() -> None:
         key = keys_of_b(simulation)[0]
         with pytest.raises(zc.CallTimeout) as raised:
             simulation.run_on("a", lambda: METERS[key].wait.within(0.1)(1))
-        assert f"from {METERS.names.via(key)} on {simulation.full_name('b')} to wait(1)" in str(raised.value)
+        assert f"from {METERS.names.via(key)} on {simulation.full_name('b')} to wait(int)" in str(raised.value)
