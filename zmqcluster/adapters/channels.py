@@ -31,6 +31,7 @@ from channels.layers import BaseChannelLayer  # type: ignore[import-untyped]
 
 from zmqcluster.bus.asynchronous import AsyncBus, attachment_of, use_across_loops
 from zmqcluster.bus.lifecycle.own_node import BusOptions
+from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoMember, Overloaded, UsageError
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_trusted
 from zmqcluster.program.host.futures import SharedFuture, settle
@@ -314,7 +315,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
     async def _command(self, topic: str, *command: object) -> None:
         """Return when each running layer with that topic has obeyed. Raises TimeoutError; they may still obey."""
         reply_topic = f"done.{token_hex(8)}"
-        async with self.bus.subscribe(reply_topic) as replies:
+        async with self.bus.subscribe(reply_topic, backlog_max=BACKLOG_MAX) as replies:
             layers_count = len(await self.bus.subscribers(topic))
             await self.bus.publish(topic, (self._id, "command", reply_topic, command))
             deadline_s = monotonic() + CONFIRM_S
@@ -358,7 +359,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
             self._channels[channel].read_s = monotonic()
         service = await self.bus.serve(_address_of(channel), take)
         try:
-            async with self.bus.subscribe(_address_of(channel), on_lagged=lambda _: None):
+            async with self.bus.subscribe(_address_of(channel), backlog_max=BACKLOG_MAX, on_lagged=lambda _: None):
                 settle(ready)
                 is_read = True
                 while is_read:
@@ -491,7 +492,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     async def _listen(self, topic: str, ready: Future[None]) -> None:
         """A process that only sends does not listen, and so gets no traffic."""
-        async with self.bus.subscribe([topic, self._id]) as messages:
+        async with self.bus.subscribe([topic, self._id], backlog_max=BACKLOG_MAX) as messages:
             (await attachment_of(self.bus)).portal.call_at_end(self._log_unread)
             await self._start(self._tick, topic)
             settle(ready)

@@ -22,6 +22,7 @@ from socketio.packet import Packet  # type: ignore[import-untyped]
 
 from zmqcluster.bus.asynchronous import AsyncBus, use_from_threads
 from zmqcluster.bus.blocking import Bus
+from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX
 from zmqcluster.errors import ConfigError
 
 __all__ = ["AsyncManager", "Manager"]
@@ -128,7 +129,7 @@ class Manager(BusBackend, PubSubManager):  # type: ignore[misc]
     def _listen(self) -> Iterator[object]:
         subscribed = self._subscribed
         try:
-            with self.bus.subscribe(TOPIC) as messages:
+            with self.bus.subscribe(TOPIC, backlog_max=BACKLOG_MAX) as messages:
                 subscribed.set_result(True)
                 for message in messages:
                     yield message.value
@@ -203,7 +204,7 @@ class AsyncManager(BusBackend, AsyncPubSubManager):  # type: ignore[misc]
     async def _listen(self) -> AsyncIterator[object]:  # pyright: ignore[reportIncompatibleMethodOverride]
         subscribed = self._subscribed
         try:
-            async with self.bus.subscribe(TOPIC) as messages:
+            async with self.bus.subscribe(TOPIC, backlog_max=BACKLOG_MAX) as messages:
                 subscribed.set_result(True)
                 async for message in messages:
                     yield message.value

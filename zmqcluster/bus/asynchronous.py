@@ -36,7 +36,7 @@ from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.shared_docstrings import documented_like
-from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
+from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
@@ -171,7 +171,7 @@ class AsyncBus:
         headers: Mapping[str, str] | None = None,
         retain: bool = False,
         _: None = None,
-        wait: bool = False,
+        wait: bool | None = None,
         timeout_s: float | None = None,
     ) -> Coroutine[Any, Any, None]:
         """Send a message to the subscribers of a topic.
@@ -206,7 +206,7 @@ class AsyncBus:
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
@@ -220,7 +220,7 @@ class AsyncBus:
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
@@ -233,7 +233,7 @@ class AsyncBus:
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,

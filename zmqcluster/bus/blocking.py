@@ -28,7 +28,7 @@ from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import ServiceStream
-from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S
+from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
@@ -173,17 +173,17 @@ class Bus(GuardedBlock):
         headers: Mapping[str, str] | None = None,
         retain: bool = False,
         _: None = None,
-        wait: bool = False,
+        wait: bool | None = None,
         timeout_s: float | None = None,
     ) -> None:
         """Send a message to the subscribers of a topic.
 
         The topic need not have subscribers, and nothing is written to disk; use ``enqueue`` for messages that must
-        survive a crash. By default the call waits only while the outgoing buffers are full, and a subscriber that falls
-        behind loses messages. With ``wait=True``, the subscribers slow the publisher down instead.
+        survive a crash. The call waits while a subscription that is being read is full, so that a slow subscriber loses
+        nothing. It does not wait for a subscription with ``latest=True`` or ``backlog_max``.
 
-        In a logging handler or on the node's event loop, ``Bus.publish`` never blocks. There it drops the messages that
-        exceed a reserve buffer, and subscribers are notified of the gap.
+        ``Bus.publish`` waits for no subscriber in a logging handler or on an event loop, and neither does a handler
+        that publishes to its own subscription. A subscriber that is full then gets a gap.
 
         Example::
 
@@ -195,9 +195,9 @@ class Bus(GuardedBlock):
             headers: Optional strings that subscribers find in ``message.headers``, at most 16 KiB in total.
             retain: If True, also deliver the value to later subscribers, until another retained value replaces it,
                 ``unretain`` is called, or this bus closes. Defaults to False.
-            wait: If True, wait until the topic has a subscription, and until every ordinary subscription and one
-                consumer of each queue group have room. The message is then never dropped for lack of room. The call
-                does not wait until the message is handled. Defaults to False.
+            wait: If False, never wait for a subscriber: one that is full drops its oldest messages. If True, wait until
+                the topic has a subscription, and until every ordinary subscription and one consumer of each queue group
+                have room, however long that takes. The default, None, waits only for subscriptions that are being read.
             timeout_s: With ``wait=True``, the maximum time to wait, in seconds. The default, None, means no limit.
         Raises:
             ConfigError: An argument is invalid, or ``timeout_s`` is given without ``wait=True``. Nothing was sent.
@@ -234,7 +234,7 @@ class Bus(GuardedBlock):
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
@@ -248,7 +248,7 @@ class Bus(GuardedBlock):
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
@@ -261,7 +261,7 @@ class Bus(GuardedBlock):
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
@@ -289,7 +289,8 @@ class Bus(GuardedBlock):
             on_lagged: A function that is called with a ``Lagged`` when reading reaches a gap. By default a warning is
                 logged.
             backlog_max: Maximum number of unread messages, beyond which the oldest are dropped. A publisher that passes
-                ``wait=True`` waits instead, when the subscription holds this many of its messages. Defaults to 250,000.
+                ``wait=True`` waits instead, when the subscription holds this many of its messages. With the default,
+                None, the subscription makes its publishers wait at 250,000 messages or 64 MiB.
             replay_s: Maximum age, in seconds, of missed messages that are replayed after an outage. Older messages are
                 reported as a gap. Defaults to 10. This is not an expiry time: a message that waits in a connection or
                 in the backlog still arrives, however late.

@@ -30,7 +30,6 @@ EXPLANATIONS = {
     "unreachable": "{} is unreachable",
     "crashed": "{} has crashed",
 }
-USE_WAIT = ". To slow the publisher down instead, publish with wait=True: see docs/bus/pipelines.md"
 
 
 class FailureLog(FailureLimit):
@@ -66,12 +65,12 @@ class LossLog:
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
         self._rejections_lock = signal_safe_lock()
 
-    def add_gap(self, topic: str, gap: Gap, *, can_slow_publisher: bool) -> None:
+    def add_gap(self, topic: str, gap: Gap, *, advice: str) -> None:
         if self._gaps.allows((gap.cause, gap.publisher)):
             loss = f"lost {gap.count} or more messages" if gap.count > 0 else "may have lost messages"
             why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
-            if can_slow_publisher and gap.cause == "slow":
-                why += USE_WAIT
+            if gap.cause == "slow":
+                why += advice
             log.warning("Bus(%r): the subscription to %r has lagged, and %s: %s", self._scope, topic, loss, why)
 
     def add_rejection(self, delivery: Delivery, error: DecodeError) -> None:

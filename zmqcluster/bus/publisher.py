@@ -1,8 +1,9 @@
 """``BusPublisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/publisher.pxi.
 
-A blocking ``publish`` waits for the start, and while the outbox is full. Some callers would wait forever: one on the
-node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use the reserve of the
-outbox instead, and cannot publish with ``wait=True``.
+A blocking ``publish`` waits for the start, and while a subscription or the outbox is full. It waits for no subscription
+on an event loop, and neither does a handler that publishes to itself. Some callers would wait forever even for the
+outbox: one on the node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use
+the reserve of the outbox instead, and cannot publish with ``wait=True``.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import logging
 import sys
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -122,7 +124,8 @@ class BusPublisher(BasePublisher):
         """Return the timeout of a call that has one, or that waits. Raises ConfigError and TypeError."""
         if surplus is not None:
             raise TypeError("publish() takes at most 4 positional arguments: pass wait= and timeout_s= by keyword")
-        check_flag(wait, "wait")
+        if wait is not None:
+            check_flag(wait, "wait")
         if not wait:
             raise ConfigError("timeout_s limits the wait for subscribers, so it needs wait=True")
         return checked_timeout(timeout_s)
@@ -132,7 +135,7 @@ class BusPublisher(BasePublisher):
         return current_log_call() is None
 
     def publish_slow_path(self, message: Delivery) -> None:
-        """The Bus is not open, or its outbox is full, or the value is retained."""
+        """The Bus is not open, or a subscription or the outbox is full, or the value is retained."""
         attachment = self._lifetime.running()
         log_call = current_log_call()
         if log_call is not None:
@@ -144,7 +147,10 @@ class BusPublisher(BasePublisher):
         else:
             attachment = self._lifetime.attachment()
             try:
-                _enqueue(attachment, message)
+                if _must_wait(attachment, message, may_wait=asyncio._get_running_loop() is None):
+                    _waiting_call(attachment, message, inf).block()
+                else:
+                    _enqueue(attachment, message)
             except (UsageError, NoConnectionError):
                 HOST.end_daemon_thread()
                 raise
@@ -171,6 +177,9 @@ class BusPublisher(BasePublisher):
         """``publish_slow_path`` for a task, and also for a process or a busy link."""
         attachment = await self._lifetime.async_attachment()
         outbox = attachment.outbox
+        if _must_wait(attachment, message, may_wait=True):
+            await _waiting_call(attachment, message, inf).wait()
+            return
         is_routed = not message.is_retained and outbox.route_at_once(message)
         has_waited = not is_routed and await _enqueue_from_task(attachment, message)
         if not has_waited and outbox.turns.is_over():
@@ -196,11 +205,20 @@ class BusPublisher(BasePublisher):
             await attachment.outbox.turns.pass_on()
 
 
+def _must_wait(attachment: BusAttachment, message: Delivery, *, may_wait: bool) -> bool:
+    """Return whether a plain message waits for a subscription. Otherwise it is admitted, or may cause a gap."""
+    if attachment.outbox.admit(message):
+        return False
+    handlers = attachment.endpoint.handlers
+    message.can_wait = may_wait and not (handlers and any(each.reads(message.topic) for each in handlers.calling()))
+    return message.can_wait
+
+
 def _waiting_call(attachment: BusAttachment, message: Delivery, timeout_s: float) -> WaitingCall:
     with fork_lock:  # a child would wait forever for an import that is half done
         from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need it
 
-    return WaitingCall(attachment, message, timeout_s)
+    return WaitingCall(attachment, message, timeout_s, _step_for(attachment, message))
 
 
 def _enqueue(attachment: BusAttachment, message: Delivery) -> None:
@@ -227,6 +245,7 @@ async def _enqueue_from_task(attachment: BusAttachment, message: Delivery) -> bo
 
 def publish_or_drop(attachment: BusAttachment, message: Delivery) -> None:
     """For a caller that cannot wait, even for the start. Raises only if the Bus has ended or is closing."""
+    message.can_wait = False
     attachment.outbox.put_or_drop(_step_for(attachment, message), message, partial(_report_dropped, attachment))
 
 

@@ -9,7 +9,17 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.network.protocol.session.handshake import CLIENT, DIALS, ENUMS, HIDDEN, MESH, REQUIRED, TEXTS, WATCH
+from zmqcluster.network.protocol.session.handshake import (
+    CLIENT,
+    DIALS,
+    ENUMS,
+    HIDDEN,
+    MESH,
+    REQUIRED,
+    ROOM,
+    TEXTS,
+    WATCH,
+)
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -64,8 +74,8 @@ def start_time_s(incarnation: int) -> float:
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED, TEXTS, ENUMS)
-    return (MESH, *REQUIRED, TEXTS, ENUMS, WATCH) if connect_all else (*REQUIRED, TEXTS, ENUMS)
+        return (HIDDEN, *REQUIRED, TEXTS, ENUMS, ROOM)
+    return (MESH, *REQUIRED, TEXTS, ENUMS, ROOM, WATCH) if connect_all else (*REQUIRED, TEXTS, ENUMS, ROOM)
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

@@ -271,7 +271,7 @@ def test_a_full_link_drops_only_the_messages_that_did_not_wait(monkeypatch):
         trio.publish(0, wait=True)
         trio.cluster.block("b")
         for number in (1, 2, 3):
-            trio.publish(*[bytes(100_000)] * 40)
+            trio.publish(*[bytes(100_000)] * 40, wait=False)
             trio.publish(number, wait=True)
         trio.cluster.resume("b")
         values = reader.read()
@@ -438,7 +438,7 @@ def test_a_cancelled_call_sends_nothing(trio):
     assert second.sent == [1]
 
 
-@pytest.mark.parametrize("options", [{"timeout_s": 1}, {"wait": 1}, {"wait": None}, {"wait": True, "timeout_s": -1}])
+@pytest.mark.parametrize("options", [{"timeout_s": 1}, {"wait": 1}, {"wait": 0}, {"wait": True, "timeout_s": -1}])
 def test_bad_arguments_raise_before_anything_is_sent(pair, options):  # noqa: F811
     reader = pair.subscribe()
     with pytest.raises(zc.ConfigError, match=r"wait|timeout_s"):

@@ -23,10 +23,12 @@ from zmqcluster.bus.handlers.ownership import warn_once
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.reruns import origin_of
+from zmqcluster.bus.subscriptions.backlog import READ_BACKLOGS
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.core import Gap, Reader, TaskReader, ThreadReader, current_tracer
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
@@ -105,6 +107,7 @@ class MessageHandler(BackgroundCalls):
         is_chained = method is not None and not method.is_worker and self._callback.runner.is_on_node_loop
         self._send = method.send_notice if method is not None and is_chained else None
         self._backlog = plan.new_backlog(self._callback)
+        self._callback.runner.set_variable(READ_BACKLOGS, (self._backlog.reference,))
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
         self._is_cut_off = False
@@ -133,6 +136,9 @@ class MessageHandler(BackgroundCalls):
 
     def waiting_work(self) -> WaitingWork:
         return WaitingWork(self._backlog.topic, self._backlog)
+
+    def reads(self, topic: str) -> bool:
+        return any(matches(each.text, topic) if each.is_pattern else each.text == topic for each in self._plan.filters)
 
     # --- reading
 

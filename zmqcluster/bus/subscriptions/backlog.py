@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import time
+import weakref
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
@@ -11,13 +14,15 @@ from zmqcluster.core import BaseBacklog, Delivery, Gap, ReentrantLock
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.callbacks import BusCallback
 
-__all__ = ["BACKLOG_MAX", "REPLAY_S", "Backlog"]
+__all__ = ["BACKLOG_MAX", "READ_BACKLOGS", "REPLAY_S", "Backlog", "backlogs_of_caller"]
 
 BACKLOG_MAX = 250_000  # messages, by default
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024
 REPLAY_S = 10.0  # by default
 
 SAME_GAP_S = 1.0  # a full backlog drops one message at a time; a pause of this length ends its gap
+
+READ_BACKLOGS: ContextVar[tuple[weakref.ref[Backlog], ...]] = ContextVar("zmqcluster.read_backlogs", default=())
 
 
 class GapsOfCause:
@@ -79,6 +84,10 @@ class Backlog(BaseBacklog):
         filters: that topic and the further ones.
         callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
         merged_into: the backlog to which its messages move at once, together with those of other subscriptions.
+        has_own_bound: whether the program has set ``backlog_max``, and so lets it drop messages.
+        reader_waits: the calls of ``publish`` in which its reader waits. Each value returns for how long the awaited
+            subscription may be unread.
+        forwarded_count: how many of those calls have sent their message.
     """
 
     def __init__(
@@ -90,15 +99,19 @@ class Backlog(BaseBacklog):
         further_filters: tuple[TopicFilter, ...] = (),
         latest: bool = False,
         queue: str | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         callback: BusCallback | None = None,
         shared_lock: ReentrantLock | None = None,
         merged_into: Backlog | None = None,
     ) -> None:
-        super().__init__(topic, is_pattern, latest, queue, backlog_max, BACKLOG_BYTES_MAX, shared_lock)
+        super().__init__(topic, is_pattern, latest, queue, backlog_max or BACKLOG_MAX, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
+        self.has_own_bound = backlog_max is not None
+        self.reader_waits: dict[object, Callable[[], float]] = {}
+        self.forwarded_count = 0
+        self.reference = weakref.ref(self)
         self.filters = (TopicFilter(topic, is_pattern), *further_filters)
         self.callback = callback
         self.merged_into = merged_into
@@ -111,6 +124,11 @@ class Backlog(BaseBacklog):
     def labels(self) -> tuple[str, str, str]:
         """Those of its metrics."""
         return self.scope, self.topic, self.queue or ""
+
+    def note_reader(self) -> None:
+        """The calling thread or task reads it, and so do the tasks that the caller starts from now on."""
+        if self.reference not in READ_BACKLOGS.get():
+            READ_BACKLOGS.set((self.reference, *(each.reference for each in backlogs_of_caller())))
 
     def counts(self) -> dict[str, int]:
         """For runtime/totals.py."""
@@ -127,3 +145,9 @@ class Backlog(BaseBacklog):
         """A reader cannot decode a message."""
         self.last_rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
         self.reject(delivery)
+
+
+def backlogs_of_caller() -> list[Backlog]:
+    """Return the open backlogs that the calling thread or task reads."""
+    backlogs = [reference() for reference in READ_BACKLOGS.get()]
+    return [each for each in backlogs if each is not None and not each.is_closed]

@@ -19,6 +19,9 @@ __all__ = ["OnLagged", "SubscriptionBlock"]
 
 OnLagged = Callable[[Lagged], object]
 
+WITHOUT_BOUND = ". To slow the publisher down instead, subscribe without backlog_max"
+NOT_AWAITED = ". It was not read for too long, or the publisher does not wait: see docs/bus/delivery.md"
+
 
 class SubscriptionBlock:
     """The core calls these methods, in the reader's thread."""
@@ -37,8 +40,14 @@ class SubscriptionBlock:
 
     def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it
-            self._log.add_gap(self.backlog.topic, gap, can_slow_publisher=self.backlog.protects)
+            self._log.add_gap(self.backlog.topic, gap, advice=self._advice())
         return self._lagged(gap)
+
+    def _advice(self) -> str:
+        """Return what the log adds for a gap of a slow reader."""
+        if not self.backlog.protects:
+            return ""
+        return WITHOUT_BOUND if self.backlog.has_own_bound else NOT_AWAITED
 
     def on_rejected(self, delivery: Delivery, error: DecodeError) -> Lagged:
         self.backlog.on_rejected(delivery, error.problem)

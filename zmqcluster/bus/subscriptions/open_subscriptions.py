@@ -55,6 +55,8 @@ class OpenSubscriptions:
         is_of_tool = self._program is None or backlog.merged_into is not None  # the gateway merges its subscriptions
         if not (is_of_tool or backlog.latest):
             backlog.protect()
+            if not backlog.has_own_bound:
+                backlog.hold(self._topics.now_s())
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
             receiver = TopicReceiver(self._topics, backlog, self._retainer, min(DRAIN_S_MAX, self._shutdown_s / 4))

@@ -7,7 +7,7 @@ from typing import Any, TypedDict
 
 from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filters, checked_name, checked_seconds
 from zmqcluster.bus.handlers.callbacks import BusCallback
-from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX, REPLAY_S, Backlog
+from zmqcluster.bus.subscriptions.backlog import REPLAY_S, Backlog
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError
@@ -21,7 +21,7 @@ class SubscriptionOptions(TypedDict, total=False):
     latest: bool
     queue: str | None
     on_lagged: OnLagged | None
-    backlog_max: int
+    backlog_max: int | None
     replay_s: float
     past_s: float
     copy: bool
@@ -43,7 +43,7 @@ class SubscriptionPlan:
         latest: bool = False,
         queue: str | None = None,
         on_lagged: OnLagged | None = None,
-        backlog_max: int = BACKLOG_MAX,
+        backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
@@ -57,7 +57,7 @@ class SubscriptionPlan:
             self._check_queue(queue, latest=latest, wants_replay=replay_s is not REPLAY_S or past_s != 0)
         self._replay_s = checked_seconds(replay_s, "replay_s")
         self._past_s = checked_seconds(past_s, "past_s")
-        if type(backlog_max) is not int or not 1 <= backlog_max < 2**32:
+        if backlog_max is not None and (type(backlog_max) is not int or not 1 <= backlog_max < 2**32):
             raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r:.100}")
         check_on_lagged(on_lagged)
         self.decoder = self._decoder_of(kind, copy=copy)

@@ -117,6 +117,9 @@ class QueueReceiver(Receiver):
         self.backlog = Backlog(read.scope, read.topic, is_pattern=read.is_pattern, queue=self.queue, shared_lock=lock)
         if read.protects:
             self.backlog.protect()
+        if self.back_pressure is not None:
+            self.backlog.hold(self._topics.now_s())
+        self.release_publishers()
         with lock:
             self._unread.extend(read.take_all())
             if read.callback is None:

@@ -1,7 +1,8 @@
 """``Receiver``: the node's side of one subscription, and the budget of memory that all of them share.
 
 Subscriptions with the same filters hold the same messages, so only the longest of their backlogs counts. Above the
-budget, the largest backlogs lose their oldest messages. A reader that keeps up has a small one, and loses nothing.
+budget, the largest of the backlogs that may drop lose their oldest messages. Then the largest of the others count as
+full, and make their publishers wait. A reader that keeps up has a small backlog, and notices neither.
 Messages that were published with ``wait=True`` are outside the budget: the windows of their publishers bound them.
 The node's newest huge message counts in no backlog, or its readers would seem to be the slowest.
 
@@ -10,9 +11,11 @@ The core puts each message into the backlog: see native/bus/sinks.pxi.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 
+from zmqcluster.bus.subscriptions.back_pressure import BackPressure
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
@@ -26,6 +29,7 @@ __all__ = ["Receiver"]
 
 BUDGET: NodeKey[BacklogBudget] = NodeKey("bus.budget")
 BUDGET_BYTES = 256 * 1024 * 1024
+DROPPABLE_SHARE = 8  # the backlogs that may drop always keep this part of the budget
 REFERENCE_BYTES = 8  # what a shared message costs each backlog
 
 
@@ -54,6 +58,12 @@ class Receiver(BacklogSink):
         self.past_s = backlog.past_s
         self.reader: Hashable = backlog.merged_into or backlog
         self.program: str | None = None  # the name that ``bus.subscribers`` gives it, from its beginning to its end
+        self.back_pressure: BackPressure | None = None
+        if backlog.holds:
+            share_bytes = self._budget.share_bytes
+            self.back_pressure = BackPressure(
+                self._scheduler, self._addressing, self.scope, self.number, backlog, share_bytes, self.on_dropped
+            )
 
     def attach(self) -> None:
         self._topics.addressed[self.number] = self
@@ -62,9 +72,21 @@ class Receiver(BacklogSink):
         self._budget.receivers[self] = None
         if self.counted_backlog.protects:  # before the publishers learn of its filters
             self._addressing.credits.add(self)
+        if self.back_pressure is not None:
+            self._addressing.add_holder(self.back_pressure)
         self._topics.add_sink(self)
 
+    def release_publishers(self) -> None:
+        """It takes no further messages of other nodes."""
+        if self.back_pressure is not None:
+            self.back_pressure.close()
+
+    def on_full(self) -> None:
+        if self.back_pressure is not None:
+            self.back_pressure.on_full()
+
     def detach(self) -> None:
+        self.release_publishers()
         if self.counted_backlog.protects:
             self._addressing.credits.remove(self)
         del self._topics.addressed[self.number]
@@ -179,9 +201,23 @@ class BacklogBudget(BaseBudget):
     def __init__(self, scheduler: Scheduler) -> None:
         super().__init__(scheduler, BUDGET_BYTES // 8)
         self.receivers: dict[Receiver, None] = {}
+        self._share_bytes = sys.maxsize
+
+    def share_bytes(self) -> int:
+        """Return the size above which a backlog counts as full."""
+        return self._share_bytes
 
     def enforce(self) -> None:
-        while self._used_bytes() > BUDGET_BYTES:
+        paced = {each: each.backlog.paced[1] for each in self.receivers if each.backlog.holds}
+        sizes = sorted(_longest(paced))
+        self._drop_down_to(max(BUDGET_BYTES - sum(sizes), BUDGET_BYTES // DROPPABLE_SHARE))
+        self._share_bytes = _fair_share(sizes, BUDGET_BYTES)
+        for receiver, size_bytes in paced.items():
+            if size_bytes > self._share_bytes:
+                receiver.on_full()
+
+    def _drop_down_to(self, limit_bytes: int) -> None:
+        while self._droppable_bytes() > limit_bytes:
             bytes_max = max(receiver.backlog.bytes_without(self.huge_id) for receiver in self.receivers) * 3 // 4
             if bytes_max == 0:
                 return
@@ -190,15 +226,29 @@ class BacklogBudget(BaseBudget):
                 if dropped:
                     receiver.on_dropped(dropped)
 
-    def _used_bytes(self) -> int:
-        longest_bytes: dict[Hashable, int] = {}
-        references_count = 0
-        for receiver in self.receivers:
-            backlog = receiver.backlog
-            shared_by = receiver if receiver.is_member else (backlog.scope, receiver.filters)
-            longest_bytes[shared_by] = max(backlog.bytes_without(self.huge_id), longest_bytes.get(shared_by, 0))
-            references_count += len(backlog)
-        return sum(longest_bytes.values()) + REFERENCE_BYTES * references_count
+    def _droppable_bytes(self) -> int:
+        sizes = {each: each.backlog.bytes_without(self.huge_id) for each in self.receivers}
+        references_count = sum(len(each.backlog) for each, size_bytes in sizes.items() if size_bytes)
+        return sum(_longest(sizes)) + REFERENCE_BYTES * references_count
+
+
+def _longest(sizes: dict[Receiver, int]) -> list[int]:
+    """Return the size of the longest backlog among each set of subscriptions that share their messages."""
+    longest_bytes: dict[Hashable, int] = {}
+    for receiver, size_bytes in sizes.items():
+        shared_by = receiver if receiver.is_member else (receiver.scope, receiver.filters)
+        longest_bytes[shared_by] = max(size_bytes, longest_bytes.get(shared_by, 0))
+    return list(longest_bytes.values())
+
+
+def _fair_share(ascending_sizes: list[int], budget_bytes: int) -> int:
+    """Return the size to which the largest backlogs would have to shrink for all to fit."""
+    for index, size_bytes in enumerate(ascending_sizes):
+        share_bytes = budget_bytes // (len(ascending_sizes) - index)
+        if size_bytes > share_bytes:
+            return max(1, share_bytes)
+        budget_bytes -= size_bytes
+    return sys.maxsize
 
 
 def _budget_of(scheduler: Scheduler) -> BacklogBudget:

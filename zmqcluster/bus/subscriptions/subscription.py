@@ -86,6 +86,7 @@ class BaseSubscription(Generic[R]):
         reader = self._reader
         if reader is None:
             raise UsageError(f"a subscription is read inside its block: {self._usage()}")
+        reader.block.backlog.note_reader()
         return reader
 
     def _iterated_reader(self) -> R:
@@ -136,7 +137,7 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
         forget_block(self)
 
     def _reader_for_caller(self) -> ThreadReader | GeneratorReader:
-        reader = self._reader or self._current_reader()  # which raises
+        reader = self._current_reader()
         return reader if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader)
 
     def __iter__(self) -> Iterator[Message[T]]:
@@ -219,11 +220,13 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
             UsageError: The call is outside the subscription's block, or the bus is closed.
         """
         require_await("messages.get()")
+        if self._reader is not None:  # here, because ``asyncio.wait_for`` may run the coroutine in another task
+            self._reader.block.backlog.note_reader()
         return MustAwait(self._get(checked_timeout(timeout_s)), "messages.get()")
 
     async def _get(self, timeout_s: float) -> Message[T]:
         try:
-            message: Message[T] = await self._current_reader().read(timeout_s)
+            message: Message[T] = await (self._reader or self._current_reader()).read(timeout_s)
         except StopAsyncIteration:
             raise self._ended() from None
         return message

@@ -99,6 +99,7 @@ class TopicReceiver(Receiver):
 
     async def refuse_other_nodes(self) -> None:
         await self.close_windows(keeps_own=True)
+        self.release_publishers()
         self._takes_only_own = True
         self.is_in_effect = False
 

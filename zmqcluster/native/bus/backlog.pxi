@@ -1,7 +1,7 @@
 # The messages that wait for the reader of one subscription. A backlog is safe in any thread.
 #
 #    the node's loop ──put──> m4 m5 gap m9 m10 ──take──> a reader, which decodes the bytes
-#                             └─ when it is full, the oldest are dropped, and one gap counts them
+#                             └─ when it is full, its publishers wait; or the oldest are dropped, and a gap counts them
 #
 # An item of the ring is a Delivery or a Gap. With ``latest``, a topic stands in place of its newest Delivery.
 # The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
@@ -10,6 +10,9 @@
 # its publisher keeps to a window: see windows.pxi. An account counts those messages for the credit that frees the
 # window. When later messages are dropped, the protected ones before them move to the ring ``spared``, which is read
 # first. A gap then follows in ``items``, so that ring is empty only if the whole backlog is.
+#
+# While a backlog ``holds`` its publishers, it also spares the *paced* messages, whose publishers can wait. It then tells
+# its sink that it is full: see bus/subscriptions/back_pressure.py. The other messages have the same bounds, by themselves.
 #
 # Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.
 # Rule: the usual ``take`` runs no interpreted code under the lock. A signal handler could run there, and close the Bus.
@@ -58,13 +61,23 @@ cdef class BaseBacklog:
         last_messages: None until ``remember`` is called, which ``latest`` does.
         dropped_count: the messages for which it had no room. Those of ``missed_count`` were lost on their way.
         protects: whether it keeps protected messages.
+        holds: whether it keeps paced messages.
+        alarm_bytes: while it is full of paced messages, each one beyond this size calls ``on_full`` of its sink.
+        read_count: the messages that readers have taken.
         is_credit_due: whether an account has become due since ``take_due``.
         rejected_count: the messages that a reader has found invalid.
     """
     cdef readonly object topic, queue, error
     cdef readonly bint is_pattern, latest, is_closed
     cdef readonly bint protects, is_credit_due
-    cdef readonly size_t count_max
+    cdef readonly bint holds
+    cdef public size_t alarm_bytes
+    cdef readonly size_t count_max, bytes_max
+    cdef readonly uint64_t read_count
+    cdef uint64_t resume_count          # it holds again when so many messages have been read
+    cdef double read_s                  # when a reader has last taken a message; infinite if that is not known
+    cdef bint is_alarm_due, has_spared_paced
+    cdef size_t unpaced_count, unpaced_bytes    # among those of ``live_count`` and ``droppable_bytes``
     cdef dict accounts                  # by publisher
     cdef readonly uint64_t put_count, dropped_count, missed_count, rejected_count
     cdef readonly ReentrantLock lock
@@ -72,12 +85,12 @@ cdef class BaseBacklog:
     cdef CreditAccount last_account     # that of ``last_publisher``, which may be None
     cdef str last_publisher
     cdef Ring items, spared
-    cdef size_t droppable_bytes, protected_bytes
+    cdef size_t droppable_bytes         # of all messages that are not protected
+    cdef readonly size_t protected_bytes
     cdef dict newest                    # with ``latest``: by topic
     cdef Delivery huge                  # the newest huge message, while it waits
     cdef size_t messages_count
     cdef size_t live_count              # retained values do not count, or one subscription could never get them all
-    cdef size_t bytes_max
     cdef uint64_t arrivals_count        # through its sink, since the last ``take``
     cdef double unread_s                # when that has reached UNREAD_COUNT, on the node's clock
     cdef list wakes
@@ -99,6 +112,8 @@ cdef class BaseBacklog:
         self.newest = {}
         self.wakes = []
         self.accounts = {}
+        self.resume_count = sys.maxsize
+        self.read_s = INFINITY
 
     def __dealloc__(self):
         ring_clear(&self.items)
@@ -124,6 +139,18 @@ cdef class BaseBacklog:
         """Since when messages arrive and none is taken, on the node's clock; or None."""
         with self.lock:
             return self.unread_s if self.arrivals_count >= UNREAD_COUNT else None
+
+    @property
+    def last_read_s(self):
+        """No message has been read since this time of the node's clock. It is infinite if nothing is known."""
+        with self.lock:
+            return min(self.read_s, self.unread_s if self.arrivals_count >= UNREAD_COUNT else INFINITY)
+
+    @property
+    def paced(self):
+        """The number and the size of its paced messages."""
+        with self.lock:
+            return self.live_count - self.unpaced_count, paced_bytes(self)
 
     @property
     def has_waiting_reader(self):
@@ -169,6 +196,29 @@ cdef class BaseBacklog:
         """Before the first message: never drop a protected one."""
         self.protects = True
 
+    def hold(self, double now_s):
+        """Before the first message: keep the paced ones."""
+        with self.lock:
+            self.holds = True
+            if not self.wakes:
+                self.read_s = now_s
+
+    def stop_holding(self):
+        """Drop the oldest messages as any other backlog does, until half of its messages have been read."""
+        with self.lock:
+            self.holds = False
+            self.resume_count = self.read_count + max(1, min(self.messages_count, self.count_max) // 2)
+
+    def resume_holding(self):
+        """Return whether it holds, after ``stop_holding``."""
+        with self.lock:
+            return resume_holding(self)
+
+    def drop_oldest(self, size_t bytes_max):
+        """``shrink`` that spares only the protected messages, and counts only bytes."""
+        with self.lock:
+            return shrink_backlog(self, sys.maxsize, bytes_max, <size_t><PyObject*>self.huge, False)
+
     def account_of(self, str publisher not None):
         with self.lock:
             return account_of(self, publisher)
@@ -211,12 +261,12 @@ cdef class BaseBacklog:
     def bytes_without(self, size_t huge_id):
         """Return the size of what it may drop, without its newest huge message if that has this ``id``."""
         with self.lock:
-            return bytes_without(self, huge_id)
+            return bytes_without(self, huge_id, self.holds)
 
     def shrink(self, size_t bytes_max, size_t huge_id):
         """Replace the oldest messages by a gap until ``bytes_without`` is within ``bytes_max``, and return them."""
         with self.lock:
-            return shrink_backlog(self, bytes_max, huge_id)
+            return shrink_backlog(self, self.count_max, bytes_max, huge_id, self.holds)
 
     def take_finished(self):
         """Return the numbers of the messages that were handled since the last call, by publisher."""
@@ -260,15 +310,21 @@ cdef inline object take_oldest(BaseBacklog backlog, object wake):
         if backlog.items.used == 0:
             if wake is not None and not backlog.is_closed:
                 backlog.wakes.append(wake)
+            backlog.read_s = INFINITY
             return None
         backlog.arrivals_count = 0
         item = pop_oldest(backlog)
+        if backlog.items.used == 0 and backlog.holds and backlog.observer is not None:
+            backlog.read_s = clock_s(backlog.observer.budget.scheduler)
+        else:                           # a reading of the clock for each message of a burst would cost too much
+            backlog.read_s = INFINITY
         if type(item) is not Delivery:
             if backlog.last_messages is not None:
                 note_gap_read(backlog)
             if backlog.observer is not None:
                 backlog.observer.on_gap_read()
             return item
+        backlog.read_count += 1
         if backlog.queue is not None:
             ring_push(&backlog.unacked, item)
         elif is_protected_in(backlog, <Delivery>item):
@@ -314,8 +370,7 @@ cdef int put_back_unacked(BaseBacklog backlog, Delivery delivery) except -1:
     with backlog.lock:
         if backlog.unacked.used:
             steal(ring_pop(&backlog.unacked))
-            while backlog.spared.used:
-                ring_push_front(&backlog.items, steal(ring_take(&backlog.spared, backlog.spared.used - 1)))
+            unspare(backlog)
             ring_push_front(&backlog.items, delivery)
             add_to_counts(backlog, delivery)
     return 0
@@ -407,22 +462,53 @@ cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
     if backlog.wakes:
         wake_readers(backlog)
     if backlog.live_count > backlog.count_max or backlog.droppable_bytes > backlog.bytes_max:
-        return shrink_backlog(backlog, backlog.bytes_max, <size_t><PyObject*>backlog.huge) or None
+        return on_bound_exceeded(backlog) or None
     return None
 
 
-cdef inline size_t bytes_without(BaseBacklog backlog, size_t huge_id) noexcept:
-    if backlog.huge is None or <size_t><PyObject*>backlog.huge != huge_id:
-        return backlog.droppable_bytes
-    return backlog.droppable_bytes - backlog_bytes_of(backlog.huge)
+cdef list on_bound_exceeded(BaseBacklog backlog):
+    if resume_holding(backlog) and paced_bytes(backlog) > backlog.alarm_bytes:
+        backlog.is_alarm_due = (
+            backlog.live_count - backlog.unpaced_count > backlog.count_max or paced_bytes(backlog) > backlog.bytes_max)
+    return shrink_backlog(backlog, backlog.count_max, backlog.bytes_max, <size_t><PyObject*>backlog.huge, backlog.holds)
 
 
-cdef list shrink_backlog(BaseBacklog backlog, size_t bytes_max, size_t huge_id):
+cdef inline bint resume_holding(BaseBacklog backlog) noexcept:
+    if backlog.read_count >= backlog.resume_count:
+        backlog.holds = True
+    return backlog.holds
+
+
+cdef inline size_t paced_bytes(BaseBacklog backlog) noexcept:
+    cdef size_t huge_id = <size_t><PyObject*>backlog.huge
+    return bytes_without(backlog, huge_id, False) - bytes_without(backlog, huge_id, True)
+
+
+cdef inline size_t bytes_without(BaseBacklog backlog, size_t huge_id, bint spares_paced) noexcept:
+    cdef size_t size_bytes = backlog.unpaced_bytes if spares_paced else backlog.droppable_bytes
+    if backlog.huge is None or <size_t><PyObject*>backlog.huge != huge_id or (spares_paced and backlog.huge.can_wait):
+        return size_bytes
+    return size_bytes - backlog_bytes_of(backlog.huge)
+
+
+cdef int unspare(BaseBacklog backlog) except -1:
+    while backlog.spared.used:
+        ring_push_front(&backlog.items, steal(ring_take(&backlog.spared, backlog.spared.used - 1)))
+    backlog.has_spared_paced = False
+    return 0
+
+
+cdef list shrink_backlog(BaseBacklog backlog, size_t count_max, size_t bytes_max, size_t huge_id, bint spares_paced):
     cdef list dropped = []
     cdef Gap gap = None
-    while backlog.live_count > backlog.count_max or bytes_without(backlog, huge_id) > bytes_max:
+    if backlog.has_spared_paced and not spares_paced:
+        unspare(backlog)
+    while ((backlog.unpaced_count if spares_paced else backlog.live_count) > count_max
+           or bytes_without(backlog, huge_id, spares_paced) > bytes_max):
         item = <object>ring_at(&backlog.items, 0)
-        if type(item) is Delivery and is_protected_in(backlog, <Delivery>item):
+        if type(item) is Delivery and (
+                is_protected_in(backlog, <Delivery>item) or (spares_paced and (<Delivery>item).can_wait)):
+            backlog.has_spared_paced |= spares_paced
             if gap is not None:
                 ring_push(&backlog.spared, gap)
                 gap = None
@@ -459,6 +545,9 @@ cdef inline void add_to_counts(BaseBacklog backlog, Delivery delivery) noexcept:
         return
     backlog.droppable_bytes += backlog_bytes_of(delivery)
     backlog.live_count += not delivery.is_retained
+    if not delivery.can_wait:
+        backlog.unpaced_bytes += backlog_bytes_of(delivery)
+        backlog.unpaced_count += not delivery.is_retained
 
 
 cdef inline void subtract_from_backlog(BaseBacklog backlog, Delivery delivery) noexcept:
@@ -468,6 +557,9 @@ cdef inline void subtract_from_backlog(BaseBacklog backlog, Delivery delivery) n
         return
     backlog.droppable_bytes -= backlog_bytes_of(delivery)
     backlog.live_count -= not delivery.is_retained
+    if not delivery.can_wait:
+        backlog.unpaced_bytes -= backlog_bytes_of(delivery)
+        backlog.unpaced_count -= not delivery.is_retained
     if delivery is backlog.huge:
         backlog.huge = None
 

@@ -20,9 +20,12 @@ cdef class Delivery:
     cdef readonly bint is_retained
     cdef uint8_t is_in_budget           # see sinks.pxi
     cdef readonly uint8_t is_protected  # it was published with ``wait=True``: see windows.pxi
+    cdef public uint8_t can_wait        # its publisher waits for a subscription that is full: see allowances.pxi
+    cdef uint8_t is_admitted
 
     def __init__(self, str topic not None, payload, str publisher not None="", *, bint is_retained=False,
-                 uint64_t number=0, uint64_t time_ns=0, double routed_s=0.0, bint is_protected=False):
+                 uint64_t number=0, uint64_t time_ns=0, double routed_s=0.0, bint is_protected=False,
+                 bint can_wait=False):
         if type(payload) is not bytes and type(payload) is not LongPayload:
             raise TypeError(f"a payload is bytes, not {type(payload).__name__}")
         self.topic = topic
@@ -31,6 +34,7 @@ cdef class Delivery:
         self.publisher = publisher
         self.is_retained = is_retained
         self.is_protected = is_protected
+        self.can_wait = can_wait
         self.number = number
         self.time_ns = time_ns
         self.routed_s = routed_s

@@ -73,6 +73,8 @@ cdef class BaseOutbox:
     cdef unsigned int forks_count       # of the process that made it
     cdef readonly bint has_published    # it was given a message
     cdef readonly dict gates            # by topic, for the callers that need not wait: see windows.pxi
+    cdef dict limits                    # by scope, while anything is full: see allowances.pxi. None until it is open
+    cdef dict held_topics               # by topic, the number of tasks that wait for an allowance
     cdef public object before_flush     # None, or a function that finishes what callers did before they added items
 
     cdef bint is_open                   # the fields below are set by ``open``
@@ -89,6 +91,7 @@ cdef class BaseOutbox:
         self.lock = ReentrantLock()
         self.dropped = {}
         self.gates = {}
+        self.held_topics = {}
         self.forks_count = forks_count
         self.count_max = count_max
         self.bytes_max = bytes_max
@@ -110,6 +113,7 @@ cdef class BaseOutbox:
     def open(self, Routes routes not None, bint has_own_thread):
         """On the loop: run the items that wait, and all later ones."""
         self.routes = routes
+        self.limits = {} if routes.addressing is None else routes.addressing.limits
         self.has_own_thread = has_own_thread
         self.scheduler = routes.scheduler
         self.opened_s = clock_s(self.scheduler)
@@ -127,6 +131,23 @@ cdef class BaseOutbox:
         if not self.is_open or running_loop() is not self.scheduler.loop:
             return False
         return route_at_once(self, message, clock_s(self.scheduler), False)
+
+    def admit(self, Delivery message not None):
+        """Return whether a plain message need not wait for any subscription."""
+        return self.limits is None or admit_message(self, message)
+
+    def admit_oldest(self, Delivery message not None):
+        """``admit`` for the first of the messages that wait for one topic."""
+        return admit_oldest(self, message)
+
+    def hold_topic(self, str topic not None, int change):
+        """A task begins or ends a wait for an allowance, with a ``change`` of 1 or -1."""
+        with self.lock:
+            count = self.held_topics.get(topic, 0) + change
+            if count:
+                self.held_topics[topic] = count
+            else:
+                del self.held_topics[topic]
 
     def offer_booked(self, Delivery message not None):
         """Return whether a message with ``wait=True`` has room everywhere, and is on its way."""

@@ -1,7 +1,7 @@
 # The caller's side of ``publish``: it checks and encodes in its own thread, and gives the message to the outbox.
 #
-# bus/publisher.py takes over if the Bus is not open, if its outbox is full, or if the value is retained. With
-# ``wait=True`` it also does so if the caller has to wait for a subscription.
+# bus/publisher.py takes over if the Bus is not open, if its outbox is full, if the value is retained, or if the
+# caller has to wait for a subscription.
 
 cdef enum:
     VALID_TOPICS_MAX = 4096             # then the cache is emptied
@@ -32,15 +32,15 @@ cdef class BasePublisher:
     def publish(self, topic, value, retain, headers, surplus, wait, timeout_s, /):
         """The body of ``Bus.publish``."""
         refuse_await(self.await_checks, "bus.publish(topic, value)")
-        if wait is not False or timeout_s is not None or surplus is not None:
+        if (wait is not None and wait is not False) or timeout_s is not None or surplus is not None:
             publish_waiting(self, topic, value, retain, headers, checked_wait(self, surplus, wait, timeout_s))
             return
         if headers is None and tracer is None:
-            submit_message(self, encode_message(self, topic, value, retain, None))
+            submit_message(self, encode_message(self, topic, value, retain, None), wait is None)
             return
         message, span = encode_with_headers(self, topic, value, retain, headers)
         try:
-            submit_message(self, message)
+            submit_message(self, message, wait is None)
         except BaseException as error:
             end_span(span, error)
             raise
@@ -48,20 +48,24 @@ cdef class BasePublisher:
 
     def prepare(self, topic, value, retain, headers, surplus, wait, timeout_s, /):
         """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
+        cdef Delivery message
         require_await(self.await_checks, "bus.publish(topic, value)")
-        if wait is not False or timeout_s is not None or surplus is not None:
+        if (wait is not None and wait is not False) or timeout_s is not None or surplus is not None:
             return prepare_waiting(self, topic, value, retain, headers, checked_wait(self, surplus, wait, timeout_s))
         if headers is None and tracer is None:
             message = encode_message(self, topic, value, retain, None)
+            message.can_wait = wait is None
         else:
             message, span = encode_with_headers(self, topic, value, retain, headers)
+            message.can_wait = wait is None
             if span is not None:
                 return quick_coroutine("AsyncBus.publish", publish_in_span, self, (message, span))
         return quick_coroutine("AsyncBus.publish", publish_prepared, self, message)
 
 
-cdef inline int submit_message(BasePublisher publisher, Delivery message) except -1:
+cdef inline int submit_message(BasePublisher publisher, Delivery message, bint can_wait) except -1:
     cdef BaseOutbox outbox = <BaseOutbox>shared_item(publisher.last_outbox, 0)
+    message.can_wait = can_wait
     message.time_ns = wall_clock_ns()
     if offer_plain_message(outbox, message):
         return 0
@@ -114,7 +118,7 @@ cdef object valid_topic(BasePublisher publisher, object topic, object retain):
 
 
 cdef inline bint offer_plain_message(BaseOutbox outbox, Delivery message) except -1:
-    return is_usable(outbox) and not message.is_retained and offer_message(outbox, message)
+    return is_usable(outbox) and not message.is_retained and admit_message(outbox, message) and offer_message(outbox, message)
 
 
 cdef BaseOutbox current_outbox(BasePublisher publisher):
@@ -135,7 +139,7 @@ cdef object publish_prepared(QuickCoroutine call):
             return await_slow_path(call)
     cdef double now_s = clock_s(outbox.scheduler)
     cdef bint is_last = outbox.turns.is_over_at(now_s)
-    if message.is_retained:
+    if message.is_retained or not admit_message(outbox, message):
         return await_slow_path(call)
     if is_other_thread(outbox.scheduler):
         if not offer_message(outbox, message):

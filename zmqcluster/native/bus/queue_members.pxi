@@ -3,11 +3,15 @@
 # runtime/broadcasts/protocol/queue_table.py knows the members, and runtime/broadcasts/addressing.py decides about full
 # links and first broadcasts.
 
+cdef int64_t FULL_LOAD = 1LL << 40        # more than any outstanding work
+
+
 cdef class BaseMember:
     """What this publisher has assigned to one member."""
     cdef readonly str node
     cdef readonly object address        # of the subscription, among those of its node
     cdef public int64_t outstanding_count
+    cdef public int64_t allowed_count   # it is full when this is used up: see runtime/broadcasts/allowances.py
     cdef int64_t last_turn
     cdef BroadcastLink link             # see ``link_of``
     cdef int64_t links_version
@@ -16,6 +20,7 @@ cdef class BaseMember:
         self.node = node
         self.address = address
         self.last_turn = last_turn
+        self.allowed_count = sys.maxsize
         self.links_version = STALE_LINKS
 
 
@@ -31,29 +36,34 @@ cdef class BaseQueueTable:
 
 cdef BaseMember pick_member(BaseQueueTable choice, list members):
     cdef BaseMember chosen = None, member
+    cdef int64_t load, chosen_load = 0
     for member in members:
-        if chosen is None or member.outstanding_count < chosen.outstanding_count or (
-                member.outstanding_count == chosen.outstanding_count and member.last_turn < chosen.last_turn):
+        load = member.outstanding_count if member.allowed_count > 0 else FULL_LOAD - member.allowed_count
+        if chosen is None or load < chosen_load or (load == chosen_load and member.last_turn < chosen.last_turn):
             chosen = member
+            chosen_load = load
     if chosen is None:
         raise ValueError("the queue has no member")
     choice.turn += 1
     chosen.last_turn = choice.turn
     chosen.outstanding_count += 1
+    chosen.allowed_count -= 1
     return chosen
 
 
 cdef class BaseAddressing:
-    """A subclass defines ``check_room``, ``with_room``, ``defers_first`` and ``assign_first_broadcasts``."""
+    """_core.pyi declares the hooks that a subclass defines."""
     cdef Scheduler scheduler
     cdef readonly BaseQueueTable table
     cdef readonly dict links            # by node
+    cdef readonly dict limits           # by scope, while anything is full: see allowances.pxi
     cdef public bint has_unassigned     # among the first broadcasts
 
     def __init__(self, Scheduler scheduler not None, BaseQueueTable table not None, dict links not None):
         self.scheduler = scheduler
         self.table = table
         self.links = links
+        self.limits = {}
 
     def assign(self, str scope not None, list members not None, Delivery message not None, uint64_t sender):
         """Send a message to one of the members of a queue."""
@@ -84,13 +94,13 @@ cdef bint may_have_full_member(BaseAddressing addressing, list members) except -
     return False
 
 
-cdef int check_room_of_queues(Routes routes, Route route) except -1:
+cdef int check_room_of_queues(Routes routes, Route route, bint can_wait) except -1:
     """Raises LinkBusy."""
     if not has_waiting_broadcasts(routes.scheduler):
         return 0
     for members in route.queues.values():
         if may_have_full_member(routes.addressing, <list>members):
-            routes.addressing.check_room(members)
+            routes.addressing.check_room(members, can_wait)
     return 0
 
 
@@ -138,6 +148,11 @@ cdef inline bint send_to_member(BaseAddressing addressing, str scope, Route rout
         if is_protected and link.gives_credit:
             send_protected(link, protected_head(scope, route, member.address), message, sender)
         elif is_protected:
+            send_protected(link, addressed_head(scope, route, member.address), message, sender)
+        elif not message.can_wait:
+            head = unpaced_heads_of(route).get(scope, route, member.address)
+            is_sent = send_unless_full(link, scope, None, head, message, sender)
+        elif may_be_full(link) and addressing.waits_for_member(member):
             send_protected(link, addressed_head(scope, route, member.address), message, sender)
         else:
             is_sent = send_unless_full(link, scope, None, addressed_head(scope, route, member.address), message, sender)

@@ -16,6 +16,7 @@ cdef int offer_on_route(Routes routes, Delivery message, object narrow) except -
     cdef Route route = Route(shared.key)
     route.is_best_effort = True
     route.head = head_of(routes.scope, shared)
+    route.unpaced_heads = unpaced_heads_of(shared)
     route.published = shared.published
     route.receivers = shared.receivers
     route.sinks = shared.sinks
@@ -34,7 +35,7 @@ cdef inline int publish_on_route(Routes routes, Route route, Delivery message, d
     cdef Publisher publisher = routes.scheduler.publisher
     cdef bint is_heard_here = len(route.receivers) > 0
     if route.queues:
-        check_room_of_queues(routes, route)
+        check_room_of_queues(routes, route, message.can_wait)
     message.publisher = routes.scheduler.node
     message.is_retained = False
     if publisher is not None:
@@ -67,8 +68,9 @@ cdef int send_numbered(Publisher publisher, Routes routes, Route route, Delivery
         return 0
     stamp_message(publisher.histories, message, publisher.published_s)
     if route.links:
-        content = content_of(head, message)
-        send_to_links(publisher, route.links, routes.scope, route.key, &content, is_heard_here)
+        sent_head = head if message.can_wait else unpaced_heads_of(route).get(routes.scope, route, None)
+        content = content_of(sent_head, message)
+        send_to_links(publisher, route.links, routes.scope, route.key, &content, is_heard_here, message.can_wait)
     return record_message(publisher.histories, routes.history, message, PyBytes_GET_SIZE(head))
 
 

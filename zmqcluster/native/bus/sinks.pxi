@@ -41,7 +41,7 @@ cdef class BaseBudget:
 
 
 cdef class BacklogSink(Sink):
-    """Fills a backlog. A subclass defines ``on_unusual`` and ``on_dropped``, and what backlog.pxi calls.
+    """Fills a backlog. A subclass defines ``on_unusual``, ``on_dropped``, ``on_full``, and what backlog.pxi calls.
 
     ``on_unusual`` gets a retained value, and a message that must wait or is too early. It may call ``add``.
     """
@@ -97,6 +97,9 @@ cdef inline int add_to_sink(BacklogSink sink, Delivery delivery) except -1:
         backlog.lock.release()
     if dropped is not None:
         sink.on_dropped(dropped)
+    if backlog.is_alarm_due:
+        backlog.is_alarm_due = False
+        sink.on_full()
     return count_in_budget(sink.budget, delivery)
 
 

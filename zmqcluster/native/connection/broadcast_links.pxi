@@ -7,7 +7,8 @@
 #    uptime    only of a first broadcast: see runtime/broadcasts/greeting.py
 #    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message
 #    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice.
-#              That of a protected message has an address or None, and then True: see bus/windows.pxi
+#              That of a protected message has an address or None, and then True: see bus/windows.pxi.
+#              With False instead, the publisher does not wait for a subscription that is full
 #    payload   the value, after its headers if it has any: see bus/headers.pxi
 #
 # The classes here hold the state that this needs. Their subclasses in runtime/broadcasts decide all that is rare: full
@@ -160,7 +161,7 @@ cdef Py_ssize_t send_on_route(Publisher publisher, str scope, Route route, objec
             payload = split_payload(&content, head_bytes)
         if route.links:
             parts = plain_content(content.bytes, content.used, payload)
-            send_to_links(publisher, route.links, scope, route.key, &parts, is_heard_here)
+            send_to_links(publisher, route.links, scope, route.key, &parts, is_heard_here, False)
         if is_kept and payload is not None and payload.size_bytes > publisher.histories.scope_bytes_max:
             publisher.histories.last_number += 1        # as ``keep`` would, after a copy
             end_completeness(publisher.histories.of(scope))
@@ -254,6 +255,12 @@ cdef inline bytes protected_head(str scope, Route route, object address):
     return route.protected_heads.get(scope, route, address)
 
 
+cdef inline HeadCache unpaced_heads_of(Route route):
+    if route.unpaced_heads is None:
+        route.unpaced_heads = HeadCache((False,))
+    return route.unpaced_heads
+
+
 cdef inline Content plain_content(const char* head, size_t head_bytes, LongPayload payload) noexcept:
     cdef Content content
     content.stamp_bytes = content.payload_bytes = 0
@@ -279,7 +286,7 @@ cdef inline Content content_of(bytes head, Delivery message) noexcept:
 
 
 cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, Content* content,
-                       bint is_heard_here) except -1:
+                       bint is_heard_here, bint can_wait) except -1:
     """Send to all ``links``, or raise LinkBusy and send to none."""
     cdef BroadcastLink link
     cdef uint64_t sender = running_id()
@@ -289,7 +296,7 @@ cdef int send_to_links(Publisher publisher, tuple links, str scope, object key, 
         publisher.heard_here_s = publisher.published_s
     full = None
     if publisher.is_reviewing and may_have_full_link(links):
-        full = publisher.full_links(links, is_heard_here)
+        full = publisher.full_links(links, is_heard_here, scope, key if can_wait else None)
     for each in links:
         link = <BroadcastLink>each
         link.totals.add_one(scope)

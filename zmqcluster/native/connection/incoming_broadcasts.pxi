@@ -14,6 +14,7 @@ cdef class BroadcastSource:
     cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
     cdef public int64_t uptime_ms       # of this node, when the session began
     cdef readonly uint64_t last_number  # the greatest of the messages that have arrived
+    cdef public bint can_wait           # the peer waits for the subscriptions of this node that are full
     cdef uint64_t discarded_bytes
     cdef list heads                     # Head or None, by a hash of its bytes
 
@@ -29,7 +30,7 @@ cdef class Head:
     cdef str scope
     cdef object key, skipped
     cdef object address                 # or None
-    cdef uint8_t is_protected
+    cdef uint8_t is_protected, can_wait
     cdef Routes routes                  # these two are valid while the route is in the cache of a scope of topics
     cdef Route route
 
@@ -116,6 +117,7 @@ cdef inline Delivery arriving_delivery(PeerConnection connection, Head head, Rou
                                        Cursor* cursor):
     cdef Delivery delivery = new_delivery(topic_of(route), payload_to_keep(connection, cursor), connection.node)
     delivery.is_protected = head.is_protected
+    delivery.can_wait = head.can_wait and (stamp != NULL or head.address is not None)     # a PubSub never waits
     if stamp != NULL:
         delivery.number = load64(stamp + 1)
         delivery.time_ns = load64(stamp + 9)
@@ -193,6 +195,7 @@ cdef object decode_new_head(BroadcastSource source, Cursor* cursor, Py_ssize_t s
             raise TypeError(f"the topic of an addressed broadcast is {type(head.key).__name__}")
         head.address = fields[3]
     head.is_protected = len(<tuple>fields) > 4 and fields[4] is True
+    head.can_wait = source.can_wait and len(<tuple>fields) <= 4
     if slot >= 0 and type(head.key) is str:
         head.content = head_at[:cursor.at - head_at]
         source.heads[slot] = head

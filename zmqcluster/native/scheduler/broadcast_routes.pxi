@@ -24,6 +24,7 @@ cdef class Route:
     cdef bytes head                     # of its broadcasts that skip nobody; None until the first one
     cdef HeadCache addressed_heads      # those of its addressed broadcasts; None until the first one
     cdef HeadCache protected_heads      # the same for protected messages, whose address may be None
+    cdef HeadCache unpaced_heads        # and for the messages whose publishers do not wait
     cdef tuple receivers                # None while they are stale
     cdef readonly tuple sinks           # stale with the receivers
     cdef readonly tuple latest_links    # stale with the links
@@ -145,7 +146,7 @@ cdef int share_with_buses(Routes routes, Route route, object message, object ski
     cdef Publisher publisher = routes.scheduler.publisher
     cdef bint is_heard_here = len(route.receivers) > 0
     if route.queues:
-        check_room_of_queues(routes, route)
+        check_room_of_queues(routes, route, False)
     cdef Delivery encoded = delivery_of_broadcast(routes, route, message)
     if publisher is not None:           # it raises if the message must be encoded, and cannot be
         publish(publisher, routes, route, message if is_gap(encoded) else encoded, skipped, is_heard_here)
@@ -215,7 +216,7 @@ cdef inline Route fresh_route(Routes routes, object key):
     if routes.addressing is not None and route.queues_version != routes.addressing.table.version:
         route.queues = routes.addressing.table.queues_of(routes.scope, topic_of(route)) or None
         route.queues_version = routes.addressing.table.version
-        route.addressed_heads = route.protected_heads = None
+        route.addressed_heads = route.protected_heads = route.unpaced_heads = None
     receivers_of(routes, route)
     return route
 

@@ -26,12 +26,14 @@ from zmqcluster.network.discovery.local_nodes import announce_subscription
 from zmqcluster.network.discovery.meetings import is_meeting, join_pool, leave_pool, meet, need, refill_pools
 from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.runtime.broadcasts.allowances import Allowance, Allowances
 from zmqcluster.runtime.broadcasts.credit import Credits
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
     LEAVING,
     LEFT,
+    BacklogState,
     Credit,
     CreditWanted,
     Filter,
@@ -40,12 +42,15 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     QueueMember,
     RetainedWanted,
     Retaining,
+    Room,
+    RoomWanted,
     WindowState,
     WindowsWanted,
 )
 from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.node_local import NodeKey
 
@@ -57,14 +62,14 @@ __all__ = ["ADDRESSING", "STALLS", "AddressedScope", "Addressing", "Stall", "add
 log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
-STALLS: NodeKey[Callable[[], list[Stall]]] = NodeKey("runtime.stalls")  # of a node that has used ``wait=True``
+STALLS: NodeKey[Callable[[], list[Stall]]] = NodeKey("runtime.stalls")  # of a node whose publishers have waited
 GROUP_START_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
 SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_reasons.HUNG)
 
 
 class Stall(NamedTuple):
-    """A topic for which ``publish(wait=True)`` has long been waiting. The tools show it."""
+    """A topic for which ``publish`` has long been waiting, or waits most of the time. The tools show it."""
 
     scope: str
     topic: str
@@ -89,6 +94,16 @@ class AddressedScope(Protocol):
     def on_member_lost(self, queue: str, cause: str) -> None: ...
 
     def attendees(self, topic: str | None) -> list[str]: ...
+
+
+class Holder(Protocol):
+    """A subscription that holds its publishers while it is full: see bus/subscriptions/back_pressure.py."""
+
+    number: int
+
+    def introduction(self) -> list[BacklogState]: ...
+
+    def on_room_wanted(self, node: str) -> None: ...
 
 
 class KnownWindows(Protocol):
@@ -123,7 +138,11 @@ class Addressing(BaseAddressing):
         self.subscription_numbers = count(1)
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
         self.windows: KnownWindows | None = None  # until this node publishes with ``wait=True``
-        self.credits = Credits(self._tell_publisher)
+        self.credits = Credits(scheduler, self.tell_publisher)
+        self.allowances = Allowances(scheduler, table, self.links, self.limits)
+        if publishing is not None:
+            publishing.allowances = self.allowances
+        self._holders: dict[int, Holder] = {}  # by subscription
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
@@ -192,6 +211,31 @@ class Addressing(BaseAddressing):
         for scope, addressee in self.addressees.items():
             if addressee.is_retaining:
                 link.notify(Retaining(scope))
+        for holder in list(self._holders.values()) if link.can_wait else ():
+            for notice in holder.introduction():
+                link.notify(notice)
+
+    def add_holder(self, holder: Holder) -> None:
+        """All peers learn of it now, because this node may be blocked when one of them needs to know."""
+        self._holders[holder.number] = holder
+        for notice in holder.introduction():
+            self.tell_publishers(notice)
+
+    def remove_holder(self, holder: Holder) -> None:
+        del self._holders[holder.number]
+
+    def tell_publishers(self, notice: BacklogState) -> None:
+        for node in [self._scheduler.node, *(node for node, link in self.links.items() if link.can_wait)]:
+            self.tell_publisher(node, notice)
+
+    def ask_for_room(self, allowance: Allowance) -> None:
+        """A caller waits. The question follows the messages that this node has sent."""
+        if allowance.subscription is None or not self.allowances.begin_question(allowance):
+            return
+        if allowance.node in self.links:
+            self.links[allowance.node].notify(RoomWanted(allowance.scope, allowance.subscription), BUS_SENDER)
+        elif allowance.node == self._scheduler.node:
+            self._holders[allowance.subscription].on_room_wanted(allowance.node)
 
     def tell_ages(self, link: Link, now_s: float) -> None:
         """Name the members that are older than the session.
@@ -209,10 +253,14 @@ class Addressing(BaseAddressing):
         elif publisher in self.links:
             self.links[publisher].notify(Handled(subscription, handled_count))
 
-    def _tell_publisher(self, publisher: str, notice: WindowState | Credit) -> None:
+    def tell_publisher(self, publisher: str, notice: WindowState | Credit | BacklogState | Room) -> None:
         if publisher in self.links:
             self.links[publisher].notify(notice)
-        elif publisher == self._scheduler.node and self.windows is not None:
+        elif publisher != self._scheduler.node:
+            return
+        elif isinstance(notice, BacklogState | Room):
+            self.allowances.on_notice(publisher, notice)
+        elif self.windows is not None:
             self.windows.on_notice(publisher, notice)
 
     # --- what its peers tell it
@@ -225,6 +273,10 @@ class Addressing(BaseAddressing):
                 self.windows.on_notice(link.node, notice)
             case WindowsWanted() | CreditWanted():
                 self.credits.on_notice(link.node, notice)
+            case BacklogState() | Room():
+                self.allowances.on_notice(link.node, notice)
+            case RoomWanted(_, subscription) if subscription in self._holders:
+                self._holders[subscription].on_room_wanted(link.node)
             case QueueMember():
                 self._on_member(link, notice)
             case Retaining(scope):
@@ -254,6 +306,7 @@ class Addressing(BaseAddressing):
             self.assign_first_broadcasts()  # while it can still hand them over
         was_covered = self.table.is_covered(notice)
         self.table.on_notice(node, notice, since_s)
+        self.allowances.on_members_changed()
         if notice.state == JOINED and not was_covered:
             self._losses.on_first_member(notice, self._published_s(notice))
         elif notice.state != JOINED and was_covered:
@@ -288,6 +341,7 @@ class Addressing(BaseAddressing):
         """A member that leaves gracefully says so before its session ends. Any other may have had unread messages."""
         members = self.table.remove_node(node)
         self.credits.on_down(node)
+        self.allowances.on_down(node)
         if self.windows is not None:
             self.windows.on_down(node)
         for member in members:
@@ -311,15 +365,20 @@ class Addressing(BaseAddressing):
         assert self._publishing is not None
         self._publishing.review_if_behind(link)
 
-    def check_room(self, members: list[QueueTableMember]) -> None:
+    def check_room(self, members: list[QueueTableMember], can_wait: bool) -> None:
         """Raise LinkBusy if the links to all of these members are full, and one of them is making progress."""
         if self.with_room(members, running_sender()):
+            return
+        if can_wait and [each for each in members if self.waits_for_member(each)]:
             return
         for member in members:
             connection = self.links[member.node].connection
             if connection.paces_publishers:
                 self.links[member.node].pace.on_refused()
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
+
+    def waits_for_member(self, member: QueueTableMember) -> bool:
+        return self.allowances.waits_for_member(member)
 
     def with_room(self, members: list[QueueTableMember], sender: int) -> list[QueueTableMember]:
         if self._publishing is None or not self._publishing.is_reviewing:
@@ -342,11 +401,12 @@ class Addressing(BaseAddressing):
             self._losses.on_unreported_gap(scope, queue, self._now_s())
             return False
         if not message.is_protected:
-            self.check_room(members)
+            self.check_room(members, False)
         if self._publishing is not None:
             self._publishing.use_scope(scope)
             self._publishing.handed_over_s[scope] = self._now_s()
         passed_on = Delivery(message.topic, message.payload, is_protected=message.is_protected)
+        passed_on.can_wait = message.can_wait
         self.assign(scope, members, passed_on, running_sender())
         return True
 

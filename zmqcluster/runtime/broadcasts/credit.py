@@ -2,29 +2,35 @@
 
 windows.py is the publisher's side, and has the protocol. The core counts the messages: see native/bus/backlog.pxi.
 Only a node that has asked is told anything, so a program without waiting publishers sends none of these notices.
+
+A subscription is *crowded* while it holds ``PROTECTED_BYTES_MAX`` of all publishers together, also of those that have
+ended. It then withholds all credit, and a new publisher begins with a full window.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterable
 from typing import Protocol
 
-from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog
+from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog, Scheduler
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
     JOINING,
     Credit,
     CreditWanted,
     Filter,
+    PlainFilter,
     WindowState,
     WindowsWanted,
 )
 from zmqcluster.support.shown_text import encodable
 
-__all__ = ["Credits"]
+__all__ = ["Credits", "filters_in_parts"]
 
 COUNT_SHARE = 4  # credit is due when a quarter of ``backlog_max`` is free
 DUE_BYTES = CREDIT_WINDOW_BYTES // 8
+PROTECTED_BYTES_MAX = 256 * 1024 * 1024
+CROWDED_REVIEW_S = 0.05
 NOTICE_FILTERS_MAX = 50  # a notice must be short, or later envelopes would pass it
 FILTER_LENGTH_MAX = 512  # a longer filter matches no topic
 
@@ -49,10 +55,12 @@ class Creditor(Protocol):
 class Credits:
     """The subscriptions of one node that give credit. ``send`` takes a node, which may be this one, and a notice."""
 
-    def __init__(self, send: Callable[[str, WindowState | Credit], None]) -> None:
+    def __init__(self, scheduler: Scheduler, send: Callable[[str, WindowState | Credit], None]) -> None:
+        self._scheduler = scheduler
         self._send = send
         self._creditors: dict[str, dict[int, Creditor]] = {}  # by scope and number
         self._publishers: dict[str, dict[str, None]] = {}  # by scope, the nodes that have asked in their session
+        self._withheld: dict[Creditor, dict[str, None]] = {}  # the nodes to which each owes credit, the earliest first
 
     def publishers_in(self, scope: str) -> list[str]:
         return list(self._publishers.get(scope, ()))
@@ -70,6 +78,7 @@ class Credits:
 
     def remove(self, creditor: Creditor) -> None:
         del self._creditors[creditor.scope][creditor.number]
+        self._withheld.pop(creditor, None)
         if not self._creditors[creditor.scope]:
             del self._creditors[creditor.scope]
         for node in self.publishers_in(creditor.scope):
@@ -97,6 +106,8 @@ class Credits:
             publishers.pop(node, None)
             if not publishers:
                 del self._publishers[scope]
+        for nodes in self._withheld.values():
+            nodes.pop(node, None)
         for scope, creditors in self._creditors.items():
             publishers = self._publishers.get(scope, {})
             for creditor in creditors.values():
@@ -107,14 +118,15 @@ class Credits:
         state = creditor.window_state_for(node)
         if state == CLOSED:
             return
-        filters = () if creditor.is_member else tuple(filter(_may_match, creditor.filters))
-        while len(filters) > NOTICE_FILTERS_MAX:
-            self._send(node, _state_of(creditor, filters[:NOTICE_FILTERS_MAX], JOINING))
-            filters = filters[NOTICE_FILTERS_MAX:]
-        self._send(node, _state_of(creditor, filters, state))
+        *earlier, last = filters_in_parts(() if creditor.is_member else creditor.filters)
+        for filters in earlier:
+            self._send(node, _state_of(creditor, filters, JOINING))
+        self._send(node, _state_of(creditor, last, state))
         backlog = creditor.counted_backlog
         with backlog.lock:
             backlog.account_of(node).set_sent(0, 0)
+        if self._is_crowded(creditor):
+            self._send(node, Credit(creditor.scope, creditor.number, 0, -CREDIT_WINDOW_BYTES))
         self._send_credit(node, creditor)
 
     def _answer(self, node: str, creditor: Creditor, wanted: CreditWanted) -> None:
@@ -131,7 +143,37 @@ class Credits:
                 return
         self._send_credit(node, creditor)
 
+    def _is_crowded(self, creditor: Creditor) -> bool:
+        return creditor in self._withheld or creditor.counted_backlog.protected_bytes >= PROTECTED_BYTES_MAX
+
     def _send_credit(self, node: str, creditor: Creditor) -> None:
+        if not self._is_crowded(creditor):
+            self._send_total(node, creditor)
+            return
+        if creditor not in self._withheld:
+            self._withheld[creditor] = {}
+            self._review_later(creditor)
+        self._withheld[creditor][node] = None
+
+    def _review_later(self, creditor: Creditor) -> None:
+        context = self._scheduler.context.copy()
+        self._scheduler.loop.call_later(CROWDED_REVIEW_S, self._review, creditor, context=context)
+
+    def _review(self, creditor: Creditor) -> None:
+        """The publishers take turns, and each may use a whole window."""
+        nodes = self._withheld.get(creditor, {})
+        free_bytes = PROTECTED_BYTES_MAX - creditor.counted_backlog.protected_bytes
+        while nodes and free_bytes > 0:
+            node = next(iter(nodes))
+            del nodes[node]
+            self._send_total(node, creditor)
+            free_bytes -= CREDIT_WINDOW_BYTES
+        if nodes:
+            self._review_later(creditor)
+        else:
+            self._withheld.pop(creditor, None)
+
+    def _send_total(self, node: str, creditor: Creditor) -> None:
         backlog = creditor.counted_backlog
         with backlog.lock:
             account = backlog.account_of(node)
@@ -141,9 +183,14 @@ class Credits:
             self._send(node, credit)
 
 
-def _state_of(creditor: Creditor, filters: tuple[Filter, ...], state: str) -> WindowState:
-    plain = tuple(each.plain for each in filters)
-    return WindowState(creditor.scope, creditor.number, plain, creditor.counted_backlog.count_max, state)
+def filters_in_parts(filters: Iterable[Filter]) -> list[tuple[PlainFilter, ...]]:
+    """Return the filters for one or more notices."""
+    plain = tuple(each.plain for each in filters if _may_match(each))
+    return [plain[start : start + NOTICE_FILTERS_MAX] for start in range(0, len(plain) or 1, NOTICE_FILTERS_MAX)]
+
+
+def _state_of(creditor: Creditor, filters: tuple[PlainFilter, ...], state: str) -> WindowState:
+    return WindowState(creditor.scope, creditor.number, filters, creditor.counted_backlog.count_max, state)
 
 
 def _may_match(wanted: Filter) -> bool:

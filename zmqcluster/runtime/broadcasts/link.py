@@ -24,7 +24,7 @@ from math import inf
 
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.session.handshake import CLIENT, ROOM
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.promises import LinkPromises
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -35,7 +35,7 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
 from zmqcluster.runtime.broadcasts.retained_questions import RetainedQuestions
 from zmqcluster.support.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 
-__all__ = ["Link"]
+__all__ = ["PUBLISHER_BYTES_MAX", "Link"]
 
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none
@@ -108,6 +108,7 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
+        self.can_wait = ROOM in capabilities  # for the subscriptions of this node that are full
         self.gives_credit = not self.is_hidden
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent

@@ -6,6 +6,7 @@
 A process is paused while too many of its broadcasts wait for a node that paces: see protocol/pacing.py. Code that
 escapes the pause gets ``LinkBusy`` at the bound, if no receiver keeps up. Otherwise the broadcast is dropped for the
 node that is behind. Whoever passes a ``LinkBusy`` on to the program reports it as a refusal: a Bus waits instead.
+None of this applies to a plain ``publish`` for a subscription that makes its publishers wait: see allowances.py.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from typing import Any
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.runtime.broadcasts.allowances import Allowances
 from zmqcluster.runtime.broadcasts.greeting import release_if_heard
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.promises import TopicTimes
@@ -55,6 +57,8 @@ def _bounded_since(latest_s: TopicTimes, since_s: float) -> TopicTimes:
 
 class Publishing(Publisher):
     """Sends the broadcasts of a node over ``links``, those of the sessions that are up."""
+
+    allowances: Allowances  # ``Addressing`` sets it
 
     def __init__(self, scheduler: Scheduler) -> None:
         super().__init__(scheduler, new_histories(scheduler))
@@ -204,11 +208,20 @@ class Publishing(Publisher):
         for link in route.links:
             link.report_unsent(running_sender(), scope, route.key, 1)
 
-    def full_links(self, links: Sequence[Link], is_heard_here: bool) -> list[Link]:
-        """Return those of ``links`` that may drop the next broadcast. Raises LinkBusy if it is refused instead."""
+    def full_links(self, links: Sequence[Link], is_heard_here: bool, scope: str, paced_topic: str | None) -> list[Link]:
+        """Return those of ``links`` that may drop the next broadcast. Raises LinkBusy if it is refused instead.
+
+        ``paced_topic`` is the topic of that broadcast if its publisher can wait.
+        """
         full = [link for link in links if link.may_drop()]
+        waits_for = self.allowances.waits_for_topic
+        awaited = [] if paced_topic is None else [link for link in full if waits_for(link, scope, paced_topic)]
+        full = [link for link in full if link not in awaited]
         if full and not is_heard_here:
             self._refuse_if_all_are_behind(links, full)
+        for link in awaited:
+            if link.gaps:  # the report of each gap keeps its place
+                link.close_gaps(at_once=True)
         return full
 
     def _refuse_if_all_are_behind(self, links: Sequence[Link], full: Sequence[Link]) -> None:
@@ -285,7 +298,8 @@ class Publishing(Publisher):
             link.connection.pace_publishers(paces and not only_discards)
 
     def _warn_of_slow_node(self, link: Link) -> None:
-        if self._warnings.allows(link.node, int(self.now_s() * 1000)):
+        is_still_awaited = self.allowances.has_backlogs_on(link.node)
+        if not is_still_awaited and self._warnings.allows(link.node, int(self.now_s() * 1000)):
             problem = "reads nothing" if self.pacing.is_stalled(link.node) else "is slower than the other receivers"
             log.warning(
                 "%s: %s %s. It no longer slows down publishers; above a bound, its subscribers get Lagged",

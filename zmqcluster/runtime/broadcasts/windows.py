@@ -107,13 +107,15 @@ class NodeWindows:
 
 
 class Windows(BaseWindows):
-    """The windows of all subscriptions that this node has asked for. ``on_room`` is called when a wait may be over.
+    """The windows of all subscriptions that this node has asked for.
+
+    ``on_room`` is called with a window that has got credit, or with None if any wait may be over.
 
     Attributes:
         outboxes: those that may hold bookings.
     """
 
-    def __init__(self, scheduler: Scheduler, on_room: Callable[[], None]) -> None:
+    def __init__(self, scheduler: Scheduler, on_room: Callable[[CreditWindow | None], None]) -> None:
         self.outboxes: WeakKeyDictionary[BaseOutbox, None] = WeakKeyDictionary()
         self._node = scheduler.node
         self._now_s = scheduler.loop.time
@@ -224,7 +226,7 @@ class Windows(BaseWindows):
             if window is not None:
                 window.asked_count = None
                 self.set_freed(window, notice.freed_count, notice.freed_bytes)
-                self._on_room()
+                self._on_room(window)
             return
         self.send_bookings()
         if notice.state == CLOSED:
@@ -244,7 +246,7 @@ class Windows(BaseWindows):
     def on_change(self) -> None:
         """The subscriptions to some topic may have changed."""
         self.invalidate()
-        self._on_room()
+        self._on_room(None)
 
     def send_bookings(self) -> None:
         """A subscription is about to begin or end. First route the messages that were booked before that."""
@@ -256,7 +258,7 @@ class Windows(BaseWindows):
                     outbox.flush()
             finally:
                 self._is_changing = False
-        self._on_room()
+        self._on_room(None)
 
     def on_member_changing(self, node: str, member: QueueMember) -> None:
         """The table of members is about to get this notice."""

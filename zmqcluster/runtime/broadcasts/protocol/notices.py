@@ -12,11 +12,11 @@ from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.support.frozen import frozen
 
 __all__ = [
-    "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "JOINED", "JOINING", "LEAVING", "LEFT",
-    "LISTED", "NOTHING", "OPEN", "Attendance", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "Departed",
-    "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry", "Interest", "Listening", "Mark", "MarkReached",
-    "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Total", "WindowState", "WindowsWanted",
-    "is_well_formed",
+    "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "FULL", "JOINED", "JOINING", "LEAVING", "LEFT",
+    "LISTED", "NOTHING", "OPEN", "UNREAD", "Attendance", "BacklogState", "ClientEnded", "Confirmed", "Credit",
+    "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry", "Interest",
+    "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room",
+    "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
 ]
 
 
@@ -44,6 +44,10 @@ LEFT = "left"
 JOINING = "joining"
 OPEN = "open"
 CLOSED = "closed"
+
+# The further states of a backlog that makes its publishers wait. While it is unread, it holds nobody.
+FULL = "full"
+UNREAD = "unread"
 
 # The extents of an interest: see own_interest.py.
 NOTHING = "nothing"
@@ -274,10 +278,41 @@ class Credit:
     freed_bytes: int
 
 
+@message(tag="broadcast.backlog")
+@frozen
+class BacklogState:
+    """A subscription makes its publishers wait while it is full. The ``filters`` add up."""
+
+    scope: str
+    subscription: int
+    filters: tuple[PlainFilter, ...]
+    state: str
+
+
+@message(tag="broadcast.room_wanted")
+@frozen
+class RoomWanted:
+    """The sender waits for a subscription that is full, and has used up its last ``Room``."""
+
+    scope: str
+    subscription: int
+
+
+@message(tag="broadcast.room")
+@frozen
+class Room:
+    """A subscription that is full admits so many messages and bytes. With 0, it only shows that its node runs."""
+
+    scope: str
+    subscription: int
+    count: int
+    size_bytes: int
+
+
 Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
-    | WindowsWanted | WindowState | CreditWanted | Credit
+    | WindowsWanted | WindowState | CreditWanted | Credit | BacklogState | RoomWanted | Room
 )
 
 
@@ -306,11 +341,13 @@ def is_well_formed(notice: object) -> bool:
             return True
         case Attendance(str(), str() | None, tuple(programs)):
             return all(map(_is_attendee, programs))
-        case WindowsWanted(str()):
+        case WindowsWanted(str()) | RoomWanted(str(), int()):
             return True
+        case BacklogState(str(), int(), tuple(filters), str(state)):
+            return state in (OPEN, FULL, UNREAD, CLOSED) and all(map(_is_filter, filters))
         case WindowState(str(), int(), tuple(filters), count_max, str(state)):
             return state in (JOINING, OPEN, CLOSED) and _is_count(count_max) and all(map(_is_filter, filters))
-        case CreditWanted(str(), int(), count, size_bytes):
+        case CreditWanted(str(), int(), count, size_bytes) | Room(str(), int(), count, size_bytes):
             return _is_count(count) and _is_count(size_bytes)
         case Credit(str(), int(), int(count), int(size_bytes)):
             return _is_count(abs(count)) and _is_count(abs(size_bytes))

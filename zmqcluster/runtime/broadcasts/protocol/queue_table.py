@@ -92,6 +92,9 @@ class QueueTable(BaseQueueTable):
     def member(self, node: str, subscription: int) -> QueueTableMember:
         return self._members[node, subscription]
 
+    def find(self, node: str, subscription: int) -> QueueTableMember | None:
+        return self._members.get((node, subscription))
+
     def members_on(self, node: str) -> list[QueueTableMember]:
         return [member for member in self._members.values() if member.node == node]
 

@@ -97,7 +97,7 @@ def detailed_traffic(node: Node) -> tuple[NodeTraffic, tuple[ScopeDetails, ...]]
 
 
 def droppable_backlogs(node: Node) -> list[tuple[str, int]]:
-    """Return the scope and the number of each subscription that holds a message which was sent without ``wait``."""
+    """Return the scope and the number of each subscription that holds a message which it may drop."""
     return [
         (counts.name, number)
         for counts in scopes_of(node, ROWS_MAX)

@@ -74,7 +74,7 @@ def slow_subscribers(summary: Summary) -> Iterator[Finding]:
         if is_problem:
             text = f"{program} reads {subject} too slowly: {backlog}, and {now.dropped:,} were dropped"
         else:
-            text = f"{program} is behind in {subject}: {backlog}. They were sent with wait=True, so none is dropped"
+            text = f"{program} is behind in {subject}: {backlog}. Their publishers wait for room, so none is dropped"
         nodes = (each.node,)
         yield Finding("slow_subscriber", text, is_problem=is_problem, scope=each.scope, name=now.topic, nodes=nodes)
 

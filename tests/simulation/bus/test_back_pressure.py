@@ -1,0 +1,438 @@
+"""A plain ``publish`` between simulated nodes: for which subscriptions it waits, and what they then get."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.simulation.bus.test_waiting_publishers import LAYOUTS, findings_of, handle, leave, take, world_of
+from tests.support.bus.bus_world import SCOPE
+from zmqcluster.bus.subscriptions import backlog, receiver
+from zmqcluster.runtime.broadcasts import allowances, credit, link
+
+LIMIT = 100  # in place of 250,000 messages
+COUNT = 600
+
+in_each_layout = pytest.mark.parametrize("trio", LAYOUTS, indirect=True)
+here_and_there = pytest.mark.parametrize("name", ["a", "b"], ids=["same_node", "other_node"])
+alone_and_in_a_group = pytest.mark.parametrize("queue", [None, "workers"])
+
+
+@pytest.fixture
+def trio(request, monkeypatch):
+    monkeypatch.setattr(backlog, "BACKLOG_MAX", LIMIT)
+    monkeypatch.setattr(backlog, "BACKLOG_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr(receiver, "BUDGET_BYTES", 2_000_000)
+    monkeypatch.setattr(link, "PUBLISHER_BYTES_MAX", 400_000)
+    monkeypatch.setattr(allowances, "PUBLISHER_BYTES_MAX", 400_000)
+    with world_of(**LAYOUTS[getattr(request, "param", "three_hosts")]) as world:
+        yield world
+
+
+class Feed:
+    """A task that publishes a value each millisecond, or as fast as it may."""
+
+    def __init__(self, world, values, *, name="a", topic="t", **options):
+        self.world = world
+        self.sent = []
+        self.longest_wait_s = 0.0
+        running = self._run(world.buses[name], topic, values, options)
+        self.task = world.cluster.at(name, lambda: world.cluster.loop.create_task(running))
+
+    async def _run(self, bus, topic, values, options):
+        now_s = self.world.cluster.loop.time
+        for value in values:
+            began_s = now_s()
+            await bus.publish(topic, value, **options)
+            self.longest_wait_s = max(self.longest_wait_s, now_s() - began_s)
+            self.sent.append(value)
+            await asyncio.sleep(0.001)
+
+    def count_after(self, duration_ms=1_000):
+        self.world.cluster.run_ms(duration_ms)
+        if self.task.done():
+            self.task.result()
+        return len(self.sent)
+
+
+def is_held(feed):
+    return LIMIT < feed.count_after() < 1.5 * LIMIT
+
+
+def numbers_in(got):
+    return [each[0] if isinstance(each, tuple) else each for each in got]
+
+
+def padded(count, size_bytes=20_000):
+    return [(number, bytes(size_bytes)) for number in range(count)]
+
+
+# --- subscriptions and publishers
+
+
+@here_and_there
+@pytest.mark.parametrize(
+    ("subscription", "publication", "waits", "loses"),
+    [
+        ({}, {}, True, False),
+        ({}, {"retain": True}, True, False),
+        ({}, {"headers": {"k": "v"}}, True, False),
+        ({}, {"wait": True}, True, False),
+        ({}, {"wait": False}, False, True),
+        ({"queue": "workers"}, {}, True, False),
+        ({"queue": "workers"}, {"wait": False}, False, True),
+        ({"queue": "workers", "backlog_max": LIMIT}, {}, False, True),
+        ({"backlog_max": LIMIT}, {}, False, True),
+        ({"backlog_max": LIMIT}, {"wait": True}, True, False),
+        ({"latest": True}, {}, False, True),
+    ],
+)
+def test_who_waits_and_who_loses(trio, name, subscription, publication, waits, loses):
+    got = []
+    handle(trio, name, got, work_s=0.01, **subscription)
+    feed = Feed(trio, range(COUNT), **publication)
+    assert (feed.count_after() < COUNT) == waits
+    feed.count_after(8_000)
+    assert (got != list(range(COUNT))) == loses
+    assert got[-1] == COUNT - 1
+
+
+@in_each_layout
+@alone_and_in_a_group
+@pytest.mark.parametrize("size_bytes", [10, 30_000])
+def test_a_slow_reader_gets_everything_and_each_wait_is_short(trio, queue, size_bytes):
+    slow, fast = [], []
+    handle(trio, "b", slow, work_s=0.02, queue=queue)
+    handle(trio, "c", fast)
+    feed = Feed(trio, padded(300, size_bytes))
+    feed.count_after(8_000)
+    assert numbers_in(slow) == numbers_in(fast) == list(range(300))
+    assert 0 < feed.longest_wait_s < 0.2
+
+
+def test_nobody_waits_before_a_subscription_is_full_or_for_a_first_one(trio):
+    assert Feed(trio, range(COUNT)).count_after() == COUNT
+    reader = trio.subscribe()
+    feed = Feed(trio, range(LIMIT))
+    assert (feed.count_after(), feed.longest_wait_s) == (LIMIT, 0)
+    assert reader.read() == feed.sent
+
+
+def test_a_burst_that_is_on_its_way_is_accepted(trio):
+    reader = trio.subscribe()
+    trio.publish(*range(4 * LIMIT))
+    feed = Feed(trio, range(4 * LIMIT, 5 * LIMIT))
+    count = feed.count_after()
+    values = take(reader, 10)
+    assert count < feed.count_after() <= count + 10
+    assert values + reader.read() == list(range(5 * LIMIT))
+
+
+def test_several_publishers_take_turns(trio):
+    got = []
+    handle(trio, "b", got, work_s=0.01)
+    feeds = [Feed(trio, [(name, number) for number in range(200)], name=name) for name in "abc"]
+    trio.cluster.run_ms(2_000)
+    assert all(70 < len(each.sent) < 140 for each in feeds)
+    trio.cluster.run_ms(5_000)
+    assert [[each for each in got if each[0] == name] for name in "abc"] == [each.sent for each in feeds]
+    assert len(got) == 600
+
+
+def test_a_flood_that_does_not_wait_evicts_only_its_own_messages(trio):
+    reader = trio.subscribe()
+    trio.publish("first", "second", every_ms=50)
+    assert Feed(trio, range(COUNT), name="c", wait=False).count_after() == COUNT
+    trio.publish("third")
+    assert reader.read() == ["first", "second", "slow", *range(COUNT - LIMIT, COUNT), "third"]
+
+
+def test_tools_and_pubsub_hold_nobody(trio):
+    tool = zc.AsyncBus(SCOPE)
+    tool._lifetime.use_for_tool()
+    trio.buses["b"] = trio.run("b", tool.__aenter__)
+    reader = trio.subscribe()
+    assert Feed(trio, range(COUNT)).count_after() == COUNT
+    assert reader.read() == ["slow", *range(COUNT - LIMIT, COUNT)]
+
+
+def test_a_waiting_call_delays_no_other_topic_or_request(trio):
+    trio.subscribe()
+    other = trio.subscribe("u")
+    trio.run("b", trio.buses["b"].serve, "double", lambda number: 2 * number)
+    assert is_held(Feed(trio, range(COUNT)))
+    began_s = trio.cluster.loop.time()
+    trio.publish(1, topic="u")
+    assert trio.run("a", trio.buses["a"].request, "double", 4) == 8
+    assert take(other) == [1]
+    assert trio.cluster.loop.time() - began_s < 0.1
+
+
+def test_concurrent_calls_keep_their_order_and_a_cancelled_one_sends_nothing(trio):
+    reader = trio.subscribe()
+    trio.publish(*range(LIMIT + 1))
+    trio.cluster.run_ms(100)
+    feeds = [Feed(trio, [number]) for number in (101, "never", 102, 103)]
+    assert feeds[0].count_after() == 0
+    feeds[1].task.cancel()
+    assert reader.read() == list(range(104))
+
+
+# --- subscriptions that are not read
+
+
+@here_and_there
+@pytest.mark.parametrize(("queue", "unread_s"), [(None, 10), ("workers", 60)])
+def test_a_subscription_that_is_no_longer_read_holds_nobody(trio, name, queue, unread_s):
+    reader = trio.subscribe(name=name, queue=queue)
+    feed = Feed(trio, range(COUNT))
+    assert is_held(feed)
+    assert take(reader) == [0]
+    assert feed.count_after(unread_s * 1_000 - 500) < 1.5 * LIMIT
+    assert feed.count_after(2_000) == COUNT
+    assert reader.read() == ["slow", *range(COUNT - LIMIT, COUNT)]
+
+
+@pytest.mark.parametrize("was_read", [False, True])
+def test_a_forgotten_subscription_never_stops_a_publisher(trio, was_read):
+    reader = trio.subscribe()
+    if was_read:
+        trio.publish(0)
+        take(reader)
+    trio.cluster.run_ms(11_000)
+    feed = Feed(trio, range(COUNT))
+    assert feed.count_after() == COUNT
+    assert feed.longest_wait_s < 0.05
+
+
+def test_a_reader_that_has_long_waited_for_messages_is_not_forgotten(trio):
+    got = []
+    handle(trio, "b", got, work_s=0.01)
+    trio.cluster.run_ms(30_000)
+    trio.publish(*range(3 * LIMIT))
+    trio.cluster.run_ms(4_000)
+    assert got == list(range(3 * LIMIT))
+
+
+def test_it_holds_again_when_half_of_it_has_been_read(trio):
+    reader = trio.subscribe()
+    assert Feed(trio, range(COUNT)).count_after(12_000) == COUNT
+    take(reader, LIMIT // 2 - 1)
+    assert Feed(trio, range(COUNT)).count_after() == COUNT
+    take(reader)
+    assert Feed(trio, range(COUNT)).count_after() < LIMIT
+
+
+def test_no_rule_drops_a_message_with_wait_true(trio):
+    reader = trio.subscribe()
+    trio.publish("kept", wait=True)
+    assert Feed(trio, range(COUNT)).count_after(12_000) == COUNT
+    assert reader.read()[:2] == ["kept", "slow"]
+
+
+def test_a_group_follows_the_consumer_that_reads(trio):
+    got, stuck = [], trio.subscribe(name="c", queue="workers")
+    handle(trio, "b", got, queue="workers", work_s=0.2)
+    assert Feed(trio, range(COUNT)).count_after(120_000) == COUNT
+    held = stuck.read()
+    assert len(held) < 1.5 * LIMIT
+    assert sorted(got + held) == list(range(COUNT))
+
+
+# --- events
+
+
+@here_and_there
+@alone_and_in_a_group
+def test_the_end_of_a_full_subscription_ends_the_wait(trio, name, queue):
+    reader = trio.subscribe(name=name, queue=queue)
+    feed = Feed(trio, range(COUNT))
+    assert is_held(feed)
+    leave(reader)
+    assert feed.count_after() == COUNT
+
+
+def test_a_consumer_that_joins_or_leaves_loses_nothing(trio):
+    first, got = trio.subscribe(queue="workers"), []
+    feed = Feed(trio, range(COUNT))
+    assert is_held(feed)
+    handle(trio, "c", got, queue="workers", work_s=0.01)
+    assert feed.count_after() > 2 * LIMIT
+    leave(first)
+    feed.count_after(8_000)
+    assert sorted(got) == list(range(COUNT))
+
+
+@pytest.mark.parametrize("event", ["crash", "block", "cut"])
+def test_a_peer_that_is_down_or_frozen_holds_nobody(trio, event):
+    trio.subscribe()
+    feed = Feed(trio, range(COUNT))
+    assert is_held(feed)
+    trio.cut("b") if event == "cut" else getattr(trio.cluster, event)("b")
+    assert feed.count_after(13_000) == COUNT
+    if event == "block":
+        trio.cluster.resume("b")
+
+
+def test_the_close_of_its_bus_ends_a_wait(trio):
+    trio.subscribe()
+    feed = Feed(trio, range(COUNT))
+    assert is_held(feed)
+    trio.run("a", trio.buses["a"].close)
+    with pytest.raises(zc.UsageError, match="closed"):
+        feed.count_after()
+
+
+@alone_and_in_a_group
+@pytest.mark.parametrize(("options", "loses"), [({}, False), ({"backlog_max": 10_000}, True)])
+def test_a_fast_receiver_causes_no_drops_for_a_blocked_one(trio, queue, options, loses):
+    blocked, fast = [], []
+    handle(trio, "b", blocked, queue=queue, **options)
+    handle(trio, "c", fast)
+    trio.publish((0, b""))
+    trio.cluster.run_ms(100)
+    trio.cluster.block("b")
+    feed = Feed(trio, padded(200)[1:])
+    assert (feed.count_after(1_700) < 199) != loses
+    trio.cluster.resume("b")
+    feed.count_after(3_000)
+    assert numbers_in(fast) == list(range(200))
+    assert (numbers_in(blocked) != list(range(200))) == loses
+
+
+# --- chains and cycles
+
+
+def stage(world, name, source, target, factor, *, is_loop=False):
+    bus, gaps = world.buses[name], []
+
+    async def multiply(message):
+        for number in range(factor):
+            await bus.publish(target, message.value * factor + number)
+
+    async def loop():
+        async with bus.subscribe(source, on_lagged=gaps.append) as messages:
+            async for message in messages:
+                await asyncio.gather(multiply(message))
+
+    if is_loop:
+        world.cluster.at(name, lambda: world.cluster.loop.create_task(loop()))
+        world.cluster.run_ms(100)
+    else:
+        world.run(name, bus.on, source, multiply, on_lagged=gaps.append)
+    return gaps
+
+
+@pytest.mark.parametrize("is_loop", [False, True])
+def test_a_stage_counts_as_reading_while_its_messages_leave(trio, is_loop):
+    got = []
+    gaps = stage(trio, "b", "t", "u", 300, is_loop=is_loop)
+    handle(trio, "c", got, topic="u", work_s=0.1)
+    feed = Feed(trio, range(COUNT))
+    assert feed.count_after(100_000) < 2 * LIMIT
+    assert (gaps, got) == ([], list(range(len(got))))
+    assert len(got) > 900
+
+
+def test_a_stuck_end_of_a_chain_causes_no_loss_before_it(trio):
+    gaps = stage(trio, "b", "t", "u", 1)
+    trio.subscribe("u", name="c", queue="workers")
+    assert Feed(trio, range(COUNT)).count_after(65_000) == COUNT
+    assert gaps == []
+
+
+def test_a_cycle_of_full_programs_ends(trio):
+    handled = []
+
+    def double(name, target):
+        async def on_message(message):
+            handled.append(message.value)
+            for _ in range(2 if message.value else 0):
+                await trio.buses[name].publish(target, message.value - 1)
+                await asyncio.sleep(0.001)
+
+        return on_message
+
+    gaps = []
+    trio.run("b", trio.buses["b"].on, "t", double("b", "u"), on_lagged=gaps.append)
+    trio.run("c", trio.buses["c"].on, "u", double("c", "t"), on_lagged=gaps.append)
+    trio.publish(10)
+    trio.cluster.run_ms(60_000)
+    assert gaps
+    assert handled[-1] == 0
+
+
+@alone_and_in_a_group
+def test_a_handler_never_waits_for_its_own_subscription(trio, queue):
+    durations_s = []
+
+    async def echo(message):
+        began_s = trio.cluster.loop.time()
+        for number in range(COUNT if message.value == "go" else 0):
+            await trio.buses["a"].publish("t", number)
+        durations_s.append(trio.cluster.loop.time() - began_s)
+
+    trio.run("a", trio.buses["a"].on, "t", echo, queue=queue, on_lagged=lambda _: None)
+    trio.publish("go")
+    trio.cluster.run_ms(500)
+    assert durations_s[0] < 0.1
+
+
+# --- memory
+
+
+def held_bytes(world, name="b"):
+    receivers = world.cluster.node(name).scheduler.node_local[receiver.BUDGET].receivers
+    return [each.backlog.size_bytes for each in receivers]
+
+
+def test_at_the_budget_viewers_drop_first_and_then_the_largest_wait(trio):
+    viewer = trio.subscribe("viewed", backlog_max=1_000)
+    readers = [trio.subscribe(f"t{number}") for number in range(5)]
+    empty = trio.subscribe("small")
+    Feed(trio, padded(45), topic="viewed").count_after(100)
+    feeds = [Feed(trio, padded(45), topic=f"t{number}") for number in range(5)]
+    assert all(each.count_after(500) < 45 for each in feeds)
+    assert sum(held_bytes(trio)) < 3_000_000
+    assert Feed(trio, [1], topic="small").count_after(10) == 1
+    assert (viewer.read(0.1)[0], empty.read(0.1)) == ("slow", [1])
+    assert [numbers_in(each.read()) for each in readers] == [list(range(45))] * 5
+
+
+def test_publishers_that_do_not_know_of_the_limit_cannot_exceed_the_overflow(trio):
+    reader = trio.subscribe()
+    trio.publish(0)
+    trio.cluster.run_ms(100)
+    (subscription,) = trio.cluster.node("b").scheduler.node_local[receiver.BUDGET].receivers
+    for number in range(1, 500):
+        message = zc.core.Delivery("t", zc.encode((number, bytes(50_000))), "script", can_wait=True)
+        trio.cluster.at("b", lambda message=message: subscription.add(message))
+    assert 7_000_000 < sum(held_bytes(trio)) <= 8_000_000
+    assert reader.read()[0] == "slow"
+
+
+def test_the_messages_of_all_waiting_publishers_share_a_bound(trio, monkeypatch):
+    monkeypatch.setattr(credit, "PROTECTED_BYTES_MAX", 100_000)
+    reader = trio.subscribe(backlog_max=10)
+    assert Feed(trio, padded(6), name="c", wait=True).count_after() == 6
+    trio.cluster.stop("c")
+    late = Feed(trio, ["late"], wait=True)
+    assert late.count_after(20_000) == 0
+    assert numbers_in(reader.read()) == [*range(6), "late"]
+
+
+# --- who sets the pace
+
+
+@pytest.mark.parametrize("wait", [None, True])
+def test_the_log_and_the_tools_say_who_sets_the_pace(trio, caplog, wait):
+    handle(trio, "b", [], work_s=0.05)
+    feed = Feed(trio, range(10_000), wait=wait)
+    feed.count_after(9_000)
+    assert not caplog.messages
+    feed.count_after(50_000)
+    expected = "Bus('plant'): publishing to 't' waits most of the time for room in the subscription of b. If that"
+    assert [each.startswith(expected) and "latest=True" in each for each in caplog.messages] == [True] * (not wait)
+    [finding] = findings_of(trio, "waiting_publisher")
+    assert finding.text.endswith("to publish 't' in 'plant': it needs room in the subscription of b")
+    assert not finding.is_problem
