@@ -1176,6 +1176,7 @@ class Delivery:
         is_protected: bool = False,
         can_wait: bool = False,
     ) -> None: ...
+    def never_wait(self) -> None: ...
 
 @final
 class Gap:

@@ -105,7 +105,23 @@ def figures() -> dict[str, list[float]]:
             of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB,
         ],
         "messages with `wait=True`": [of("core.CREDIT_WINDOW_BYTES") / MIB],
-        "unread messages of all Buses": [of("bus.subscriptions.receiver.BUDGET_BYTES") / MIB],
+        "overflow of one subscription": [
+            of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB * share
+            for overflow in [of("bus.subscriptions.back_pressure.OVERFLOW_SHARE")]
+            for share in (1.5 * overflow, 0.5 * overflow)
+        ],
+        "unread messages of a subscription with": [
+            of("bus.subscriptions.backlog.BACKLOG_MAX"),
+            of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB,
+        ],
+        "all messages with `wait=True`": [
+            of("runtime.broadcasts.credit.PROTECTED_BYTES_MAX") / MIB,
+            of("core.CREDIT_WINDOW_BYTES") / MIB,
+        ],
+        "unread messages of all Buses": [
+            of("bus.subscriptions.receiver.BUDGET_BYTES") / MIB / share
+            for share in (1, of("bus.subscriptions.receiver.DROPPABLE_SHARE"))
+        ],
         "the headers of a message": [of("bus.headers.HEADERS_BYTES_MAX") / 1024],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "time for a queue group": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],

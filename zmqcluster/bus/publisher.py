@@ -210,15 +210,17 @@ def _must_wait(attachment: BusAttachment, message: Delivery, *, may_wait: bool) 
     if attachment.outbox.admit(message):
         return False
     handlers = attachment.endpoint.handlers
-    message.can_wait = may_wait and not (handlers and any(each.reads(message.topic) for each in handlers.calling()))
-    return message.can_wait
+    if not may_wait or (handlers and any(each.reads(message.topic) for each in handlers.calling())):
+        message.never_wait()
+    return bool(message.can_wait)
 
 
 def _waiting_call(attachment: BusAttachment, message: Delivery, timeout_s: float) -> WaitingCall:
     with fork_lock:  # a child would wait forever for an import that is half done
-        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need it
+        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need these
+        from zmqcluster.bus.waiting_lines import enter_line
 
-    return WaitingCall(attachment, message, timeout_s, _step_for(attachment, message))
+    return WaitingCall(attachment, message, timeout_s, _step_for(attachment, message), enter_line)
 
 
 def _enqueue(attachment: BusAttachment, message: Delivery) -> None:
@@ -245,7 +247,7 @@ async def _enqueue_from_task(attachment: BusAttachment, message: Delivery) -> bo
 
 def publish_or_drop(attachment: BusAttachment, message: Delivery) -> None:
     """For a caller that cannot wait, even for the start. Raises only if the Bus has ended or is closing."""
-    message.can_wait = False
+    message.never_wait()
     attachment.outbox.put_or_drop(_step_for(attachment, message), message, partial(_report_dropped, attachment))
 
 

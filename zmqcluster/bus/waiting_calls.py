@@ -19,8 +19,7 @@ from copy import copy
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.subscriptions.backlog import Backlog, backlogs_of_caller
-from zmqcluster.bus.waiting_lines import WaitingLines, lines_of
-from zmqcluster.core import Delivery, current_scheduler
+from zmqcluster.core import Delivery
 from zmqcluster.errors import UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.support.interrupts import run_to_end
@@ -33,6 +32,8 @@ GRACE_S = 0.25  # the node's own timeout should come first, because its error sa
 class WaitingCall:
     """One call. Create it in the caller, which then uses ``block`` or ``wait``.
 
+    ``enter_line`` is called on the loop, and returns the function that withdraws the call.
+
     Attributes:
         publish: sends a plain message by the usual route.
         own_backlogs: those of the handlers of its Bus that cannot go on before the call has returned.
@@ -40,7 +41,12 @@ class WaitingCall:
     """
 
     def __init__(
-        self, attachment: BusAttachment, message: Delivery, timeout_s: float, publish: Callable[[Delivery], None]
+        self,
+        attachment: BusAttachment,
+        message: Delivery,
+        timeout_s: float,
+        publish: Callable[[Delivery], None],
+        enter_line: Callable[[WaitingCall], Callable[[], None]],
     ) -> None:
         handlers = attachment.endpoint.handlers
         self.attachment = attachment
@@ -52,11 +58,12 @@ class WaitingCall:
         self.own_backlogs: list[Sized] = [each.waiting_work().items for each in handlers.calling()] if handlers else []
         self.read_backlogs = {*backlogs_of_caller(), *(each for each in self.own_backlogs if isinstance(each, Backlog))}
         self.future: Future[None] = SharedFuture()
-        self.timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
         self._portal = attachment.portal
         self._queued: Future[None] | None = None  # if the outbox was full
         self._holds_topic = False
-        self._lines: WaitingLines | None = None  # once it has passed through the outbox
+        self._enter_line = enter_line
+        self._leave_line: Callable[[], None] | None = None  # once it has passed through the outbox
 
     def block(self) -> None:
         try:
@@ -96,6 +103,17 @@ class WaitingCall:
             return not (self.future.done() or self.future.running()) and self.future.set_running_or_notify_cancel()
         return False
 
+    def set_timer(self, timer: asyncio.TimerHandle) -> None:
+        self._timer = timer
+
+    def on_removed(self) -> None:
+        """On the loop: it has left its line."""
+        self.message = self._leave_line = None
+        if self._timer is not None:
+            self._timer.cancel()
+        for backlog in self.read_backlogs:
+            backlog.reader_waits.pop(self, None)
+
     def release_topic(self) -> None:
         """Its message is in the outbox, or is withdrawn. Only the one who has claimed or cancelled it may call this."""
         if self._holds_topic:
@@ -120,9 +138,10 @@ class WaitingCall:
 
     def _enter(self) -> None:
         if not self.future.done():
-            self._lines = lines_of(current_scheduler())
-            self._lines.add(self)
+            leave_line = self._enter_line(self)
+            self._leave_line = None if self.future.done() and not self.future.cancelled() else leave_line
 
     def _leave(self) -> None:
-        if self._lines is not None:
-            self._lines.remove(self)
+        if self._leave_line is not None:
+            leave_line, self._leave_line = self._leave_line, None
+            leave_line()

@@ -18,13 +18,14 @@ from concurrent.futures import Future
 from copy import copy
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.pace import Pace
 from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
+from zmqcluster.bus.waiting_calls import WaitingCall
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import Booking, Delivery, Gate, Scheduler
+from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
 from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import settle
@@ -36,10 +37,7 @@ from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 
-if TYPE_CHECKING:
-    from zmqcluster.bus.waiting_calls import WaitingCall
-
-__all__ = ["WaitingLines", "lines_of"]
+__all__ = ["enter_line"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -127,10 +125,14 @@ def _room_in(group: Rooms) -> str:
     return f"room in the subscription of {shown}" if queue is None else f"room in the queue group {queue!r} ({shown})"
 
 
-def lines_of(scheduler: Scheduler) -> WaitingLines:
+def enter_line(call: WaitingCall) -> Callable[[], None]:
+    """Let a call wait on the current node, and return the function that withdraws it."""
+    scheduler = current_scheduler()
     if WAITING_LINES not in scheduler.node_local:
         scheduler.node_local[WAITING_LINES] = WaitingLines(scheduler)
-    return scheduler.node_local[WAITING_LINES]
+    lines = scheduler.node_local[WAITING_LINES]
+    lines.add(call)
+    return partial(lines.remove, call)
 
 
 class WaitingLines:
@@ -140,7 +142,7 @@ class WaitingLines:
         self._scheduler = scheduler
         self._loop = scheduler.loop
         self._addressing = addressing_of(scheduler)
-        self._addressing.allowances.on_room = self._serve_soon
+        self._addressing.allowances.call_on_room(self._serve_soon)
         self._windows = Windows(scheduler, self._serve_soon)
         scheduler.node_local[STALLS] = self._stalls
         self._lines: dict[LineKey, Line] = {}
@@ -190,15 +192,11 @@ class WaitingLines:
             self._refuse_if_own(line, call)
             self._give_up_if_closing(line)
         if call in line.calls and call.timeout_s < inf:
-            call.timer = self._call_later(call.timeout_s, self._on_timeout, line, call)
+            call.set_timer(self._call_later(call.timeout_s, self._on_timeout, line, call))
 
     def remove(self, call: WaitingCall) -> None:
         line = self._lines.get(LineKey(call.attachment, call.topic, call.is_plain))
-        call.message = None
-        if call.timer is not None:
-            call.timer.cancel()
-        for backlog in call.read_backlogs:
-            backlog.reader_waits.pop(call, None)
+        call.on_removed()
         if line is not None:
             line.calls.pop(call, None)
             if not line.calls:
@@ -216,7 +214,7 @@ class WaitingLines:
             return
         if may_extend and call.timeout_s < BRIEF_S and line.obstacle is not None and line.obstacle.is_brief:
             extra_s = BRIEF_S - call.timeout_s
-            call.timer = self._call_later(extra_s, lambda: self._on_timeout(line, call, may_extend=False))
+            call.set_timer(self._call_later(extra_s, lambda: self._on_timeout(line, call, may_extend=False)))
         else:
             self._fail(call, call.timeout(line.awaited()))
 
@@ -324,7 +322,7 @@ class WaitingLines:
             blocker.stall = None
             blocker.lines[line] = blocker.lines.pop(line)
         for backlog in call.read_backlogs:
-            backlog.forwarded_count += 1
+            backlog.on_forwarded()
         self.remove(call)
         return call.claim()
 
@@ -421,7 +419,7 @@ class WaitingLines:
         self._review_timer = None
         self._review_s = inf
         now_s = self._loop.time()
-        is_check_due = now_s >= self._checked_s + IDLE_REVIEW_S
+        is_check_due = now_s > self._checked_s + IDLE_REVIEW_S - ASK_S / 2
         self._due.update({each: None for each in self._blockers.values() if each.rooms or is_check_due})
         self._serve()
         for scope, pace in self._paces.items():

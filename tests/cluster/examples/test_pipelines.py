@@ -55,7 +55,7 @@ async def test_the_warning_about_an_overflow_names_the_remedy(
             await bus.publish("tasks", number)
         await asyncio.sleep(10)
     assert "has lagged" in caplog.text
-    assert "publish with wait=True: see docs/bus/pipelines.md" in caplog.text
+    assert "subscribe without backlog_max" in caplog.text
 
 
 async def sleep_a_second(_: zc.Message[int]) -> None:

@@ -249,12 +249,13 @@ def test_long_cut_is_reported_once_for_each_publisher_and_again_at_its_return(wo
     assert 1 <= len(reports) <= 3
 
 
+@pytest.mark.parametrize("wait", [None, False])
 @pytest.mark.parametrize("has_fast_receiver", [False, True])
-def test_bus_waits_for_a_slow_node_only_if_no_other_keeps_up(world, has_fast_receiver, caplog):
+def test_a_slow_node_loses_only_what_does_not_wait_beside_a_fast_one(world, has_fast_receiver, wait, caplog):
     async def film():
         async with zc.AsyncBus("bus") as bus:
             for number in range(20):
-                await bus.publish("t", (number, bytes(4_000_000)))
+                await bus.publish("t", (number, bytes(4_000_000)), wait=wait)
                 await asyncio.sleep(0.1)
 
     world.start("a", "b", "c")
@@ -270,7 +271,9 @@ def test_bus_waits_for_a_slow_node_only_if_no_other_keeps_up(world, has_fast_rec
             numbers += [shown(item)[0] for item in items if not isinstance(item, Gap)]
             lost_count += sum(item.count for item in items if isinstance(item, Gap))
     counts = {reason: count for reason, _, count in overload_counts(world.cluster.node("a").scheduler)}
-    if has_fast_receiver:
+    if wait is None:
+        assert (got[slow], len(got[fast]), lost_count, counts) == (list(range(20)), 20 * has_fast_receiver, 0, {})
+    elif has_fast_receiver:
         assert got[fast] == list(range(20))
         assert counts["broadcast_dropped"] == lost_count == 20 - len(got[slow])
     else:

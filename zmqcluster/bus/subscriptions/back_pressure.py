@@ -20,8 +20,7 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery, Scheduler
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.allowances import GROUP_UNREAD_S, STEP_S_MAX, UNREAD_S
-from zmqcluster.runtime.broadcasts.credit import filters_in_parts
-from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, FULL, OPEN, UNREAD, BacklogState, Filter, Room
+from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, FULL, OPEN, UNREAD, Filter, Room
 
 __all__ = ["BackPressure"]
 
@@ -54,12 +53,13 @@ class BackPressure:
     ) -> None:
         self.scope = scope
         self.number = number
+        self.filters = () if backlog.queue else tuple(Filter(each.text, each.is_pattern) for each in backlog.filters)
         self._scheduler = scheduler
         self._addressing = addressing
         self._backlog = backlog
         self._share_bytes = share_bytes
         self._on_dropped = on_dropped
-        self._state = OPEN
+        self._state = CLOSED
         self._waiting: dict[str, None] = {}  # the nodes that have asked for room, the earliest first
         self._timer: asyncio.TimerHandle | None = None
         self._publishers_max = 0  # that were connected at one time, since it became full
@@ -67,15 +67,12 @@ class BackPressure:
         self._progress_count = 0
         self._reviewed_s = self._told_s = self._idle_s = 0.0
 
-    def introduction(self) -> list[BacklogState]:
-        """Return what a node is told first. It finds the topics of a queue group in its table of members."""
-        filters = [] if self._backlog.queue else [Filter(each.text, each.is_pattern) for each in self._backlog.filters]
-        return [BacklogState(self.scope, self.number, part, self._state) for part in filters_in_parts(filters)]
+    def open(self) -> None:
+        self._set_state(OPEN)
 
     def close(self) -> None:
         """It takes no further messages, so nobody need wait for it. Idempotent."""
         if self._state != CLOSED:
-            self._addressing.remove_holder(self)
             self._set_state(CLOSED)
 
     def on_full(self) -> None:
@@ -88,7 +85,8 @@ class BackPressure:
             self._publishers_max = 0
             self._set_state(FULL)
             self._review_after(REVIEW_S)
-        overflow_bytes = self._backlog.alarm_bytes = self._overflow_bytes()
+        overflow_bytes = self._overflow_bytes()
+        self._backlog.set_alarm(overflow_bytes)
         if self._backlog.paced[1] > overflow_bytes:
             self._on_dropped(self._backlog.drop_oldest(overflow_bytes * 15 // 16))
 
@@ -103,13 +101,13 @@ class BackPressure:
             self._review_after(REVIEW_S)
 
     def _set_state(self, state: str) -> None:
-        self._state = state
+        before, self._state = self._state, state
         self._waiting.clear()
-        self._backlog.alarm_bytes = 0
+        self._backlog.set_alarm(0)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._addressing.tell_publishers(BacklogState(self.scope, self.number, (), state))
+        self._addressing.holders.on_state_changed(self, before, state)
 
     # --- reviews
 

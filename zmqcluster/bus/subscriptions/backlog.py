@@ -125,6 +125,12 @@ class Backlog(BaseBacklog):
         """Those of its metrics."""
         return self.scope, self.topic, self.queue or ""
 
+    def set_alarm(self, size_bytes: int) -> None:
+        self.alarm_bytes = size_bytes
+
+    def on_forwarded(self) -> None:
+        self.forwarded_count += 1
+
     def note_reader(self) -> None:
         """The calling thread or task reads it, and so do the tasks that the caller starts from now on."""
         if self.reference not in READ_BACKLOGS.get():

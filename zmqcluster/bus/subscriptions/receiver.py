@@ -73,7 +73,7 @@ class Receiver(BacklogSink):
         if self.counted_backlog.protects:  # before the publishers learn of its filters
             self._addressing.credits.add(self)
         if self.back_pressure is not None:
-            self._addressing.add_holder(self.back_pressure)
+            self.back_pressure.open()
         self._topics.add_sink(self)
 
     def release_publishers(self) -> None:

@@ -20,7 +20,7 @@ cdef class Delivery:
     cdef readonly bint is_retained
     cdef uint8_t is_in_budget           # see sinks.pxi
     cdef readonly uint8_t is_protected  # it was published with ``wait=True``: see windows.pxi
-    cdef public uint8_t can_wait        # its publisher waits for a subscription that is full: see allowances.pxi
+    cdef readonly uint8_t can_wait      # its publisher waits for a subscription that is full: see allowances.pxi
     cdef uint8_t is_admitted
 
     def __init__(self, str topic not None, payload, str publisher not None="", *, bint is_retained=False,
@@ -38,6 +38,10 @@ cdef class Delivery:
         self.number = number
         self.time_ns = time_ns
         self.routed_s = routed_s
+
+    def never_wait(self):
+        """Before it is routed: its caller cannot wait for a subscription after all."""
+        self.can_wait = False
 
     @property
     def encoded_value(self):

@@ -13,6 +13,7 @@
     addressing.py                 broadcasts for one subscription: the messages of a queue group, and retained values
     attendance.py                 asks the peers which programs and subscriptions they have
     allowances.py                 what a plain ``publish`` may still send to the subscriptions and links that are full
+    holders.py                    tells the publishers which subscriptions of this node make them wait
     windows.py                    the room that subscriptions have for a waiting publisher; credit.py frees it
     base64_senders.py             the peers whose texts for bytes are Base64
     replay/                       sends a Bus's subscriptions what they have missed, from the history

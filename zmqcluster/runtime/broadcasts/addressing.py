@@ -28,6 +28,7 @@ from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.allowances import Allowance, Allowances
 from zmqcluster.runtime.broadcasts.credit import Credits
+from zmqcluster.runtime.broadcasts.holders import Holders
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
@@ -38,6 +39,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     CreditWanted,
     Filter,
     Handled,
+    Holding,
     Notice,
     QueueMember,
     RetainedWanted,
@@ -96,16 +98,6 @@ class AddressedScope(Protocol):
     def attendees(self, topic: str | None) -> list[str]: ...
 
 
-class Holder(Protocol):
-    """A subscription that holds its publishers while it is full: see bus/subscriptions/back_pressure.py."""
-
-    number: int
-
-    def introduction(self) -> list[BacklogState]: ...
-
-    def on_room_wanted(self, node: str) -> None: ...
-
-
 class KnownWindows(Protocol):
     """What this node knows of the room in subscriptions: see windows.py."""
 
@@ -141,8 +133,8 @@ class Addressing(BaseAddressing):
         self.credits = Credits(scheduler, self.tell_publisher)
         self.allowances = Allowances(scheduler, table, self.links, self.limits)
         if publishing is not None:
-            publishing.allowances = self.allowances
-        self._holders: dict[int, Holder] = {}  # by subscription
+            publishing.use_allowances(self.allowances)
+        self.holders = Holders(scheduler.node, self.links, self.tell_publisher)
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
@@ -211,22 +203,7 @@ class Addressing(BaseAddressing):
         for scope, addressee in self.addressees.items():
             if addressee.is_retaining:
                 link.notify(Retaining(scope))
-        for holder in list(self._holders.values()) if link.can_wait else ():
-            for notice in holder.introduction():
-                link.notify(notice)
-
-    def add_holder(self, holder: Holder) -> None:
-        """All peers learn of it now, because this node may be blocked when one of them needs to know."""
-        self._holders[holder.number] = holder
-        for notice in holder.introduction():
-            self.tell_publishers(notice)
-
-    def remove_holder(self, holder: Holder) -> None:
-        del self._holders[holder.number]
-
-    def tell_publishers(self, notice: BacklogState) -> None:
-        for node in [self._scheduler.node, *(node for node, link in self.links.items() if link.can_wait)]:
-            self.tell_publisher(node, notice)
+        self.holders.greet(link)
 
     def ask_for_room(self, allowance: Allowance) -> None:
         """A caller waits. The question follows the messages that this node has sent."""
@@ -235,7 +212,7 @@ class Addressing(BaseAddressing):
         if allowance.node in self.links:
             self.links[allowance.node].notify(RoomWanted(allowance.scope, allowance.subscription), BUS_SENDER)
         elif allowance.node == self._scheduler.node:
-            self._holders[allowance.subscription].on_room_wanted(allowance.node)
+            self.holders.on_room_wanted(allowance.node, allowance.subscription)
 
     def tell_ages(self, link: Link, now_s: float) -> None:
         """Name the members that are older than the session.
@@ -273,10 +250,10 @@ class Addressing(BaseAddressing):
                 self.windows.on_notice(link.node, notice)
             case WindowsWanted() | CreditWanted():
                 self.credits.on_notice(link.node, notice)
-            case BacklogState() | Room():
+            case Holding() | BacklogState() | Room():
                 self.allowances.on_notice(link.node, notice)
-            case RoomWanted(_, subscription) if subscription in self._holders:
-                self._holders[subscription].on_room_wanted(link.node)
+            case RoomWanted(_, subscription):
+                self.holders.on_room_wanted(link.node, subscription)
             case QueueMember():
                 self._on_member(link, notice)
             case Retaining(scope):
@@ -405,8 +382,8 @@ class Addressing(BaseAddressing):
         if self._publishing is not None:
             self._publishing.use_scope(scope)
             self._publishing.handed_over_s[scope] = self._now_s()
-        passed_on = Delivery(message.topic, message.payload, is_protected=message.is_protected)
-        passed_on.can_wait = message.can_wait
+        is_protected = message.is_protected
+        passed_on = Delivery(message.topic, message.payload, is_protected=is_protected, can_wait=message.can_wait)
         self.assign(scope, members, passed_on, running_sender())
         return True
 

@@ -1,16 +1,17 @@
 """``Allowances``: what a plain ``publish`` may still send to the subscriptions and links that are full.
 
     publisher                                subscriber
-                               <──BacklogState──  open: this subscription makes its publishers wait when it is full
+                               <──Holding───────  the topics whose subscriptions make their publishers wait
     sends without counting     ────────────────>
-                               <──BacklogState──  full
+                               <──BacklogState──  one subscription is full
     a caller has to wait       ──RoomWanted────>
                                <──Room──────────  as the reader takes messages
-                               <──BacklogState──  open again, or unread, or closed
+                               <──BacklogState──  it has room again, or is unread, or has ended
 
 A link is full where it would otherwise drop a message for such a subscription. The link then admits half of what the
 peer acknowledges, until it is half empty. The subscriptions of this node take part without a link.
-bus/subscriptions/back_pressure.py is the subscriber's side, and native/bus/allowances.pxi is the caller's.
+bus/subscriptions/back_pressure.py and holders.py are the subscriber's side, and native/bus/allowances.pxi is the
+caller's.
 
 Invariant: no caller waits for ever. A subscriber says when it is no longer read, and a peer that says nothing at all
 holds nobody after the same time.
@@ -21,13 +22,23 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from zmqcluster.core import BaseAllowance, BaseLimits, ReentrantLock, Scheduler, running_sender
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.link import PUBLISHER_BYTES_MAX, Link
-from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, FULL, OPEN, UNREAD, BacklogState, PlainFilter, Room
+from zmqcluster.runtime.broadcasts.protocol.notices import (
+    CLOSED,
+    FULL,
+    OPEN,
+    UNREAD,
+    BacklogState,
+    Holding,
+    PlainFilter,
+    Room,
+)
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 
@@ -63,16 +74,20 @@ class PeerBacklogs:
 
     def __init__(self, node: str) -> None:
         self.node = node
-        self.by_number: dict[int, Allowance] = {}
+        self.topics: dict[str, tuple[PlainFilter, ...]] = {}  # by scope, those of the ordinary subscriptions
+        self.by_number: dict[int, Allowance] = {}  # the members of queue groups, and the others that are not open
         self.not_open: dict[Allowance, None] = {}
         self.link = Allowance(node)
         self.silent_s = 0.0  # for how long it has owed an answer or an acknowledgement
         self.acked_bytes = 0
-        self.wants_topic: dict[tuple[str, str], bool] = {}  # a cache, by scope and topic
 
     @property
     def is_awaited(self) -> bool:
         return self.link.state == FULL or any(each.is_asked for each in self.not_open)
+
+    def holds_topic(self, scope: str, topic: str) -> bool:
+        filters = self.topics.get(scope, ()) if self.silent_s < UNREAD_S else ()
+        return any(matches(text, topic) if is_pattern else text == topic for text, is_pattern, _ in filters)
 
     def holds(self, backlog: Allowance) -> bool:
         return backlog.state != UNREAD and self.silent_s < (UNREAD_S if backlog.filters else GROUP_UNREAD_S)
@@ -82,18 +97,20 @@ class PeerBacklogs:
         return next((each for each in (backlog, self.link) if each.state == FULL), None)
 
 
-class Limits(BaseLimits):
+class ScopeLimits(BaseLimits):
     """What is full in one scope. It is complete before callers see it, and each change replaces it."""
 
     def __init__(self, lock: ReentrantLock) -> None:
         super().__init__(lock)
         self.of_topics: dict[str, list[Allowance]] = {}
         self.of_patterns: dict[str, list[Allowance]] = {}
+        self.of_links: list[tuple[Callable[[str], bool], Allowance]] = []  # each with a test of the topic
         self.of_queues: dict[str, list[tuple[QueueTableMember, Allowance | None]]] = {}
 
     def groups_for(self, topic: str) -> tuple[tuple[Allowance, ...], ...]:
         ordinary = [*self.of_topics.get(topic, ())]
         ordinary += [each for text, found in self.of_patterns.items() if matches(text, topic) for each in found]
+        ordinary += [limit for is_held, limit in self.of_links if is_held(topic)]
         groups: list[tuple[Allowance, ...]] = [(each,) for each in ordinary]
         for members in self.of_queues.values():
             limits = [limit for member, limit in members if member.matches(topic)]
@@ -106,16 +123,12 @@ class Limits(BaseLimits):
 
 
 class Allowances:
-    """Those of one node. It keeps ``limits`` up to date, which the callers read.
-
-    Attributes:
-        on_room: is called with an allowance that has grown, or with None if the limits have changed.
-    """
+    """Those of one node. It keeps ``limits`` up to date, which the callers read."""
 
     def __init__(
-        self, scheduler: Scheduler, table: QueueTable, links: Mapping[str, Link], limits: dict[str, Limits]
+        self, scheduler: Scheduler, table: QueueTable, links: Mapping[str, Link], limits: dict[str, ScopeLimits]
     ) -> None:
-        self.on_room: Callable[[Allowance | None], None] = lambda _: None
+        self._on_room: Callable[[Allowance | None], None] = lambda _: None
         self._scheduler = scheduler
         self._table = table
         self._links = links
@@ -125,11 +138,22 @@ class Allowances:
         self._limited: dict[PeerBacklogs, None] = {}  # those whose link or any subscription is not open
         self._timer: asyncio.TimerHandle | None = None
 
+    def call_on_room(self, on_room: Callable[[Allowance | None], None]) -> None:
+        """``on_room`` gets an allowance that has grown, or None if the limits have changed."""
+        self._on_room = on_room
+
     # --- subscriptions
 
-    def on_notice(self, node: str, notice: BacklogState | Room) -> None:
+    def on_notice(self, node: str, notice: Holding | BacklogState | Room) -> None:
         peer = self._peers.get(node) or self._peers.setdefault(node, PeerBacklogs(node))
         self._on_heard(peer)
+        if isinstance(notice, Holding):
+            peer.topics[notice.scope] = notice.filters
+            if not notice.filters:
+                del peer.topics[notice.scope]
+            if peer.link.state == FULL:
+                self._update(peer)
+            return
         backlog = peer.by_number.get(notice.subscription)
         if isinstance(notice, BacklogState):
             self._on_state(peer, backlog or Allowance(node, notice.scope, notice.subscription), notice)
@@ -138,8 +162,8 @@ class Allowances:
             with self._lock:
                 backlog.left_count, backlog.left_bytes = notice.count, notice.size_bytes
             if (member := self._table.find(node, notice.subscription)) is not None:
-                member.allowed_count = max(0, member.allowed_count) + notice.count
-            self.on_room(backlog)
+                member.set_allowed(max(0, member.allowed_count) + notice.count)
+            self._on_room(backlog)
 
     def _on_state(self, peer: PeerBacklogs, backlog: Allowance, notice: BacklogState) -> None:
         backlog.filters += notice.filters
@@ -148,7 +172,6 @@ class Allowances:
         with self._lock:
             backlog.left_count = backlog.left_bytes = 0
         peer.by_number[notice.subscription] = backlog
-        peer.wants_topic.clear()
         peer.not_open.pop(backlog, None)
         if notice.state == CLOSED:
             del peer.by_number[notice.subscription]
@@ -162,7 +185,7 @@ class Allowances:
         member = None if backlog.subscription is None else self._table.find(peer.node, backlog.subscription)
         if member is not None:
             backlog.queue = member.notice.queue
-            member.allowed_count = ALLOWED_COUNTS.get(backlog.state if peer.holds(backlog) else UNREAD, 0)
+            member.set_allowed(ALLOWED_COUNTS.get(backlog.state if peer.holds(backlog) else UNREAD, 0))
 
     def begin_question(self, allowance: Allowance) -> bool:
         """A caller waits. Return whether the subscription has yet to be asked for room."""
@@ -187,21 +210,15 @@ class Allowances:
     # --- links
 
     def has_backlogs_on(self, node: str) -> bool:
-        return node in self._peers and bool(self._peers[node].by_number)
+        return node in self._peers and bool(self._peers[node].topics or self._peers[node].by_number)
 
     def waits_for_topic(self, link: Link, scope: str, topic: str) -> bool:
         """The link may be full. Return whether it takes the message anyway, and makes the next callers wait."""
         peer = self._peers.get(link.node)
-        if peer is None:
+        if peer is None or not peer.holds_topic(scope, topic):
             return False
-        if (scope, topic) not in peer.wants_topic:
-            if len(peer.wants_topic) >= CACHED_TOPICS_MAX:
-                peer.wants_topic.clear()
-            holding = [each for each in peer.by_number.values() if each.scope == scope and peer.holds(each)]
-            peer.wants_topic[scope, topic] = any(_has_match(each.filters, topic) for each in holding)
-        if peer.wants_topic[scope, topic]:
-            self._limit_link(peer, link)
-        return peer.wants_topic.get((scope, topic), False)
+        self._limit_link(peer, link)
+        return True
 
     def waits_for_member(self, member: QueueTableMember) -> bool:
         """``waits_for_topic`` for a message to a member of a queue group on another node."""
@@ -240,6 +257,9 @@ class Allowances:
     def _review(self, since_s: float) -> None:
         self._timer = None
         elapsed_s = min(self._scheduler.loop.time() - since_s, STEP_S_MAX)
+        for limits in self._limits.values():
+            if limits.of_links:  # the peers may want other topics by now
+                limits.by_topic.clear()
         for peer in [each for each in self._limited if each.is_awaited and each.node in self._links]:
             self._review_later()
             connection = self._links[peer.node].connection
@@ -251,7 +271,7 @@ class Allowances:
             if peer.link.state == FULL and connection.broadcast_memory_bytes < 2 * PUBLISHER_BYTES_MAX:
                 with self._lock:
                     peer.link.left_bytes += sent_bytes // 2
-                self.on_room(peer.link)
+                self._on_room(peer.link)
 
     def _on_heard(self, peer: PeerBacklogs) -> None:
         if peer.silent_s:
@@ -261,12 +281,11 @@ class Allowances:
         before_s, peer.silent_s = peer.silent_s, silent_s
         if all((before_s < each_s) == (silent_s < each_s) for each_s in (UNREAD_S, GROUP_UNREAD_S)):
             return
-        limit_s = GROUP_UNREAD_S if silent_s >= GROUP_UNREAD_S else UNREAD_S
-        if silent_s and any(bool(each.filters) == (limit_s == UNREAD_S) for each in peer.by_number.values()):
-            log.warning(SILENT, program_name(peer.node), limit_s)
-        peer.wants_topic.clear()
         for backlog in peer.by_number.values():
             self._rank_member(peer, backlog)
+        limit_s = GROUP_UNREAD_S if silent_s >= GROUP_UNREAD_S else UNREAD_S
+        if silent_s and (peer.topics if limit_s == UNREAD_S else any(each.queue for each in peer.by_number.values())):
+            log.warning(SILENT, program_name(peer.node), limit_s)
         self._update(peer)
 
     # --- what the callers see
@@ -276,19 +295,19 @@ class Allowances:
             self._limited[changed] = None
         elif changed is not None:
             self._limited.pop(changed, None)
-        found: dict[str, Limits] = {}
+        found: defaultdict[str, ScopeLimits] = defaultdict(partial(ScopeLimits, self._lock))
         for peer in self._limited:
+            for scope in peer.topics if peer.link.state == FULL and peer.node in self._links else ():
+                found[scope].of_links.append((partial(_is_held, peer, self._links[peer.node], scope), peer.link))
             for backlog in peer.by_number.values() if peer.link.state == FULL else peer.not_open:
                 if peer.holds(backlog) and (limit := peer.limit_of(backlog)) is not None:
-                    if backlog.scope not in found:
-                        found[backlog.scope] = Limits(self._lock)
                     self._add(found[backlog.scope], backlog, limit)
         self._limits.update(found)
         for scope in self._limits.keys() - found.keys():
             del self._limits[scope]
-        self.on_room(None)
+        self._on_room(None)
 
-    def _add(self, limits: Limits, backlog: Allowance, limit: Allowance) -> None:
+    def _add(self, limits: ScopeLimits, backlog: Allowance, limit: Allowance) -> None:
         for text, is_pattern, _ in backlog.filters:
             (limits.of_patterns if is_pattern else limits.of_topics).setdefault(text, []).append(limit)
         member = None if backlog.subscription is None else self._table.find(backlog.node, backlog.subscription)
@@ -306,5 +325,6 @@ class Allowances:
                 yield member, peer.limit_of(backlog)
 
 
-def _has_match(filters: Iterable[PlainFilter], topic: str) -> bool:
-    return any(matches(text, topic) if is_pattern else text == topic for text, is_pattern, _ in filters)
+def _is_held(peer: PeerBacklogs, link: Link, scope: str, topic: str) -> bool:
+    """In any thread. A summary of many topics is a pattern that matches all."""
+    return link.interest.wants(scope, topic) and peer.holds_topic(scope, topic)

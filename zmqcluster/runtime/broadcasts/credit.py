@@ -25,7 +25,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 )
 from zmqcluster.support.shown_text import encodable
 
-__all__ = ["Credits", "filters_in_parts"]
+__all__ = ["NOTICE_FILTERS_MAX", "Credits", "filters_in_parts"]
 
 COUNT_SHARE = 4  # credit is due when a quarter of ``backlog_max`` is free
 DUE_BYTES = CREDIT_WINDOW_BYTES // 8

@@ -58,8 +58,6 @@ def _bounded_since(latest_s: TopicTimes, since_s: float) -> TopicTimes:
 class Publishing(Publisher):
     """Sends the broadcasts of a node over ``links``, those of the sessions that are up."""
 
-    allowances: Allowances  # ``Addressing`` sets it
-
     def __init__(self, scheduler: Scheduler) -> None:
         super().__init__(scheduler, new_histories(scheduler))
         self.ledger = Ledger(scheduler.node, self.now_s(), FirstBroadcasts(self.histories))
@@ -78,6 +76,10 @@ class Publishing(Publisher):
         self._closed_promises: dict[str, TopicTimes] = {}
         self._reviewed_s = 0.0
         self._warnings = RateLimit()
+
+    def use_allowances(self, allowances: Allowances) -> None:
+        """Call this before the first link."""
+        self._allowances = allowances
 
     def add_link(self, link: Link) -> None:
         self.links[link.node] = link
@@ -214,7 +216,7 @@ class Publishing(Publisher):
         ``paced_topic`` is the topic of that broadcast if its publisher can wait.
         """
         full = [link for link in links if link.may_drop()]
-        waits_for = self.allowances.waits_for_topic
+        waits_for = self._allowances.waits_for_topic
         awaited = [] if paced_topic is None else [link for link in full if waits_for(link, scope, paced_topic)]
         full = [link for link in full if link not in awaited]
         if full and not is_heard_here:
@@ -298,7 +300,7 @@ class Publishing(Publisher):
             link.connection.pace_publishers(paces and not only_discards)
 
     def _warn_of_slow_node(self, link: Link) -> None:
-        is_still_awaited = self.allowances.has_backlogs_on(link.node)
+        is_still_awaited = self._allowances.has_backlogs_on(link.node)
         if not is_still_awaited and self._warnings.allows(link.node, int(self.now_s() * 1000)):
             problem = "reads nothing" if self.pacing.is_stalled(link.node) else "is slower than the other receivers"
             log.warning(

@@ -14,9 +14,9 @@ from zmqcluster.support.frozen import frozen
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "FULL", "JOINED", "JOINING", "LEAVING", "LEFT",
     "LISTED", "NOTHING", "OPEN", "UNREAD", "Attendance", "BacklogState", "ClientEnded", "Confirmed", "Credit",
-    "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Inquiry", "Interest",
-    "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room",
-    "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
+    "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Holding", "Inquiry",
+    "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
+    "Retaining", "Room", "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
 ]
 
 
@@ -278,10 +278,19 @@ class Credit:
     freed_bytes: int
 
 
+@message(tag="broadcast.holding")
+@frozen
+class Holding:
+    """The ordinary subscriptions to these ``filters`` make their publishers wait. It replaces the scope's last one."""
+
+    scope: str
+    filters: tuple[PlainFilter, ...]
+
+
 @message(tag="broadcast.backlog")
 @frozen
 class BacklogState:
-    """A subscription makes its publishers wait while it is full. The ``filters`` add up."""
+    """A subscription makes its publishers wait while it is full. The ``filters`` add up. ``CLOSED`` forgets it."""
 
     scope: str
     subscription: int
@@ -312,7 +321,7 @@ class Room:
 Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
-    | WindowsWanted | WindowState | CreditWanted | Credit | BacklogState | RoomWanted | Room
+    | WindowsWanted | WindowState | CreditWanted | Credit | Holding | BacklogState | RoomWanted | Room
 )
 
 
@@ -343,6 +352,8 @@ def is_well_formed(notice: object) -> bool:
             return all(map(_is_attendee, programs))
         case WindowsWanted(str()) | RoomWanted(str(), int()):
             return True
+        case Holding(str(), tuple(filters)):
+            return all(map(_is_filter, filters))
         case BacklogState(str(), int(), tuple(filters), str(state)):
             return state in (OPEN, FULL, UNREAD, CLOSED) and all(map(_is_filter, filters))
         case WindowState(str(), int(), tuple(filters), count_max, str(state)):

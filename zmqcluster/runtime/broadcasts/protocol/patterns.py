@@ -86,19 +86,19 @@ class PatternIndex:
             del path[-1].children[tokens.pop()]
 
     def matching(self, topic: str) -> list[str]:
-        """Return the patterns that match ``topic``, each once."""
+        """Return the patterns that match ``topic``, each once. Another thread may change the index meanwhile."""
         found: list[PatternBranch] = []
         branches = [self._root]
         for token in topic.split("."):
             deeper = []
             for branch in branches:
                 children = branch.children
-                if REST in children:
-                    found.append(children[REST])
-                if ONE in children:
-                    deeper.append(children[ONE])
-                if token in children and token != ONE and token != REST:
-                    deeper.append(children[token])
+                if (child := children.get(REST)) is not None:
+                    found.append(child)
+                if (child := children.get(ONE)) is not None:
+                    deeper.append(child)
+                if (child := children.get(token)) is not None and token != ONE and token != REST:
+                    deeper.append(child)
             if not (branches := deeper):
                 break
         return [branch.pattern for branch in found + branches if branch.pattern is not None]

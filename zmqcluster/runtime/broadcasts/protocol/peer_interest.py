@@ -42,7 +42,7 @@ class Filters:
         since_s = self.topics.get(topic, inf)
         if self.patterns:
             for pattern in self.index.matching(topic):
-                since_s = min(since_s, self.patterns[pattern])
+                since_s = min(since_s, self.patterns.get(pattern, inf))
         return since_s
 
     def matches(self, topic: str) -> bool:

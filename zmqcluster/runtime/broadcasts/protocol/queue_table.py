@@ -32,6 +32,10 @@ class QueueTableMember(BaseMember):
     def has_unfinished_work(self) -> bool:
         return self.outstanding_count > 0 or self._gaps_in_flight_count > 0
 
+    def set_allowed(self, count: int) -> None:
+        """After so many further broadcasts it is full, and any other member is preferred."""
+        self.allowed_count = count
+
     def on_gap_sent(self) -> None:
         self._gaps_in_flight_count += 1
 
