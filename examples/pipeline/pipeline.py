@@ -30,16 +30,16 @@ def read(bus: zc.Bus, source: Path) -> None:
     bus.subscribers("compressed", min_count=1, timeout_s=None)  # so a worker that stops can always finish its block
     with source.open("rb") as file:
         for number in range(count):
-            bus.publish("blocks", (number, count, file.read(BLOCK_BYTES)), wait=True)
+            bus.publish("blocks", (number, count, file.read(BLOCK_BYTES)), wait=True, queue="workers")
 
 
 def work(bus: zc.Bus, delay_s: float) -> None:
     def compress(message: zc.Message[Block]) -> None:
         number, count, data = message.value
         time.sleep(delay_s)
-        bus.publish("compressed", (number, count, gzip.compress(data)), wait=True)
+        bus.publish("compressed", (number, count, gzip.compress(data)), wait=True, queue="writer")
 
-    bus.on("blocks", compress, queue="workers", backlog_max=2)  # so a slow worker holds back only two blocks
+    bus.on("blocks", compress, queue="workers")
     bus.on("done", lambda message: bus.close())
     bus.wait()  # or until Ctrl-C or SIGTERM
 
@@ -48,7 +48,8 @@ def write(bus: zc.Bus, target: Path) -> None:
     """A sequence of gzip streams is a valid gzip file, so the writer only has to restore their order."""
     early: dict[int, bytes] = {}
     written_count = 0
-    with target.open("wb") as file, bus.subscribe("compressed") as blocks, tqdm(unit="block") as progress:
+    blocks = bus.subscribe("compressed", queue="writer")
+    with target.open("wb") as file, blocks, tqdm(unit="block") as progress:
         while progress.total is None or written_count < progress.total:
             try:
                 number, progress.total, data = blocks.get(None if progress.total is None else SILENCE_S).value

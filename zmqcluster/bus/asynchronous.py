@@ -121,9 +121,16 @@ class AsyncBus:
         return self
 
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
-        attachment = self._lifetime.end_block()
-        if error_type is not GeneratorExit:  # a process that is killed cannot wait
-            await self._lifetime.until_closed(attachment, may_raise=error_type is None)
+        try:
+            if error_type is None and (publishing := self._lifetime.last_block_with_tasks()) is not None:
+                await PortalCall(publishing.portal, publishing.wait_for_tasks).outcome()
+        except BaseException as error:
+            error_type = type(error)
+            raise
+        finally:
+            attachment = self._lifetime.end_block()
+            if error_type is not GeneratorExit:  # a process that is killed cannot wait
+                await self._lifetime.until_closed(attachment, may_raise=error_type is None)
 
     @asynccontextmanager
     async def __call__(self, app: object = None) -> AsyncIterator[None]:
@@ -173,6 +180,7 @@ class AsyncBus:
         _: None = None,
         wait: bool | None = None,
         timeout_s: float | None = None,
+        queue: str | None = None,
     ) -> Coroutine[Any, Any, None]:
         """Send a message to the subscribers of a topic.
 
@@ -182,7 +190,7 @@ class AsyncBus:
 
         See ``Bus.publish``.
         """
-        return self._publisher.prepare(topic, value, retain, headers, _, wait, timeout_s)
+        return self._publisher.prepare(topic, value, retain, headers, _, wait, timeout_s, queue)
 
     def unretain(self, topic: str) -> Done:
         """Drop a retained value, so that later subscribers no longer receive it.
@@ -600,6 +608,7 @@ class AsyncBus:
                 attachment.portal.forget_at_end(waiter.wake)
         finally:
             forget_at_signal(waiter.wake_soon)
+        attachment.on_wait_ended()
         if attachment.failure is not None:
             raise copy(attachment.failure)
 

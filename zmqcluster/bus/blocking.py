@@ -125,6 +125,17 @@ class Bus(GuardedBlock):
             raise
         return self
 
+    def __exit__(self, error_type: object = None, *_: object) -> None:
+        try:
+            if error_type is None:
+                error_type = BaseException  # unless the wait returns
+                if (attachment := self._lifetime.last_block_with_tasks()) is not None:
+                    attachment.portal.check_may_block()
+                    PortalCall(attachment.portal, attachment.wait_for_tasks).result()
+                error_type = None
+        finally:
+            run_to_end(self._begin_exit, error_type)()
+
     def _begin_exit(self, error_type: object) -> Callable[[], None]:
         def wait() -> None:
             self._finish(attachment, may_raise=error_type is None)
@@ -175,6 +186,7 @@ class Bus(GuardedBlock):
         _: None = None,
         wait: bool | None = None,
         timeout_s: float | None = None,
+        queue: str | None = None,
     ) -> None:
         """Send a message to the subscribers of a topic.
 
@@ -199,16 +211,18 @@ class Bus(GuardedBlock):
                 the topic has a subscription, and until every ordinary subscription and one consumer of each queue group
                 have room, however long that takes. The default, None, waits only for subscriptions that are being read.
             timeout_s: With ``wait=True``, the maximum time to wait, in seconds. The default, None, means no limit.
+            queue: With ``wait=True``, the queue group that must have a consumer. No other subscription can stand in for
+                that group, and none is required. Defaults to None.
         Raises:
-            ConfigError: An argument is invalid, or ``timeout_s`` is given without ``wait=True``. Nothing was sent.
+            ConfigError: An argument is invalid, or ``timeout_s`` or ``queue`` lacks ``wait=True``. Nothing was sent.
             EncodeError: The value cannot be encoded. Nothing was sent.
             FrameTooLarge: The encoded value is too large. Nothing was sent.
             TimeoutError: There was no subscription or no room within ``timeout_s``. Nothing was sent.
-            NoConnectionError: The bus is closing, and has waited 10 seconds for a subscription. Nothing was sent.
+            NoConnectionError: The bus is closing, and has waited 5 seconds for a subscription. Nothing was sent.
             UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB. With ``wait=True``: the
                 caller must not block, or is a handler that would wait for its own subscription. Nothing was sent.
         """
-        self._publisher.publish(topic, value, retain, headers, _, wait, timeout_s)
+        self._publisher.publish(topic, value, retain, headers, _, wait, timeout_s, queue)
 
     def unretain(self, topic: str) -> None:
         """Drop a retained value, so that later subscribers no longer receive it.
@@ -290,7 +304,8 @@ class Bus(GuardedBlock):
                 logged.
             backlog_max: Maximum number of unread messages, beyond which the oldest are dropped. A publisher that passes
                 ``wait=True`` waits instead, when the subscription holds this many of its messages. With the default,
-                None, the subscription makes its publishers wait at 250,000 messages or 64 MiB.
+                None, the subscription makes its publishers wait at 250,000 messages or 64 MiB, and a consumer in a
+                queue group holds about a quarter of a second of work from publishers that pass ``wait=True``.
             replay_s: Maximum age, in seconds, of missed messages that are replayed after an outage. Older messages are
                 reported as a gap. Defaults to 10. This is not an expiry time: a message that waits in a connection or
                 in the backlog still arrives, however late.
@@ -790,6 +805,7 @@ class Bus(GuardedBlock):
                 run_to_end(attachment.portal.forget_at_end, waiter.wake)
         finally:
             run_to_end(forget_at_signal, waiter.wake)
+        attachment.on_wait_ended()
         if attachment.failure is not None:
             raise copy(attachment.failure)
 

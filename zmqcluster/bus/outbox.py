@@ -6,14 +6,16 @@ import logging
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from weakref import WeakSet
 
 from zmqcluster.core import BaseOutbox, Scheduler
+from zmqcluster.errors import NoConnectionError
 from zmqcluster.network.discovery.meetings import MEETINGS, TICK_MS, is_meeting
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.node_log import RateLimit
 
-__all__ = ["OUTBOX_BYTES_MAX", "OUTBOX_MAX", "Outbox", "Unsent"]
+__all__ = ["CLOSING_S", "OUTBOX_BYTES_MAX", "OUTBOX_MAX", "STALL_S", "Outbox", "Unsent"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -21,6 +23,8 @@ OUTBOX_MAX = 1024
 OUTBOX_BYTES_MAX = 4 * 2**20
 RESERVE_MAX = 65_536  # with those above, for callers who cannot wait
 RESERVE_BYTES_MAX = 16 * 2**20
+STALL_S = 10.0  # without progress, until the log and the tools say whom a publisher waits for
+CLOSING_S = 5.0  # how long a Bus that is closing waits for a subscriber
 
 Unsent = dict[str | None, int]  # numbers of messages, by topic. None stands for any
 
@@ -31,12 +35,14 @@ class Outbox(BaseOutbox):
     Attributes:
         required_queues: the queue groups that have had a message with ``wait=True``, each with its topics and patterns.
         unsubscribed_s: by topic, since when the closing Bus has waited for a subscriber.
+        closing_errors: those with which such waits have ended.
     """
 
     def __init__(self) -> None:
         super().__init__(OUTBOX_MAX, OUTBOX_BYTES_MAX, RESERVE_MAX, RESERVE_BYTES_MAX)
         self.required_queues: dict[str, set[tuple[str, bool]]] = {}
         self.unsubscribed_s: dict[str, float] = {}
+        self.closing_errors: WeakSet[NoConnectionError] = WeakSet()
         self._failures = RateLimit()
         self._is_held = False  # by a meeting
 

@@ -19,7 +19,7 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
-from zmqcluster.bus.checks import check_flag, checked_timeout, checked_topic
+from zmqcluster.bus.checks import check_flag, checked_name, checked_timeout, checked_topic
 from zmqcluster.bus.headers import checked_headers, encode_headers
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
@@ -120,12 +120,16 @@ class BusPublisher(BasePublisher):
         check_flag(retain, "retain")
         return checked_topic(topic)
 
-    def checked_wait(self, surplus: object, wait: object, timeout_s: object) -> float:
+    def checked_wait(self, surplus: object, wait: object, timeout_s: object, queue: object) -> float:
         """Return the timeout of a call that has one, or that waits. Raises ConfigError and TypeError."""
         if surplus is not None:
-            raise TypeError("publish() takes at most 4 positional arguments: pass wait= and timeout_s= by keyword")
+            raise TypeError("publish() takes at most 4 positional arguments: pass the other options by keyword")
         if wait is not None:
             check_flag(wait, "wait")
+        if queue is not None:
+            _checked_queue(queue)
+        if not wait and queue is not None:
+            raise ConfigError("queue names the group for which the call waits, so it needs wait=True")
         if not wait:
             raise ConfigError("timeout_s limits the wait for subscribers, so it needs wait=True")
         return checked_timeout(timeout_s)
@@ -185,22 +189,22 @@ class BusPublisher(BasePublisher):
         if not has_waited and outbox.turns.is_over():
             await outbox.turns.pass_on()
 
-    def wait_for_room(self, message: Delivery, timeout_s: float) -> None:
+    def wait_for_room(self, message: Delivery, timeout_s: float, queue: str | None) -> None:
         """``publish_slow_path`` with ``wait=True``."""
         if current_log_call() is not None:
             raise UsageError(IN_LOGGING)
         attachment = self._lifetime.attachment()
         try:
-            _waiting_call(attachment, message, timeout_s).block()
+            _waiting_call(attachment, message, timeout_s, queue).block()
         except (UsageError, NoConnectionError):
             HOST.end_daemon_thread()
             raise
 
-    async def await_room(self, message: Delivery, timeout_s: float) -> None:
+    async def await_room(self, message: Delivery, timeout_s: float, queue: str | None) -> None:
         """``wait_for_room`` for a task."""
         attachment = await self._lifetime.async_attachment()
-        if not attachment.outbox.offer_booked(message):
-            await _waiting_call(attachment, message, timeout_s).wait()
+        if not attachment.outbox.offer_booked(message, queue):
+            await _waiting_call(attachment, message, timeout_s, queue).wait()
         elif attachment.outbox.turns.is_over():
             await attachment.outbox.turns.pass_on()
 
@@ -215,12 +219,19 @@ def _must_wait(attachment: BusAttachment, message: Delivery, *, may_wait: bool) 
     return bool(message.can_wait)
 
 
-def _waiting_call(attachment: BusAttachment, message: Delivery, timeout_s: float) -> WaitingCall:
+def _checked_queue(queue: object) -> str:
+    return checked_name(queue, "the name of a queue")
+
+
+def _waiting_call(
+    attachment: BusAttachment, message: Delivery, timeout_s: float, queue: str | None = None
+) -> WaitingCall:
+    queue = None if queue is None else _checked_queue(queue)
     with fork_lock:  # a child would wait forever for an import that is half done
         from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need these
         from zmqcluster.bus.waiting_lines import enter_line
 
-    return WaitingCall(attachment, message, timeout_s, _step_for(attachment, message), enter_line)
+    return WaitingCall(attachment, message, timeout_s, queue, _step_for(attachment, message), enter_line)
 
 
 def _enqueue(attachment: BusAttachment, message: Delivery) -> None:

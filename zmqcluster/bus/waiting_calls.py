@@ -35,6 +35,7 @@ class WaitingCall:
     ``enter_line`` is called on the loop, and returns the function that withdraws the call.
 
     Attributes:
+        queue: the queue group that it requires, if it names one.
         publish: sends a plain message by the usual route.
         own_backlogs: those of the handlers of its Bus that cannot go on before the call has returned.
         read_backlogs: all that its caller reads.
@@ -45,6 +46,7 @@ class WaitingCall:
         attachment: BusAttachment,
         message: Delivery,
         timeout_s: float,
+        queue: str | None,
         publish: Callable[[Delivery], None],
         enter_line: Callable[[WaitingCall], Callable[[], None]],
     ) -> None:
@@ -54,6 +56,7 @@ class WaitingCall:
         self.message: Delivery | None = message  # None once the call has ended
         self.is_plain = bool(message.can_wait)
         self.timeout_s = timeout_s
+        self.queue = queue
         self.publish = publish
         self.own_backlogs: list[Sized] = [each.waiting_work().items for each in handlers.calling()] if handlers else []
         self.read_backlogs = {*backlogs_of_caller(), *(each for each in self.own_backlogs if isinstance(each, Backlog))}

@@ -21,6 +21,7 @@ from math import inf
 from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
+from zmqcluster.bus.outbox import CLOSING_S, STALL_S
 from zmqcluster.bus.pace import Pace
 from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
 from zmqcluster.bus.waiting_calls import WaitingCall
@@ -43,8 +44,6 @@ log = logging.getLogger("zmqcluster.bus")
 
 WAITING_LINES: NodeKey[WaitingLines] = NodeKey("bus.waiting_lines")
 
-STALL_S = 10.0  # without progress, until the log and the tools say whom a publisher waits for
-CLOSING_S = 10.0  # how long a Bus that is closing waits for a subscriber
 BRIEF_S = 0.2  # a shorter timeout still allows for the round trip of a brief obstacle
 IDLE_REVIEW_S = 1.0  # between two reviews, once no line has moved for that long
 LOG_INTERVAL_MS = 60_000
@@ -52,7 +51,8 @@ LOGGED_MAX = 10  # stalled topics in that time
 GATES_MAX = 65_536  # of one Bus; then they are all dropped
 NAMES_SHOWN_MAX = 5
 
-STALLED = "Bus(%r): a message to %r has waited %.0f s for %s"
+STALLED = "Bus(%r): a message to %r has waited %.0f s for %s%s"
+IF_RENAMED = ". If that group has been renamed or retired, restart this program, or pass the right group as queue="
 SLOWED_DOWN = (
     "Bus(%r): publishing to %r waits most of the time for %s. If that subscriber may skip messages, subscribe with "
     "latest=True or backlog_max; or publish with wait=False. If it needs them all, pass wait=True to silence this"
@@ -70,6 +70,7 @@ class LineKey(NamedTuple):
     attachment: BusAttachment
     topic: str
     is_plain: bool
+    queue: str | None
 
 
 class Line:
@@ -77,9 +78,10 @@ class Line:
 
     def __init__(self, key: LineKey) -> None:
         self.key = key
-        self.attachment, self.topic, self.is_plain = key
+        self.attachment, self.topic, self.is_plain, self.queue = key
+        self.gate_key = self.topic if self.queue is None else (self.topic, self.queue)
         self.calls: dict[WaitingCall, None] = {}
-        self.gate: Gate | None = None if self.is_plain else self.attachment.outbox.gates.get(self.topic)
+        self.gate: Gate | None = None if self.is_plain else self.attachment.outbox.gates.get(self.gate_key)
         self.obstacle: Obstacle | None = None  # if it needs a gate, and has none
         self.blocker: Blocker | None = None
 
@@ -175,7 +177,7 @@ class WaitingLines:
     # --- calls
 
     def add(self, call: WaitingCall) -> None:
-        key = LineKey(call.attachment, call.topic, call.is_plain)
+        key = LineKey(call.attachment, call.topic, call.is_plain, call.queue)
         line = self._lines.get(key) or self._lines.setdefault(key, Line(key))
         line.calls[call] = None
         for backlog in call.read_backlogs:
@@ -195,7 +197,7 @@ class WaitingLines:
             call.set_timer(self._call_later(call.timeout_s, self._on_timeout, line, call))
 
     def remove(self, call: WaitingCall) -> None:
-        line = self._lines.get(LineKey(call.attachment, call.topic, call.is_plain))
+        line = self._lines.get(LineKey(call.attachment, call.topic, call.is_plain, call.queue))
         call.on_removed()
         if line is not None:
             line.calls.pop(call, None)
@@ -393,7 +395,7 @@ class WaitingLines:
         """A message has passed the gate, so its queue groups stay required."""
         outbox = line.attachment.outbox
         outbox.unsubscribed_s.pop(line.topic, None)
-        if outbox.gates.get(line.topic) is gate:
+        if outbox.gates.get(line.gate_key) is gate:
             return
         for group in gate.groups:
             for window in group:
@@ -402,7 +404,7 @@ class WaitingLines:
         if len(outbox.gates) >= GATES_MAX:
             outbox.gates.clear()
         self._windows.outboxes[outbox] = None
-        outbox.gates[line.topic] = gate
+        outbox.gates[line.gate_key] = gate
 
     # --- lines that do not move
 
@@ -443,7 +445,8 @@ class WaitingLines:
         if waited_s >= STALL_S and (awaited := line.awaited()) != blocker.stall:
             blocker.stall = awaited
             if not line.is_plain and self._warnings.allows((blocker.scope, line.topic, awaited), int(now_s * 1000)):
-                log.warning(STALLED, blocker.scope, line.topic, waited_s, awaited)
+                is_group_missing = line.obstacle is not None and line.obstacle.is_of_group and line.queue is None
+                log.warning(STALLED, blocker.scope, line.topic, waited_s, awaited, IF_RENAMED * is_group_missing)
 
     def _refuse_if_own(self, line: Line, call: WaitingCall) -> None:
         if line.is_plain or not call.own_backlogs:
@@ -471,7 +474,9 @@ class WaitingLines:
         if now_s >= attachment.outbox.unsubscribed_s.setdefault(line.topic, now_s) + CLOSING_S:
             problem = f"the Bus is closing, and has waited {CLOSING_S:g} s for {line.awaited()}. Nobody got this one"
             for call in list(line.calls):
-                self._fail(call, NoConnectionError(f"a subscriber of {line.topic!r}", problem))
+                error = NoConnectionError(f"a subscriber of {line.topic!r}", problem)
+                attachment.outbox.closing_errors.add(error)
+                self._fail(call, error)
 
     def _call_later(self, delay_s: float, function: Callable[..., None], *arguments: object) -> asyncio.TimerHandle:
         return self._loop.call_later(delay_s, function, *arguments, context=self._scheduler.context.copy())
@@ -482,6 +487,8 @@ def _pass_outcome(waiting: Future[None], queued: Future[None]) -> None:
 
 
 def _required_queues(line: Line) -> list[str]:
+    if line.queue is not None:
+        return [line.queue]
     return [
         queue
         for queue, filters in line.attachment.outbox.required_queues.items()

@@ -449,7 +449,7 @@ def test_bad_arguments_raise_before_anything_is_sent(pair, options):  # noqa: F8
 @pytest.mark.parametrize("bus_class", [zc.Bus, zc.AsyncBus])
 def test_the_options_are_keyword_only(bus_class):
     parameters = inspect.signature(bus_class.publish).parameters
-    assert list(parameters) == ["self", "topic", "value", "headers", "retain", "wait", "timeout_s"]
+    assert list(parameters) == ["self", "topic", "value", "headers", "retain", "wait", "timeout_s", "queue"]
     assert parameters["wait"].kind is parameters["timeout_s"].kind is inspect.Parameter.KEYWORD_ONLY
     with pytest.raises(TypeError, match="by keyword"):
         assert bus_class(SCOPE).publish("t", 1, None, False, True)
@@ -600,7 +600,7 @@ def test_a_supervised_stage_restarts_without_a_loss(world, queue):  # noqa: F811
     assert got == list(range(600))
 
 
-def test_a_closing_bus_waits_10_s_in_all_for_a_subscriber(trio):
+def test_a_closing_bus_waits_5_s_in_all_for_a_subscriber(trio):
     async def close():
         await trio.buses["b"].close()
 
@@ -610,7 +610,7 @@ def test_a_closing_bus_waits_10_s_in_all_for_a_subscriber(trio):
     began_s = trio.cluster.loop.time()
     trio.cluster.at("b", lambda: zc.spawn(close))
     trio.cluster.run_ms(20_000)
-    assert [each - began_s for each in errors] == pytest.approx([10.5] * 4, abs=0.6)
+    assert [each - began_s for each in errors] == pytest.approx([5.5] * 4, abs=0.6)
 
 
 def test_the_close_of_its_bus_ends_a_wait(trio):

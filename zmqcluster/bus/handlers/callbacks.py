@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseCallback, current_scheduler
+from zmqcluster.errors import NoConnectionError
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
 
@@ -26,6 +27,7 @@ __all__ = ["BusCallback", "Running"]
 log = logging.getLogger("zmqcluster.bus")
 
 FAILED = "%s has raised an exception, and continues"
+GIVES_UP = "%s abandons its message, and leaves %d unread. %s"
 FAILED_WITH_TRACE = f"{FAILED}\n%s"
 
 
@@ -54,7 +56,12 @@ class BusCallback(BaseCallback):
         self.task_context = self.runner.task_context
         self.failed_count = 0
         self._portal = portal
+        self._give_up: Callable[[], int] = lambda: 0
         self._failures = FailureLimit(name, REPEATS_MAX, scheduler.loop)
+
+    def call_at_giving_up(self, give_up: Callable[[], int]) -> None:
+        """``give_up`` ends the calls, and returns how many messages were still to be handled."""
+        self._give_up = give_up
 
     def close(self) -> None:
         """On the node's loop: let the thread end after its work."""
@@ -94,7 +101,12 @@ class BusCallback(BaseCallback):
             self._log_failure(error)
 
     def _log_failure(self, error: BaseException) -> None:
+        if self._portal.error is not None and isinstance(error, SystemExit | type(self._portal.error)):
+            return  # the end of the Bus has cut it off, which is logged
         self.failed_count += 1
+        if isinstance(error, NoConnectionError) and error in self._portal.outbox.closing_errors:
+            log.warning(GIVES_UP, self.name, self._give_up(), error)
+            return
         places = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
         if not self._failures.allows((type(error).__qualname__, *places[-1:])):
             return

@@ -108,6 +108,7 @@ class MessageHandler(BackgroundCalls):
         self._send = method.send_notice if method is not None and is_chained else None
         self._backlog = plan.new_backlog(self._callback)
         self._callback.runner.set_variable(READ_BACKLOGS, (self._backlog.reference,))
+        self._callback.call_at_giving_up(self._stop_for_missing_subscriber)
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
         self._is_cut_off = False
@@ -278,6 +279,11 @@ class MessageHandler(BackgroundCalls):
         if self._reader is not None:
             self._reader.end()
         self._backlog.close()
+
+    def _stop_for_missing_subscriber(self) -> int:
+        """Its Bus is closing, and nobody takes its results. Each further call would fail in the same way."""
+        self.stop_calling()
+        return len(self._backlog)
 
     def stop_with_server(self) -> None:
         self.stop_calling()

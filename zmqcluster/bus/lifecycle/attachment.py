@@ -21,14 +21,14 @@ from concurrent.futures import Future
 from contextvars import Context
 from enum import Enum, auto
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
-from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end
+from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
@@ -36,10 +36,13 @@ from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
-from zmqcluster.runtime.lifecycle.phase import PROCESSES, is_ending_processes, shutdown_plan
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
+from zmqcluster.runtime.lifecycle.phase import PROCESSES, is_ending_processes, phase_of, shutdown_plan
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, ShutdownTime
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
 
 __all__ = ["CLOSED", "BusAttachment"]
 
@@ -117,6 +120,7 @@ class BusAttachment:
         self.start_request: Callable[[PendingRequest], None] = self._start_first_request
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
+        self._is_told_to_stop = False  # by a signal
         self._assigning_thread: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
         self._scheduler: Scheduler | None = None
@@ -247,6 +251,23 @@ class BusAttachment:
 
     # --- the close
 
+    def on_wait_ended(self) -> None:
+        """``bus.wait()`` has returned, so a signal has arrived, unless the Bus has ended."""
+        self._is_told_to_stop = True
+
+    def may_wait_for_tasks(self) -> bool:
+        self.check()
+        return self.state is AttachmentState.OPEN and not self._is_told_to_stop and not self.waits_for_caller()
+
+    async def wait_for_tasks(self) -> None:
+        """On the loop, before the close: wait until queue groups have finished its messages with ``wait=True``."""
+        await self._unfinished_tasks().wait(lambda: self.is_closing or phase_of(current_scheduler()) == "stopping")
+
+    def _unfinished_tasks(self) -> UnfinishedTasks:
+        from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks  # most programs never need it
+
+        return UnfinishedTasks(self.scope, self.endpoint.topics, self.outbox.required_queues)
+
     def close(self, failure: Exception | None = None, *, waits_for_peers: bool = True) -> None:
         """Begin to close, and settle ``closed`` later. Idempotent.
 
@@ -324,11 +345,17 @@ class BusAttachment:
     async def _close(self, closer: Consumer, deadline: ShutdownTime, waits_for_peers: bool) -> list[str]:
         if not self.is_open:
             return []
+        began_s = asyncio.get_running_loop().time()
         self.outbox.flush()
         await finish_work(self.endpoint, self.portal, closer, self.failure, deadline)  # that work may still publish
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
-        await self.endpoint.close(self.failure)
         unreached = [] if is_sent else ["a slow subscriber"]
+        if self.outbox.required_queues and waits_for_peers:
+            limit_s = DRAIN_SHARE * deadline.left_s
+            awaited = await self._unfinished_tasks().wait_or_abandon(began_s, limit_s, lambda: self.is_interrupted)
+            if awaited is not None and not self._is_told_to_stop:
+                unreached.append(awaited)
+        await self.endpoint.close(self.failure)
         if self._own_node is not None and waits_for_peers:
             self._end()
             unreached += await self._own_node.deliver(self, deadline)

@@ -326,6 +326,14 @@ class Lifetime(BusUsage):
             usage.has_lost_state = False
             log.warning(RESTARTED, self.scope)
 
+    def last_block_with_tasks(self) -> BusAttachment | None:
+        """Return the attachment if the block that ends is its last, and has to wait for the work of queue groups."""
+        usage = self._usage()
+        attachment = usage.current
+        if attachment is None or usage.blocks_count != 1 or not attachment.outbox.required_queues:
+            return None
+        return attachment if attachment.may_wait_for_tasks() else None
+
     def end_block(self, failure: Exception | None = None) -> BusAttachment | None:
         """As ``begin_close``, if this was the last block. If it is interrupted, the block still counts."""
         usage = self._usage()

@@ -5,6 +5,7 @@
 
 It also waits for the unacknowledged message: see consumers.py. The handler of ``bus.on`` stays until the end,
 and gets back what no other member can take.
+A message with ``wait=True`` is handed over through its publisher, if that answers: see runtime/broadcasts/returns.py.
 Invariant: a message is handled by one member, or a member gets ``Lagged``, or the log says that no member was left.
 """
 
@@ -26,7 +27,9 @@ from zmqcluster.errors import LinkBusy
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, QueueMember
+from zmqcluster.runtime.broadcasts.protocol.consumer_window import COUNT_MIN, ConsumerWindow
+from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, GivenBack, QueueMember
+from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["QueueReceiver"]
@@ -34,6 +37,7 @@ __all__ = ["QueueReceiver"]
 log = logging.getLogger("zmqcluster.bus")
 
 DRAIN_S_MAX = 5.0  # for a blocked publisher, and again for a busy reader or a full link to the other members
+RETURNED_BYTES_MAX = 64 * 1024  # in one notice, unless one message is longer
 
 
 class QueueReceiver(Receiver):
@@ -43,6 +47,10 @@ class QueueReceiver(Receiver):
         self._notice = QueueMember(topics.scope, self.number, queue, backlog.topic, backlog.is_pattern, JOINED, None)
         self._unread: deque[Delivery | Gap] = deque()  # once it is leaving
         self._lost_count = 0
+        self._window = None if backlog.has_own_bound else ConsumerWindow(backlog.count_max)
+        self._marks: dict[str, asyncio.Future[None]] = {}  # by publisher, done when that knows that it is leaving
+        self._is_waiting_for_marks = False
+        self._returned: dict[str, asyncio.Future[None] | None] = {}  # by publisher, done when that has passed them on
         self._read = backlog  # that of the readers, also after ``stop_reading``
         # These are guarded by the lock of the backlog.
         self._dropped: Counter[str] = Counter()  # by publisher, since the last gap that was read
@@ -74,6 +82,21 @@ class QueueReceiver(Receiver):
         return [each for each in links if scope in each.account.received or _runs_visibly(each, scope)]
 
     # --- outstanding work
+
+    @property
+    def first_window_count(self) -> int:
+        return self._read.count_max if self._window is None else COUNT_MIN
+
+    def window_count_for(self, node: str) -> int:
+        """A program that feeds its own group, as a crawler does, would deadlock with a small window."""
+        members = self._addressing.table.members_of(self.scope, self.queue)
+        if self._window is None or any(each.node == node for each in members):
+            return self._read.count_max
+        self._window.on_progress(*self._read.work_until(self._topics.now_s()))
+        others = [each for each in self._addressing.credits.publishers_in(self.scope) if each != node]
+        sharing_count = 1 + sum(self._read.account_of(each).held_count > 0 for each in others)
+        link = self._addressing.links.get(node)
+        return self._window.count_for(0.0 if link is None else link.connection.round_trip_s, sharing_count)
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         super().on_dropped(dropped)
@@ -145,18 +168,22 @@ class QueueReceiver(Receiver):
         """After ``stop_reading``: give the other members all that was assigned to this one, and leave."""
         step_s = min(DRAIN_S_MAX, limit_s / 2)
         marks = {link: link.marks.round_trip(behind_queues=True) for link in self._possible_publishers()}
+        self._marks = {link.node: mark for link, mark in marks.items()}
         try:
+            self._is_waiting_for_marks = True
             self._hand_over()
             with Barrier({link.node: asyncio.shield(mark) for link, mark in marks.items()}) as barrier:
                 await barrier.wait(min(step_s, CONFIRMATION_S_MAX))
+                self._is_waiting_for_marks = False
+                self._hand_over()
                 if self._has_late_publisher(marks):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
             reader_s = step_s if self._read.callback is None else limit_s - step_s
-            await wait_until(lambda: self._hand_over() and self._is_reader_idle(), reader_s)
+            await wait_until(lambda: self._are_returns_settled() and self._is_done(), reader_s)
+            self._take_last()
+            await wait_until(self._are_returns_settled, max(step_s, CONFIRMATION_S_MAX))
         finally:
-            self._read.close()
-            self._unread.extendleft(reversed(self._read.take_all()))
-            if not self._hand_over():
+            if not self._take_last():
                 self._tell_of_gap()
             self.settle_unacked(AckState.FAILED)
             self._tell_publishers()  # a publisher reports what is still outstanding after the next notice
@@ -165,6 +192,20 @@ class QueueReceiver(Receiver):
             if lost_count:
                 text = "a member of the queue %r has left %d unread messages, which no other member could take"
                 log.warning(text, self.queue, lost_count)
+
+    def _take_last(self) -> bool:
+        """The reader gets nothing further. Return whether all is handed over."""
+        self._is_waiting_for_marks = False
+        self._read.close()
+        self._unread.extendleft(reversed(self._read.take_all()))
+        return self._hand_over()
+
+    def _are_returns_settled(self) -> bool:
+        self._hand_over()
+        return all(mark is None or mark.done() for mark in self._returned.values())
+
+    def _is_done(self) -> bool:
+        return self._hand_over() and self._is_reader_idle()
 
     def _is_reader_idle(self) -> bool:
         with self._read.lock:
@@ -187,6 +228,17 @@ class QueueReceiver(Receiver):
                     self._read.put_gap(item)
                 self._unread.popleft()
                 continue
+            if self._is_for_publisher(item):
+                if self._is_waiting_for_marks and not self._has_answered(item.publisher):
+                    return False
+                if self._has_answered(item.publisher) or not self._has_other_member(item.topic):
+                    self._return_to(item.publisher)
+                    continue
+            is_sent_back = item.is_protected and item.publisher in self._returned
+            if is_sent_back and not self._read.is_closed:
+                self._give_back(item)
+                self._unread.popleft()
+                continue
             if not self._has_other_member(item.topic) and self._addressing.seeks_member(self._notice):
                 return False
             if not self._read.is_closed and not self._has_other_member(item.topic):
@@ -203,6 +255,41 @@ class QueueReceiver(Receiver):
                 self._lost_count += 1
             self._unread.popleft()
         return True
+
+    def _is_for_publisher(self, message: Delivery) -> bool:
+        """A handler returns messages once, and only if it knows another member. It finishes those that come back."""
+        if not self._addressing.takes_back(self.scope, message):
+            return False
+        is_first = message.publisher not in self._returned
+        return self._read.is_closed or (is_first and self._has_other_member(message.topic))
+
+    def _has_answered(self, publisher: str) -> bool:
+        return publisher not in self._marks or self._marks[publisher].done()
+
+    def _return_to(self, publisher: str) -> None:
+        """Return all unread messages of a publisher. Its mark follows those that it sends back."""
+        unread, self._unread = [*self._unread, *self.backlog.take_all()], deque()
+        batches: list[list[tuple[str, bytes]]] = [[]]
+        batch_bytes = 0
+        for item in unread:
+            if isinstance(item, Gap) or item.publisher != publisher or not self._is_for_publisher(item):
+                self._unread.append(item)
+                continue
+            batch_bytes += len(item.topic) + len(item.payload)
+            if batch_bytes > RETURNED_BYTES_MAX and batches[-1]:
+                batches.append([])
+                batch_bytes = len(item.topic) + len(item.payload)
+            batches[-1].append((item.topic, bytes(item.payload)))
+        self._returned[publisher] = None
+        link = self._addressing.links.get(publisher)
+        for batch in batches:
+            if self._addressing.links.get(publisher) is not link:  # a notice has found the connection broken
+                self._lost_count += len(batch)
+                continue
+            notice = GivenBack(self.scope, self.number, self.queue, tuple(batch), not self._read.is_closed)
+            self._addressing.give_back(publisher, notice)
+        if link is not None and self._addressing.links.get(publisher) is link:
+            self._returned[publisher] = link.marks.round_trip(after=BUS_SENDER, behind_queues=True)
 
     def _has_other_member(self, topic: str) -> bool:
         return self.queue in self._addressing.table.queues_of(self._topics.scope, topic)

@@ -101,6 +101,14 @@ class Receiver(BacklogSink):
             self.program = program
             self._addressing.on_attendance_changed(self.scope)
 
+    @property
+    def first_window_count(self) -> int:
+        return self.counted_backlog.count_max
+
+    def window_count_for(self, node: str) -> int:
+        """Return how many messages with ``wait=True`` it holds of a publisher on ``node``."""
+        return self.first_window_count
+
     def window_state_for(self, node: str) -> str:
         """Return what a waiting publisher on ``node`` is told of this subscription."""
         return OPEN

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -28,6 +29,10 @@ __all__ = ["AsyncSubscription", "Subscription"]
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Reader)
+
+log = logging.getLogger("zmqcluster.bus")
+
+UNREAD = "the subscription to %r ends with %d unread messages that were published with wait=True"
 
 
 class BaseSubscription(Generic[R]):
@@ -75,6 +80,8 @@ class BaseSubscription(Generic[R]):
         ack_state = AckState.HANDLED
         if self._consumers is not None:
             ack_state = self._consumers.ack_state(current_consumer(), may_fail=error_type is not None)
+        if self._consumers is None and (unread_count := block.backlog.protected_count):
+            log.warning(UNREAD, block.backlog.topic, unread_count)
         reader.end()
         self._has_ended = True
         subscriptions = block.attachment.endpoint.subscriptions

@@ -76,6 +76,7 @@ cdef class BaseBacklog:
     cdef readonly uint64_t read_count
     cdef uint64_t resume_count          # it holds again when so many messages have been read
     cdef double read_s                  # when a reader has last taken a message; infinite if that is not known
+    cdef double busy_s, busy_since_s    # of a consumer. The second is negative while it is idle
     cdef bint is_alarm_due, has_spared_paced
     cdef size_t unpaced_count, unpaced_bytes    # among those of ``live_count`` and ``droppable_bytes``
     cdef dict accounts                  # by publisher
@@ -114,6 +115,7 @@ cdef class BaseBacklog:
         self.accounts = {}
         self.resume_count = sys.maxsize
         self.read_s = INFINITY
+        self.busy_since_s = -1
 
     def __dealloc__(self):
         ring_clear(&self.items)
@@ -156,6 +158,18 @@ cdef class BaseBacklog:
     def has_waiting_reader(self):
         """Whether a reader has found it empty, and nothing has arrived since."""
         return len(self.wakes) > 0
+
+    @property
+    def protected_count(self):
+        """The protected messages that are unread or unacknowledged."""
+        with self.lock:
+            return sum([(<CreditAccount>account).held_count for account in self.accounts.values()])
+
+    def work_until(self, double now_s):
+        """In a queue group: return how many messages were handled, and for how long its readers were busy."""
+        with self.lock:
+            running_s = 0.0 if self.busy_since_s < 0 else now_s - self.busy_since_s
+            return self.read_count - self.unacked.used, self.busy_s + running_s
 
     # --- for readers
 
@@ -311,6 +325,8 @@ cdef inline object take_oldest(BaseBacklog backlog, object wake):
             if wake is not None and not backlog.is_closed:
                 backlog.wakes.append(wake)
             backlog.read_s = INFINITY
+            if backlog.busy_since_s >= 0:
+                end_busy_time(backlog)
             return None
         backlog.arrivals_count = 0
         item = pop_oldest(backlog)
@@ -327,6 +343,8 @@ cdef inline object take_oldest(BaseBacklog backlog, object wake):
         backlog.read_count += 1
         if backlog.queue is not None:
             ring_push(&backlog.unacked, item)
+            if backlog.busy_since_s < 0 and backlog.observer is not None:
+                backlog.busy_since_s = clock_s(backlog.observer.budget.scheduler)
         elif is_protected_in(backlog, <Delivery>item):
             free_protected(backlog, <Delivery>item)
         if backlog.last_messages is not None:
@@ -387,6 +405,13 @@ cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
 
 
 # --- the callers of these hold the lock
+
+cdef int end_busy_time(BaseBacklog backlog) except -1:
+    if backlog.observer is not None:
+        backlog.busy_s += clock_s(backlog.observer.budget.scheduler) - backlog.busy_since_s
+    backlog.busy_since_s = -1
+    return 0
+
 
 cdef inline bint finish_unacked(BaseBacklog backlog) except -1:
     cdef Delivery delivery

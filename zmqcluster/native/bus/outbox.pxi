@@ -72,7 +72,7 @@ cdef class BaseOutbox:
     cdef bint is_retired
     cdef unsigned int forks_count       # of the process that made it
     cdef readonly bint has_published    # it was given a message
-    cdef readonly dict gates            # by topic, for the callers that need not wait: see windows.pxi
+    cdef readonly dict gates            # for the callers that need not wait: see ``gate_of`` in windows.pxi
     cdef dict limits                    # by scope, while anything is full: see allowances.pxi. None until it is open
     cdef dict held_topics               # by topic, the number of tasks that wait for an allowance
     cdef public object before_flush     # None, or a function that finishes what callers did before they added items
@@ -149,9 +149,9 @@ cdef class BaseOutbox:
             else:
                 del self.held_topics[topic]
 
-    def offer_booked(self, Delivery message not None):
+    def offer_booked(self, Delivery message not None, queue):
         """Return whether a message with ``wait=True`` has room everywhere, and is on its way."""
-        return is_usable(self) and offer_waiting_message(self, message, clock_s(self.scheduler))
+        return is_usable(self) and offer_waiting_message(self, message, queue, clock_s(self.scheduler))
 
     def route_booking(self, Booking booking not None):
         """On the loop, outside a process."""

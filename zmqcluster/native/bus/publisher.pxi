@@ -29,11 +29,12 @@ cdef class BasePublisher:
         self.await_checks = await_checks
         self.last_outbox = [None]
 
-    def publish(self, topic, value, retain, headers, surplus, wait, timeout_s, /):
+    def publish(self, topic, value, retain, headers, surplus, wait, timeout_s, queue, /):
         """The body of ``Bus.publish``."""
         refuse_await(self.await_checks, "bus.publish(topic, value)")
-        if (wait is not None and wait is not False) or timeout_s is not None or surplus is not None:
-            publish_waiting(self, topic, value, retain, headers, checked_wait(self, surplus, wait, timeout_s))
+        if not is_plain_call(surplus, wait, timeout_s, queue):
+            timeout_s = checked_wait(self, surplus, wait, timeout_s, queue)
+            publish_waiting(self, topic, value, retain, headers, timeout_s, queue)
             return
         if headers is None and tracer is None:
             submit_message(self, encode_message(self, topic, value, retain, None), wait is None)
@@ -46,12 +47,13 @@ cdef class BasePublisher:
             raise
         end_span(span, None)
 
-    def prepare(self, topic, value, retain, headers, surplus, wait, timeout_s, /):
+    def prepare(self, topic, value, retain, headers, surplus, wait, timeout_s, queue, /):
         """The body of ``AsyncBus.publish``: take the value as it is now, and return the coroutine that publishes it."""
         cdef Delivery message
         require_await(self.await_checks, "bus.publish(topic, value)")
-        if (wait is not None and wait is not False) or timeout_s is not None or surplus is not None:
-            return prepare_waiting(self, topic, value, retain, headers, checked_wait(self, surplus, wait, timeout_s))
+        if not is_plain_call(surplus, wait, timeout_s, queue):
+            timeout_s = checked_wait(self, surplus, wait, timeout_s, queue)
+            return prepare_waiting(self, topic, value, retain, headers, timeout_s, queue)
         if headers is None and tracer is None:
             message = encode_message(self, topic, value, retain, None)
             message.can_wait = wait is None
@@ -61,6 +63,10 @@ cdef class BasePublisher:
             if span is not None:
                 return quick_coroutine("AsyncBus.publish", publish_in_span, self, (message, span))
         return quick_coroutine("AsyncBus.publish", publish_prepared, self, message)
+
+
+cdef inline bint is_plain_call(object surplus, object wait, object timeout_s, object queue) noexcept:
+    return (wait is None or wait is False) and timeout_s is None and surplus is None and queue is None
 
 
 cdef inline int submit_message(BasePublisher publisher, Delivery message, bint can_wait) except -1:
@@ -167,22 +173,24 @@ cdef object begin_next_turn(QuickCoroutine call):
 
 # --- with ``wait=True``
 
-cdef inline object checked_wait(BasePublisher publisher, object surplus, object wait, object timeout_s):
+cdef inline object checked_wait(BasePublisher publisher, object surplus, object wait, object timeout_s, object queue):
     """Return the timeout, which is infinite for None. Raises ConfigError."""
+    if queue is not None and type(queue) is not str:
+        return publisher.checked_wait(surplus, wait, timeout_s, queue)
     if surplus is None and wait is True and timeout_s is None:
         return FOREVER
     if surplus is None and wait is True and type(timeout_s) in (float, int) and 0 <= timeout_s < SLEEP_S_MAX:
         return timeout_s
-    return publisher.checked_wait(surplus, wait, timeout_s)
+    return publisher.checked_wait(surplus, wait, timeout_s, queue)
 
 
 cdef int publish_waiting(BasePublisher publisher, object topic, object value, object retain, object headers,
-                         object timeout_s) except -1:
+                         object timeout_s, object queue) except -1:
     if headers is None and tracer is None:
-        return submit_waiting(publisher, encode_message(publisher, topic, value, retain, None), timeout_s)
+        return submit_waiting(publisher, encode_message(publisher, topic, value, retain, None), timeout_s, queue)
     message, span = encode_with_headers(publisher, topic, value, retain, headers)
     try:
-        submit_waiting(publisher, message, timeout_s)
+        submit_waiting(publisher, message, timeout_s, queue)
     except BaseException as error:
         end_span(span, error)
         raise
@@ -190,27 +198,28 @@ cdef int publish_waiting(BasePublisher publisher, object topic, object value, ob
     return 0
 
 
-cdef inline int submit_waiting(BasePublisher publisher, Delivery message, object timeout_s) except -1:
+cdef inline int submit_waiting(BasePublisher publisher, Delivery message, object timeout_s, object queue) except -1:
     cdef BaseOutbox outbox = <BaseOutbox>shared_item(publisher.last_outbox, 0)
     message.time_ns = wall_clock_ns()
     if is_usable(outbox) and not message.is_retained and is_other_thread(outbox.scheduler):
-        if offer_booked(outbox, message):
+        if offer_booked(outbox, message, queue):
             return 0
-    publisher.wait_for_room(message, timeout_s)
+    publisher.wait_for_room(message, timeout_s, queue)
     current_outbox(publisher)
     return check_exit(publisher)
 
 
 cdef object prepare_waiting(BasePublisher publisher, object topic, object value, object retain, object headers,
-                            object timeout_s):
+                            object timeout_s, object queue):
     span = None
     if headers is None and tracer is None:
         message = encode_message(publisher, topic, value, retain, None)
     else:
         message, span = encode_with_headers(publisher, topic, value, retain, headers)
+    argument = (message, timeout_s, queue)
     if span is not None:
-        return quick_coroutine("AsyncBus.publish", publish_waiting_in_span, publisher, ((message, timeout_s), span))
-    return quick_coroutine("AsyncBus.publish", publish_prepared_waiting, publisher, (message, timeout_s))
+        return quick_coroutine("AsyncBus.publish", publish_waiting_in_span, publisher, (argument, span))
+    return quick_coroutine("AsyncBus.publish", publish_prepared_waiting, publisher, argument)
 
 
 cdef object publish_waiting_in_span(QuickCoroutine call):
@@ -221,26 +230,26 @@ cdef object publish_waiting_in_span(QuickCoroutine call):
 cdef object publish_prepared_waiting(QuickCoroutine call):
     cdef BaseOutbox outbox = <BaseOutbox>shared_item((<BasePublisher>call.owner).last_outbox, 0)
     cdef double now_s
-    message, timeout_s = <tuple>call.argument
+    message, timeout_s, queue = <tuple>call.argument
     if not is_usable(outbox):
         outbox = current_outbox(<BasePublisher>call.owner)
     if is_usable(outbox):
         now_s = clock_s(outbox.scheduler)
-        if offer_waiting_message(outbox, <Delivery>message, now_s):
+        if offer_waiting_message(outbox, <Delivery>message, queue, now_s):
             if outbox.turns.is_over_at(now_s):
                 call.argument = outbox.turns
                 call.next_step = begin_next_turn
             return None
-    call.rest = call.owner.await_room(message, timeout_s)
+    call.rest = call.owner.await_room(message, timeout_s, queue)
 
 
-cdef inline bint offer_waiting_message(BaseOutbox outbox, Delivery message, double now_s) except -1:
+cdef inline bint offer_waiting_message(BaseOutbox outbox, Delivery message, object queue, double now_s) except -1:
     if message.is_retained:
         return False
     message.time_ns = wall_clock_ns()
     if is_other_thread(outbox.scheduler):
-        return offer_booked(outbox, message)
-    return route_booked_at_once(outbox, message, now_s)
+        return offer_booked(outbox, message, queue)
+    return route_booked_at_once(outbox, message, queue, now_s)
 
 
 def allocate_slot(memory, size_bytes):

@@ -11,6 +11,7 @@ cdef class BaseMember:
     cdef readonly str node
     cdef readonly object address        # of the subscription, among those of its node
     cdef public int64_t outstanding_count
+    cdef public int64_t protected_count # of the outstanding messages, those up to the last protected one
     cdef public int64_t allowed_count   # it is full when this is used up: see runtime/broadcasts/allowances.py
     cdef int64_t last_turn
     cdef BroadcastLink link             # see ``link_of``
@@ -143,6 +144,8 @@ cdef inline bint send_to_member(BaseAddressing addressing, str scope, Route rout
     cdef BroadcastLink link = link_of(addressing, member)
     if link is None and member.node != addressing.scheduler.node:
         return False
+    if is_protected:
+        member.protected_count = member.outstanding_count
     if link is not None:
         link.totals.add_one(scope)
         if is_protected and link.gives_credit:

@@ -170,9 +170,14 @@ cdef int cancel_booking(Booking booking) except -1:
 
 # --- callers
 
-cdef bint offer_booked(BaseOutbox outbox, Delivery message) except -1:
+cdef inline Gate gate_of(BaseOutbox outbox, Delivery message, object queue):
+    """A call that requires a queue group has a gate of its own."""
+    return <Gate>outbox.gates.get(message.topic if queue is None else (message.topic, queue))
+
+
+cdef bint offer_booked(BaseOutbox outbox, Delivery message, object queue) except -1:
     """Return whether the outbox has taken a message for which all subscriptions have room."""
-    cdef Gate gate = <Gate>outbox.gates.get(message.topic)
+    cdef Gate gate = gate_of(outbox, message, queue)
     if gate is None or exceeds(outbox, message, outbox.count_max, outbox.bytes_max):
         return False
     cdef Booking booking = new_booking(gate, message)
@@ -190,9 +195,9 @@ cdef bint offer_booked(BaseOutbox outbox, Delivery message) except -1:
     return pushed != REFUSED_BY_OUTBOX
 
 
-cdef bint route_booked_at_once(BaseOutbox outbox, Delivery message, double now_s) except -1:
+cdef bint route_booked_at_once(BaseOutbox outbox, Delivery message, object queue, double now_s) except -1:
     """``offer_booked`` in the thread of the running loop, where the message skips the outbox."""
-    cdef Gate gate = <Gate>outbox.gates.get(message.topic)
+    cdef Gate gate = gate_of(outbox, message, queue)
     if gate is None or outbox.is_in_context or not is_clear_for_task(outbox):
         return False
     cdef Booking booking = new_booking(gate, message)

@@ -537,6 +537,11 @@ cdef class PeerConnection:
         """Send a head alone, in order with the envelopes of ``sender``, if one is given."""
         send_broadcast_notice(self, head, NO_SENDER if sender is None else sender)
 
+    @property
+    def round_trip_s(self):
+        """The time of the fastest acknowledgement, or 0 before the first."""
+        return 0.0 if self.window.rtt_ns == UNKNOWN_RTT_NS else self.window.rtt_ns * 1e-9
+
     def broadcast_bytes_of(self, uint64_t sender):
         """The bytes of the broadcasts of one publisher that wait, as far as they count towards its bound."""
         return charged_broadcast_bytes(self, sender)

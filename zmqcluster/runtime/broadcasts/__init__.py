@@ -15,6 +15,7 @@
     allowances.py                 what a plain ``publish`` may still send to the subscriptions and links that are full
     holders.py                    tells the publishers which subscriptions of this node make them wait
     windows.py                    the room that subscriptions have for a waiting publisher; credit.py frees it
+    returns.py                    the messages with ``wait=True`` that a consumer returns when it leaves
     base64_senders.py             the peers whose texts for bytes are Base64
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   the graceful shutdown: waits for receivers, says goodbye, and reports losses
@@ -33,6 +34,7 @@
     protocol/topic_index.py       finds the topics that a pattern matches
     protocol/queue_table.py       the members of queues, and the choice among them
     protocol/queue_losses.py      what a queue has lost while its publisher knew no member
+    protocol/consumer_window.py   how many messages with ``wait=True`` a consumer holds
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 

@@ -38,6 +38,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Credit,
     CreditWanted,
     Filter,
+    GivenBack,
     Handled,
     Holding,
     Notice,
@@ -54,10 +55,12 @@ from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, Queue
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.node_local import NodeKey
 
 if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries
+    from zmqcluster.runtime.broadcasts.returns import Returns
 
 __all__ = ["ADDRESSING", "STALLS", "AddressedScope", "Addressing", "Stall", "addressing_of"]
 
@@ -67,6 +70,7 @@ ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
 STALLS: NodeKey[Callable[[], list[Stall]]] = NodeKey("runtime.stalls")  # of a node whose publishers have waited
 GROUP_START_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
+NOTICE_BYTES_MAX = 4_096  # of a GivenBack, without its payloads
 SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_reasons.HUNG)
 
 
@@ -135,6 +139,7 @@ class Addressing(BaseAddressing):
         if publishing is not None:
             publishing.use_allowances(self.allowances)
         self.holders = Holders(scheduler.node, self.links, self.tell_publisher)
+        self._returns: Returns | None = None  # until a member leaves, or a Bus waits for its messages
         self._scheduler = scheduler
         self._publishing = publishing
         self._is_joining = is_joining
@@ -153,6 +158,13 @@ class Addressing(BaseAddressing):
 
             self.inquiries = Inquiries(self._scheduler, self.links, self.table, self.addressees.get)
         return self.inquiries
+
+    def start_returns(self) -> Returns:
+        if self._returns is None:
+            from zmqcluster.runtime.broadcasts.returns import Returns  # most programs never need it
+
+            self._returns = Returns(self.table, self.assign, self.addressees.__contains__)
+        return self._returns
 
     def use_windows(self, windows: KnownWindows) -> None:
         self.windows = windows
@@ -254,6 +266,8 @@ class Addressing(BaseAddressing):
                 self.allowances.on_notice(link.node, notice)
             case RoomWanted(_, subscription):
                 self.holders.on_room_wanted(link.node, subscription)
+            case GivenBack():
+                self.start_returns().on_returned(link.node, notice)
             case QueueMember():
                 self._on_member(link, notice)
             case Retaining(scope):
@@ -288,6 +302,8 @@ class Addressing(BaseAddressing):
             self._losses.on_first_member(notice, self._published_s(notice))
         elif notice.state != JOINED and was_covered:
             self._losses.on_member_gone(notice, self._now_s())
+        if notice.state == JOINED and self._returns is not None:
+            self._returns.on_member_joined(notice.scope, notice.queue)
 
     def _published_s(self, member: QueueMember) -> float:
         """Return when this node last broadcast to the topic or pattern of a member. The result is never too early."""
@@ -386,6 +402,20 @@ class Addressing(BaseAddressing):
         passed_on = Delivery(message.topic, message.payload, is_protected=is_protected, can_wait=message.can_wait)
         self.assign(scope, members, passed_on, running_sender())
         return True
+
+    def takes_back(self, scope: str, message: Delivery) -> bool:
+        """Return whether a member that leaves can return an unread message to its publisher."""
+        link = self.links.get(message.publisher)
+        is_able = message.publisher == self._scheduler.node if link is None else link.can_wait
+        fits = len(message.payload) < MESSAGE_BYTES_MAX - NOTICE_BYTES_MAX
+        has_waited = bool(message.is_protected) and message.publisher in self.credits.publishers_in(scope)
+        return has_waited and is_able and fits
+
+    def give_back(self, publisher: str, notice: GivenBack) -> None:
+        if publisher in self.links:
+            self.links[publisher].notify(notice, BUS_SENDER)
+        else:
+            self.start_returns().on_returned(publisher, notice)
 
     def tell_queue_of_gap(self, scope: str, queue: str, *, is_publisher: bool = True) -> bool:
         """Return whether a member is known. If that one leaves before the gap has arrived, another gets it.

@@ -3,6 +3,8 @@
 windows.py is the publisher's side, and has the protocol. The core counts the messages: see native/bus/backlog.pxi.
 Only a node that has asked is told anything, so a program without waiting publishers sends none of these notices.
 
+A window keeps the size with which it was announced. If a consumer's window grows, its credit has the difference.
+
 A subscription is *crowded* while it holds ``PROTECTED_BYTES_MAX`` of all publishers together, also of those that have
 ended. It then withholds all credit, and a new publisher begins with a full window.
 """
@@ -27,7 +29,7 @@ from zmqcluster.support.shown_text import encodable
 
 __all__ = ["NOTICE_FILTERS_MAX", "Credits", "filters_in_parts"]
 
-COUNT_SHARE = 4  # credit is due when a quarter of ``backlog_max`` is free
+COUNT_SHARE = 4  # credit is due when a quarter of the window is free
 DUE_BYTES = CREDIT_WINDOW_BYTES // 8
 PROTECTED_BYTES_MAX = 256 * 1024 * 1024
 CROWDED_REVIEW_S = 0.05
@@ -48,6 +50,11 @@ class Creditor(Protocol):
 
     @property
     def holds(self) -> Container[str]: ...
+
+    @property
+    def first_window_count(self) -> int: ...
+
+    def window_count_for(self, node: str) -> int: ...
 
     def window_state_for(self, node: str) -> str: ...
 
@@ -132,12 +139,13 @@ class Credits:
     def _answer(self, node: str, creditor: Creditor, wanted: CreditWanted) -> None:
         """All that the publisher has sent has arrived. Whatever the backlog does not hold of that is free."""
         backlog = creditor.counted_backlog
+        window_count = creditor.window_count_for(node)
         with backlog.lock:
             account = backlog.account_of(node)
             is_exact = node not in creditor.holds  # otherwise some messages wait for a replay, outside the backlog
             if is_exact:
                 account.set_sent(wanted.sent_count, wanted.sent_bytes)
-            is_full = account.held_count >= backlog.count_max or account.held_bytes >= CREDIT_WINDOW_BYTES
+            is_full = account.held_count >= window_count or account.held_bytes >= CREDIT_WINDOW_BYTES
             if is_exact and is_full:
                 account.be_due_after(1, DUE_BYTES)
                 return
@@ -175,10 +183,12 @@ class Credits:
 
     def _send_total(self, node: str, creditor: Creditor) -> None:
         backlog = creditor.counted_backlog
+        window_count = creditor.window_count_for(node)
         with backlog.lock:
             account = backlog.account_of(node)
-            account.be_due_after(max(1, backlog.count_max // COUNT_SHARE), DUE_BYTES)
-            credit = Credit(creditor.scope, creditor.number, account.freed_count, account.freed_bytes)
+            account.be_due_after(max(1, window_count // COUNT_SHARE), DUE_BYTES)
+            freed_count = account.freed_count + window_count - creditor.first_window_count
+            credit = Credit(creditor.scope, creditor.number, freed_count, account.freed_bytes)
         if node in self._publishers.get(creditor.scope, ()):
             self._send(node, credit)
 
@@ -190,7 +200,7 @@ def filters_in_parts(filters: Iterable[Filter]) -> list[tuple[PlainFilter, ...]]
 
 
 def _state_of(creditor: Creditor, filters: tuple[PlainFilter, ...], state: str) -> WindowState:
-    return WindowState(creditor.scope, creditor.number, filters, creditor.counted_backlog.count_max, state)
+    return WindowState(creditor.scope, creditor.number, filters, creditor.first_window_count, state)
 
 
 def _may_match(wanted: Filter) -> bool:

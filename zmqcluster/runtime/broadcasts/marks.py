@@ -41,10 +41,10 @@ class Marks:
         self._unreached[number] = on_reached
         self._connection.send_broadcast_notice(encode(Mark(number, behind_queues)), after)
 
-    def round_trip(self, *, behind_queues: bool = False) -> asyncio.Future[None]:
+    def round_trip(self, *, after: int | None = None, behind_queues: bool = False) -> asyncio.Future[None]:
         """``send``, with a future in place of ``on_reached``. Do not cancel the future."""
         reached: asyncio.Future[None] = asyncio.Future()
-        self.send(partial(reached.set_result, None), behind_queues=behind_queues)
+        self.send(partial(reached.set_result, None), after=after, behind_queues=behind_queues)
         return reached
 
     def answer(self, mark: Mark) -> None:

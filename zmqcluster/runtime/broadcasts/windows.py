@@ -72,6 +72,7 @@ class Obstacle(NamedTuple):
 
     awaited: str
     is_brief: bool = False
+    is_of_group: bool = False
 
 
 class NodeWindows:
@@ -153,7 +154,7 @@ class Windows(BaseWindows):
         groups = {queue: self._group_of(members) for queue, members in queues.items()}
         for queue in sorted({*required_queues, *groups}):
             if not groups.get(queue) and (queue in required_queues or any(map(self._is_unanswered, queues[queue]))):
-                return Obstacle(f"a consumer of the queue group {queue!r}")
+                return Obstacle(f"a consumer of the queue group {queue!r}", is_of_group=True)
         if not windows and not any(groups.values()):
             return Obstacle("a first subscriber")
         links = [self._links[window.node] for window in windows if window.node in self._links]

@@ -14,8 +14,8 @@ from zmqcluster.support.frozen import frozen
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "FULL", "JOINED", "JOINING", "LEAVING", "LEFT",
     "LISTED", "NOTHING", "OPEN", "UNREAD", "Attendance", "BacklogState", "ClientEnded", "Confirmed", "Credit",
-    "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "Greeting", "Handled", "Holding", "Inquiry",
-    "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
+    "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "GivenBack", "Greeting", "Handled", "Holding",
+    "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
     "Retaining", "Room", "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
 ]
 
@@ -197,6 +197,21 @@ class Handled:
     count: int
 
 
+@message(tag="broadcast.given_back")
+@frozen
+class GivenBack:
+    """A member that leaves has not read these protected ``messages``, each a topic and a payload.
+
+    If it ``can_finish``, it takes them back for want of another member.
+    """
+
+    scope: str
+    subscription: int
+    queue: str
+    messages: tuple[tuple[str, bytes], ...]
+    can_finish: bool
+
+
 @message(tag="broadcast.retaining")
 @frozen
 class Retaining:
@@ -322,6 +337,7 @@ Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
     | WindowsWanted | WindowState | CreditWanted | Credit | Holding | BacklogState | RoomWanted | Room
+    | GivenBack
 )
 
 
@@ -352,6 +368,8 @@ def is_well_formed(notice: object) -> bool:
             return all(map(_is_attendee, programs))
         case WindowsWanted(str()) | RoomWanted(str(), int()):
             return True
+        case GivenBack(str(), int(), str(), tuple(messages), bool()):
+            return all(type(each) is tuple and tuple(map(type, each)) == (str, bytes) for each in messages)
         case Holding(str(), tuple(filters)):
             return all(map(_is_filter, filters))
         case BacklogState(str(), int(), tuple(filters), str(state)):

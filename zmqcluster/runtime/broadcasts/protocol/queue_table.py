@@ -26,6 +26,7 @@ class QueueTableMember(BaseMember):
         self.notice = notice
         self.since_s = since_s  # when it joined, if that was before the session; else infinite
         self.was_reading = since_s < inf  # its block had begun before the session
+        self.handled_count = 0
         self._gaps_in_flight_count = 0
 
     @property
@@ -99,6 +100,10 @@ class QueueTable(BaseQueueTable):
     def find(self, node: str, subscription: int) -> QueueTableMember | None:
         return self._members.get((node, subscription))
 
+    def members_in(self, scope: str) -> list[QueueTableMember]:
+        """Return them all, also those that are leaving."""
+        return [member for member in self._members.values() if member.notice.scope == scope]
+
     def members_on(self, node: str) -> list[QueueTableMember]:
         return [member for member in self._members.values() if member.node == node]
 
@@ -144,6 +149,8 @@ class QueueTable(BaseQueueTable):
         member = self._members.get((node, subscription))
         if member is not None:  # some may be from an earlier session
             member.outstanding_count = max(0, member.outstanding_count - count)
+            member.protected_count = max(0, member.protected_count - count)
+            member.handled_count += count
 
 
 def _queue_of(member: QueueMember) -> tuple[str, str] | None:

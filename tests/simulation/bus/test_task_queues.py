@@ -1,0 +1,266 @@
+"""``wait=True`` to a queue group, between simulated nodes: who holds the tasks, and who finishes them at a stop."""
+
+import asyncio
+
+import pytest
+
+import zmqcluster as zc
+from tests.simulation.bus.test_waiting_publishers import LAYOUTS, Producer, handle, leave, take, world_of
+from tests.support.bus.bus_world import SCOPE
+
+in_each_layout = pytest.mark.parametrize("trio", LAYOUTS, indirect=True)
+here_and_there = pytest.mark.parametrize("name", ["a", "b"], ids=["same_node", "other_node"])
+
+
+@pytest.fixture
+def trio(request):
+    with world_of(**LAYOUTS[getattr(request, "param", "three_hosts")]) as world:
+        yield world
+
+
+def start(world, name, coroutine):
+    return world.cluster.at(name, lambda: world.cluster.loop.create_task(coroutine))
+
+
+def end_block(world, error_type=None, name="a"):
+    return start(world, name, world.buses[name].__aexit__(error_type))
+
+
+def is_done_after(world, task, duration_ms):
+    world.cluster.run_ms(duration_ms)
+    if task.done():
+        task.result()
+    return task.done()
+
+
+def tasks(world, values, **options):
+    return Producer(world, values, queue="workers", **options)
+
+
+# --- how much a consumer holds
+
+
+@pytest.mark.parametrize(("work_s", "fewest", "most"), [(1, 2, 2), (0.1, 2, 3), (0.005, 30, 55)])
+def test_a_consumer_holds_a_quarter_of_a_second_of_work(trio, work_s, fewest, most):
+    got = []
+    handle(trio, "b", got, queue="workers", work_s=work_s)
+    assert fewest <= tasks(trio, range(10_000)).count_after(3_550) - len(got) <= most
+    assert len(got) >= int(3.4 / work_s)
+
+
+def test_the_window_shrinks_when_the_tasks_become_slow(trio):
+    got = []
+
+    async def work(task):
+        await asyncio.sleep(0.005 if task.value < 200 else 0.5)
+        got.append(task.value)
+
+    trio.run("b", trio.buses["b"].on, "t", work, queue="workers")
+    assert tasks(trio, range(10_000)).count_after(40_000) - len(got) == 2
+
+
+def test_workers_that_start_late_get_their_share(trio):
+    got = []
+    producer = tasks(trio, range(90))
+    for name in "bcb":
+        handle(trio, name, got, queue="workers", work_s=0.1)
+        trio.cluster.run_ms(1_000)
+    producer.count_after(1_200)
+    assert sorted(got) == list(range(90))
+
+
+@pytest.mark.parametrize("names", ["b", "bc"])
+def test_workers_can_feed_their_own_group(trio, names):
+    got = []
+
+    def crawler(bus):
+        async def crawl(task):
+            await asyncio.sleep(0.2)
+            for _ in range(4 if task.value else 0):
+                await bus.publish("t", task.value - 1, wait=True)
+            got.append(task.value)
+
+        return crawl
+
+    for name in names:
+        trio.run(name, trio.buses[name].on, "t", crawler(trio.buses[name]), queue="workers")
+    tasks(trio, [3]).count_after(20_000)
+    assert len(got) == 1 + 4 + 16 + 64
+
+
+def test_an_ordinary_subscription_keeps_its_window(trio):
+    trio.subscribe()
+    assert Producer(trio, range(2_000)).count_after() == 2_000
+
+
+# --- queue=
+
+
+def test_no_other_subscription_stands_in_for_the_required_group(trio):
+    got, viewer, others = [], trio.subscribe(name="c"), []
+    handle(trio, "c", others, queue="others")
+    producer = tasks(trio, range(5))
+    assert producer.count_after() == 0
+    handle(trio, "b", got, queue="workers")
+    assert producer.count_after() == 5
+    assert got == others == viewer.read() == list(range(5))
+
+
+def test_a_renamed_group_is_required_only_without_queue(trio, caplog):
+    old = handle(trio, "b", [], queue="old")
+    trio.publish(0, wait=True)
+    trio.run("b", old.stop)
+    got = []
+    handle(trio, "b", got, queue="workers")
+    assert Producer(trio, [1]).count_after(12_000) == 0
+    assert "the queue group 'old'. If that group has been renamed" in caplog.text
+    assert tasks(trio, [2]).count_after() == 1
+    assert got == [2]
+
+
+@pytest.mark.parametrize("options", [{}, {"wait": False}, {"wait": True, "queue": 1}, {"wait": True, "queue": ""}])
+def test_a_bad_queue_raises_before_anything_is_sent(trio, options):
+    reader = trio.subscribe()
+    with pytest.raises(zc.ConfigError, match="queue"):
+        trio.publish(0, **{"queue": "workers", **options})
+    assert reader.read() == []
+
+
+# --- consumers that leave
+
+
+@in_each_layout
+@here_and_there
+@pytest.mark.parametrize("size_bytes", [1, 300_000])
+def test_the_last_loop_returns_its_unread_messages(trio, name, size_bytes, caplog):
+    got = []
+    producer = tasks(trio, [(number, bytes(size_bytes)) for number in range(30)], headers={"k": "v"})
+    while len(got) < 30:
+        reader = trio.subscribe(name=name, queue="workers", backlog_max=8)
+        producer.count_after(300)
+        messages = [trio.run(name, reader.subscription.get, 1) for _ in range(3)]
+        leave(reader)
+        assert [each.headers for each in messages] == [{"k": "v"}] * 3
+        assert reader.gaps == []
+        got += [each.value[0] for each in messages]
+    assert got == list(range(30))
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("delay_ms", [0, 1, 3])
+def test_handlers_that_leave_together_finish_everything(trio, delay_ms):
+    got = []
+    for name in "bc":
+        handle(trio, name, got, queue="workers", work_s=0.5, backlog_max=5)
+    assert tasks(trio, range(10)).count_after(200) == 10
+    ends = [end_block(trio)]
+    for name in "bc":
+        ends.append(end_block(trio, name=name))
+        trio.cluster.run_ms(delay_ms)
+    assert all(is_done_after(trio, each, 6_000) for each in ends)
+    assert sorted(got) == list(range(10))
+
+
+def test_a_handler_that_closes_its_own_bus_returns_the_rest(trio):
+    got = []
+
+    async def work(task):
+        got.append(task.value)
+        await asyncio.sleep(0.1)
+        await trio.buses["b"].close()
+
+    trio.run("b", trio.buses["b"].on, "t", work, queue="workers", backlog_max=5)
+    assert tasks(trio, range(5)).count_after(2_000) == 5
+    handle(trio, "c", got, queue="workers")
+    trio.cluster.run_ms(100)
+    assert got == list(range(5))
+
+
+def test_a_consumer_passes_a_frozen_publisher_by(trio):
+    got, reader = [], trio.subscribe(queue="workers")
+    assert tasks(trio, range(2)).count_after() == 2
+    handle(trio, "c", got, queue="workers")
+    trio.cluster.block("a")
+    leave(reader)
+    assert got[:2] == [0, 1]
+    trio.cluster.resume("a")
+
+
+# --- the end of the publisher
+
+
+@in_each_layout
+def test_a_block_waits_until_its_tasks_are_finished(trio, caplog):
+    reader = trio.subscribe(queue="workers")
+    assert tasks(trio, range(2)).count_after() == 2
+    end = end_block(trio)
+    assert take(reader) == [0]
+    leave(reader)
+    assert not is_done_after(trio, end, 100_000)
+    assert "has waited 10 s for a consumer of the queue group 'workers' to finish 1 messages" in caplog.text
+    reader = trio.subscribe(name="c", queue="workers")
+    assert take(reader) == [1]
+    assert not is_done_after(trio, end, 1_000)
+    leave(reader)
+    assert is_done_after(trio, end, 1_000)
+
+
+def test_a_block_waits_for_its_own_handler_and_not_for_plain_messages(trio):
+    got = []
+    handle(trio, "a", got, queue="workers", work_s=50)
+    trio.subscribe("u", queue="workers")
+    assert tasks(trio, range(2)).count_after() == 2
+    trio.publish("plain", topic="u")
+    assert is_done_after(trio, end_block(trio), 102_000)
+    assert got == [0, 1]
+
+
+def test_a_block_does_not_wait_for_a_consumer_that_has_crashed(trio):
+    trio.subscribe(queue="workers")
+    assert tasks(trio, range(2)).count_after() == 2
+    end = end_block(trio)
+    trio.cluster.crash("b")
+    trio.cluster.run_ms(70_000)
+    assert end.done()
+    end.exception()
+
+
+@pytest.mark.parametrize("how", ["exception", "cancelled", "close"])
+def test_any_other_end_has_a_deadline_and_counts_what_is_left(trio, caplog, how):
+    trio.subscribe(queue="workers")
+    assert tasks(trio, range(2)).count_after() == 2
+
+    async def close():
+        await trio.buses["a"].close()
+
+    end = start(trio, "a", close()) if how == "close" else end_block(trio, KeyError if how == "exception" else None)
+    trio.cluster.run_ms(100)
+    if how == "cancelled":
+        end.cancel()
+    trio.cluster.run_ms(60_000)
+    errors = [each.message for each in caplog.records if each.levelname == "ERROR"]
+    assert errors == [f"Bus({SCOPE!r}) has closed before 2 messages with wait=True were finished by b in 'workers'"]
+    assert end.cancelled() == (how == "cancelled")
+    assert end.cancelled() or isinstance(end.exception(), zc.NoConnectionError) == (how == "close")
+
+
+def test_all_stages_stop_within_8_s_and_say_what_they_abandon(trio, caplog):
+    async def forward(task):
+        await trio.buses["b"].publish("results", task.value, wait=True)
+
+    sink = trio.subscribe("results", name="c", backlog_max=3)
+    trio.run("b", trio.buses["b"].on, "t", forward, queue="workers", backlog_max=2)
+    producer = tasks(trio, range(100))
+    assert producer.count_after() == 5
+    producer.task.cancel()
+    ends = [end_block(trio, KeyboardInterrupt, name) for name in "ab"]
+    leave(sink)
+    trio.cluster.run_ms(8_000)
+    assert all(each.done() for each in ends)
+    lines = [each.message for each in caplog.records if each.name == "zmqcluster.bus" and not each.exc_info]
+    lines = [each for each in lines if "the shutdown waits" not in each and "waiting for" not in each]
+    assert len(lines) == 3
+    assert "ends with 3 unread messages" in lines[0]
+    assert "abandons its message, and leaves 1 unread" in lines[1]
+    assert "has closed before 1 messages" in lines[2]
+    assert "Traceback" not in caplog.text

@@ -1,0 +1,90 @@
+"""``UnfinishedTasks``: how the end of a Bus waits for the messages that it has sent to queue groups with ``wait=True``.
+
+    the block ends normally ──a wait without a limit──┬──> the handlers stop ──a wait within the deadline──┐
+    any other end ────────────────────────────────────┘               what is left is counted in one error <┘
+
+Each wait is for the messages that were sent before it began, because handlers and other Buses may go on publishing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection
+
+from zmqcluster.bus.outbox import CLOSING_S, STALL_S
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.network.node_identity import program_name
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
+from zmqcluster.runtime.fairness import wait_until
+
+__all__ = ["UnfinishedTasks"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+STALLED = "Bus(%r): the end of its block has waited %.0f s for %s to finish %d messages"
+ABANDONED = "Bus(%r) has closed before %d messages with wait=True were finished by %s"
+
+
+class UnfinishedTasks:
+    """Those of the queue groups ``queues``, on the node's loop."""
+
+    def __init__(self, name: str, topics: Topics, queues: Collection[str]) -> None:
+        self._name = name
+        self._scope = topics.scope
+        self._queues = queues
+        self._table = topics.addressing.table
+        self._returns = topics.addressing.start_returns()
+        self._now_s = asyncio.get_running_loop().time
+        self._moves_count = -1
+        self._targets: dict[QueueTableMember, int] = {}  # each has finished when its ``handled_count`` reaches this
+
+    async def wait(self, is_stopping: Callable[[], bool]) -> None:
+        """Wait as ``publish`` does, also for a consumer to start."""
+        logged_count = None
+        while (count := self._count()) and not is_stopping():
+            await wait_until(lambda: self._count() != count or is_stopping(), STALL_S)
+            if self._count() == count != logged_count and not is_stopping():
+                logged_count = count
+                log.warning(STALLED, self._name, STALL_S, self._awaited(), count)
+
+    async def wait_or_abandon(self, began_s: float, limit_s: float, is_interrupted: Callable[[], bool]) -> str | None:
+        """Return whom it has given up on, if any. A missing consumer gets ``CLOSING_S`` from the start of the close."""
+
+        def is_over() -> bool:
+            if self._count() == 0 or is_interrupted():
+                return True
+            return self._now_s() >= began_s + CLOSING_S and self._count() == self._kept_count()
+
+        await wait_until(is_over, limit_s)
+        count, awaited = self._count(), self._awaited()
+        if count == 0:
+            return None
+        log.error(ABANDONED, self._name, count, awaited)
+        for queue in self._queues:
+            self._returns.drop_kept(self._scope, queue)
+        return awaited
+
+    def _count(self) -> int:
+        return self._kept_count() + sum(self._counts_by_member().values())
+
+    def _kept_count(self) -> int:
+        return sum(self._returns.kept_count(self._scope, queue) for queue in self._queues)
+
+    def _counts_by_member(self) -> dict[QueueTableMember, int]:
+        """A member that has gone counts no longer: the group gets a gap for what it had."""
+        if self._moves_count != self._returns.moves_count:
+            self._moves_count = self._returns.moves_count
+            members = [each for each in self._table.members_in(self._scope) if each.notice.queue in self._queues]
+            self._targets = {each: each.handled_count + each.protected_count for each in members}
+        return {
+            member: count - member.handled_count
+            for member, count in self._targets.items()
+            if count > member.handled_count and self._table.find(member.node, member.address) is member
+        }
+
+    def _awaited(self) -> str:
+        kept = [queue for queue in self._queues if self._returns.kept_count(self._scope, queue)]
+        missing = [f"a consumer of the queue group {queue!r}" for queue in kept]
+        busy = {f"{program_name(each.node)} in {each.notice.queue!r}" for each in self._counts_by_member()}
+        return ", ".join([*missing, *sorted(busy)])
