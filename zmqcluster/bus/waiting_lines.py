@@ -459,7 +459,7 @@ class WaitingLines:
                     return
 
     def _is_read_by(self, call: WaitingCall, room: Room) -> bool:
-        if room.node != self._scheduler.node:
+        if room.node != self._scheduler.node or room.subscription is None:
             return False
         receiver = call.attachment.endpoint.topics.addressed.get(room.subscription)
         return receiver is not None and any(receiver.backlog is each for each in call.own_backlogs)

@@ -128,6 +128,18 @@ def test_a_burst_that_is_on_its_way_is_accepted(trio):
     assert values + reader.read() == list(range(5 * LIMIT))
 
 
+def test_each_wait_is_short_even_far_above_the_limit(trio):
+    handle(trio, "b", [], work_s=0.5)
+    for name in "ac":
+        Feed(trio, [0], name=name).count_after(600)
+    (subscription,) = trio.cluster.node("b").scheduler.node_local[receiver.BUDGET].receivers
+    for value in padded(150):
+        message = zc.core.Delivery("t", zc.encode(value), "script", can_wait=True)
+        trio.cluster.at("b", lambda message=message: subscription.add(message))
+    feed = Feed(trio, padded(10))
+    assert feed.count_after(6_000) == 10
+
+
 def test_several_publishers_take_turns(trio):
     got = []
     handle(trio, "b", got, work_s=0.01)
@@ -223,6 +235,16 @@ def test_it_holds_again_when_half_of_it_has_been_read(trio):
     assert Feed(trio, range(COUNT)).count_after() < LIMIT
 
 
+def test_it_holds_again_although_it_has_dropped_more_than_half(trio):
+    reader = trio.subscribe()
+    trio.publish(*range(LIMIT + 1))
+    assert Feed(trio, padded(20, 300_000)).count_after(12_000) == 20
+    assert numbers_in(reader.read()) == ["slow", 17, 18, 19]
+    trio.publish(*range(2 * LIMIT))
+    trio.cluster.run_ms(100)
+    assert reader.read() == list(range(2 * LIMIT))
+
+
 def test_no_rule_drops_a_message_with_wait_true(trio):
     reader = trio.subscribe()
     trio.publish("kept", wait=True)
@@ -298,6 +320,19 @@ def test_a_fast_receiver_causes_no_drops_for_a_blocked_one(trio, queue, options,
     feed.count_after(3_000)
     assert numbers_in(fast) == list(range(200))
     assert (numbers_in(blocked) != list(range(200))) == loses
+
+
+def test_a_consumer_behind_a_full_link_causes_no_loss_for_a_full_one(trio):
+    got, full = [], trio.subscribe(name="c", queue="workers")
+    feed = Feed(trio, padded(COUNT))
+    assert feed.count_after() < LIMIT
+    handle(trio, "b", got, queue="workers")
+    trio.cluster.run_ms(20)
+    trio.cluster.block("b")
+    assert feed.count_after(1_700) < COUNT / 2
+    trio.cluster.resume("b")
+    feed.count_after(3_000)
+    assert sorted(numbers_in(got + full.read())) == list(range(COUNT))
 
 
 # --- chains and cycles

@@ -158,7 +158,8 @@ class BackPressure:
         count = max(1, count)
         fullness = max(0.5, self._fullness())
         free_count = int(count / fullness) - count
-        if size_bytes < 2 * min(self._backlog.bytes_max, self._share_bytes()):
+        limit_bytes = min(self._backlog.bytes_max, self._share_bytes())
+        if size_bytes < 2 * limit_bytes + self._publishers_max * self._backlog.bytes_max:  # more than was on its way
             free_count = max(free_count, ceil((self._backlog.read_count - self._granted_count) / 2))
         now_s = self._scheduler.loop.time()
         if free_count > 0:

@@ -22,6 +22,8 @@ cdef enum:
     UNREAD_COUNT = 3                    # so many arrivals without a ``take`` make a backlog unread
     UNTOLD_DIVISOR = 8                  # see ``may_tell_later``
 
+cdef uint64_t NEVER_RESUMED = sys.maxsize
+
 
 @cython.final
 cdef class CreditAccount:
@@ -74,7 +76,8 @@ cdef class BaseBacklog:
     cdef public size_t alarm_bytes
     cdef readonly size_t count_max, bytes_max
     cdef readonly uint64_t read_count
-    cdef uint64_t resume_count          # it holds again when so many messages have been read
+    cdef uint64_t stopped_count         # ``read_count`` when it has stopped holding
+    cdef uint64_t resume_count          # it holds again when ``read_count`` reaches this
     cdef double read_s                  # when a reader has last taken a message; infinite if that is not known
     cdef double busy_s, busy_since_s    # of a consumer. The second is negative while it is idle
     cdef bint is_alarm_due, has_spared_paced
@@ -113,7 +116,7 @@ cdef class BaseBacklog:
         self.newest = {}
         self.wakes = []
         self.accounts = {}
-        self.resume_count = sys.maxsize
+        self.resume_count = NEVER_RESUMED
         self.read_s = INFINITY
         self.busy_since_s = -1
 
@@ -221,7 +224,8 @@ cdef class BaseBacklog:
         """Drop the oldest messages as any other backlog does, until half of its messages have been read."""
         with self.lock:
             self.holds = False
-            self.resume_count = self.read_count + max(1, min(self.messages_count, self.count_max) // 2)
+            self.stopped_count = self.read_count
+            self.resume_count = self.read_count + max(1, self.messages_count // 2)
 
     def resume_holding(self):
         """Return whether it holds, after ``stop_holding``."""
@@ -545,6 +549,8 @@ cdef list shrink_backlog(BaseBacklog backlog, size_t count_max, size_t bytes_max
             item = new_gap(1, "slow", (<Delivery>item).publisher)
         gap = (<Gap>item).merged(gap)
     backlog.dropped_count += len(dropped)
+    if not backlog.holds and backlog.resume_count != NEVER_RESUMED:     # half of what is left
+        backlog.resume_count = min(backlog.resume_count, backlog.stopped_count + max(1, backlog.messages_count // 2))
     if gap is not None:
         ring_push_front(&backlog.items, gap)
     return dropped

@@ -129,7 +129,7 @@ cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, lis
                           uint64_t sender, bint is_protected) except -1:
     cdef list preferred = members
     if may_have_full_member(addressing, members):
-        preferred = addressing.with_room(members, sender) or members
+        preferred = addressing.candidates(members, sender, message.can_wait)
     cdef BaseMember member = pick_member(addressing.table, preferred)
     if send_to_member(addressing, scope, route, member, message, sender, is_protected):
         return 0

@@ -135,7 +135,8 @@ class Addressing(BaseAddressing):
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
         self.windows: KnownWindows | None = None  # until this node publishes with ``wait=True``
         self.credits = Credits(scheduler, self.tell_publisher)
-        self.allowances = Allowances(scheduler, table, self.links, self.limits)
+        call_when_room = (lambda _: None) if publishing is None else publishing.call_when_room
+        self.allowances = Allowances(scheduler, table, self.links, self.limits, call_when_room)
         if publishing is not None:
             publishing.use_allowances(self.allowances)
         self.holders = Holders(scheduler.node, self.links, self.tell_publisher)
@@ -369,6 +370,14 @@ class Addressing(BaseAddressing):
             if connection.paces_publishers:
                 self.links[member.node].pace.on_refused()
                 raise LinkBusy(member.node, f"{connection.broadcast_bytes} bytes of broadcasts wait")
+
+    def candidates(self, members: list[QueueTableMember], sender: int, can_wait: bool) -> list[QueueTableMember]:
+        """Return those among which to choose. A member behind a full link is better than one that is full itself."""
+        with_room = self.with_room(members, sender)
+        awaited = [each for each in members if can_wait and each not in with_room and self.waits_for_member(each)]
+        if any(each.allowed_count > 0 for each in with_room):
+            return with_room
+        return with_room + awaited or members
 
     def waits_for_member(self, member: QueueTableMember) -> bool:
         return self.allowances.waits_for_member(member)

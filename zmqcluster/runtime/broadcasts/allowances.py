@@ -123,14 +123,23 @@ class ScopeLimits(BaseLimits):
 
 
 class Allowances:
-    """Those of one node. It keeps ``limits`` up to date, which the callers read."""
+    """Those of one node. It keeps ``limits`` up to date, which the callers read.
+
+    ``call_when_room`` is that of ``Publishing``.
+    """
 
     def __init__(
-        self, scheduler: Scheduler, table: QueueTable, links: Mapping[str, Link], limits: dict[str, ScopeLimits]
+        self,
+        scheduler: Scheduler,
+        table: QueueTable,
+        links: Mapping[str, Link],
+        limits: dict[str, ScopeLimits],
+        call_when_room: Callable[[Callable[[], None]], None],
     ) -> None:
         self._on_room: Callable[[Allowance | None], None] = lambda _: None
         self._scheduler = scheduler
         self._table = table
+        self._call_when_room = call_when_room
         self._links = links
         self._limits = limits
         self._lock = ReentrantLock()
@@ -243,7 +252,7 @@ class Allowances:
         if peer.link.state != FULL:
             return
         if link.connection.broadcast_memory_bytes > PUBLISHER_BYTES_MAX // 2:
-            self._scheduler.publisher.call_when_room(partial(self._watch_link, peer, link))
+            self._call_when_room(partial(self._watch_link, peer, link))
         else:
             peer.link.state = OPEN
             self._on_heard(peer)

@@ -1,0 +1,81 @@
+"""A plain ``publish`` to slower readers, in real programs with the default limits."""
+
+import pytest
+
+from tests.support.bus.scripts import output
+from tests.support.releases import NEW, OLD, needs_release
+
+pytestmark = pytest.mark.cluster
+
+READER = """
+    gaps = []
+    with zc.Bus("p") as bus, bus.subscribe("t", queue={queue!r}, on_lagged=gaps.append) as messages:
+        with bus.subscribe("go") as go:
+            print("ready")
+            go.get()
+        numbers = []
+        while len(numbers) + sum(gap.count for gap in gaps) < 200:
+            numbers.append(messages.get(30).value[0])
+            time.sleep(0.002)
+        print(numbers == list(range(200)), bool(gaps))
+"""
+PUBLISHER = """
+    with zc.Bus("p") as bus:
+        bus.subscribers("t", min_count=1)
+        sent = threading.Event()
+        starter = threading.Thread(target=lambda: (sent.wait({delay_s}), bus.publish("go", None)))
+        starter.start()
+        for number in range(200):
+            bus.publish("t", (number, bytes(1_000_000)))
+        sent.set()
+        starter.join()
+"""
+
+
+@pytest.mark.parametrize("queue", [None, "q"])
+@pytest.mark.parametrize(
+    ("publisher", "reader", "expected"),
+    [
+        pytest.param(NEW, NEW, "True False", id="both_new"),
+        pytest.param(OLD, NEW, "False True", id="old_publisher", marks=needs_release),
+        pytest.param(NEW, OLD, "False True", id="old_reader", marks=needs_release),
+    ],
+)
+def test_a_reader_that_begins_late_loses_nothing_if_both_ends_wait(start, queue, publisher, reader, expected):
+    reading = start(READER.format(queue=queue), python=reader)
+    publishing = start(PUBLISHER.format(delay_s=2 if expected == "True False" else None), python=publisher)
+    assert reading.communicate()[0].strip() == expected
+    publishing.communicate()
+    assert publishing.returncode == 0
+
+
+def test_ctrl_c_ends_a_wait_and_those_who_must_not_wait_go_on(start):
+    source = """
+        import logging
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        class Forward(logging.Handler):
+            def emit(self, record):
+                bus.publish("t", "logged")
+        async def on_a_loop():
+            bus.publish("t", "on a loop")
+        def interrupt_the_wait():
+            while sys._current_frames()[threading.main_thread().ident].f_code.co_name != "wait_for" or not is_full:
+                time.sleep(0.01)
+            os.kill(os.getpid(), signal.SIGINT)
+        with zc.Bus("p") as bus, bus.subscribe("t") as messages:
+            is_full = False
+            for _ in range(8):
+                bus.publish("t", bytes(2**23))
+            bus.subscribers("t")
+            is_full = True
+            try:
+                threading.Thread(target=interrupt_the_wait).start()
+                bus.publish("t", "never")
+            except KeyboardInterrupt:
+                logging.getLogger("mine").addHandler(Forward())
+                logging.getLogger("mine").error("hello")
+                asyncio.run(on_a_loop())
+                bus.publish("t", "at once", wait=False)
+            print([messages.get(5).value for _ in range(11)][8:])
+    """
+    assert output(start(source)) == "['logged', 'on a loop', 'at once']"
