@@ -285,6 +285,18 @@ def test_a_consumer_that_joins_or_leaves_loses_nothing(trio):
     assert sorted(got) == list(range(COUNT))
 
 
+def test_consumers_that_come_and_go_do_not_overflow_the_one_that_stays(trio):
+    got = []
+    handle(trio, "b", got, queue="workers", work_s=0.05)
+    feed = Feed(trio, padded(COUNT, 30_000))
+    for _ in range(15):
+        visitor = trio.subscribe(name="c", queue="workers")
+        feed.count_after(200)
+        leave(visitor)
+    feed.count_after(31_000)
+    assert sorted(numbers_in(got), key=str) == sorted(range(COUNT), key=str)
+
+
 @pytest.mark.parametrize("event", ["crash", "block", "cut"])
 def test_a_peer_that_is_down_or_frozen_holds_nobody(trio, event):
     trio.subscribe()

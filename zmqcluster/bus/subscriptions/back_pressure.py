@@ -20,7 +20,7 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery, Scheduler
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.allowances import GROUP_UNREAD_S, STEP_S_MAX, UNREAD_S
-from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, FULL, OPEN, UNREAD, Filter, Room
+from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, FULL, OPEN, OVERFULL, UNREAD, Filter, Room
 
 __all__ = ["BackPressure"]
 
@@ -30,6 +30,7 @@ UNREAD_REVIEW_S = 1.0
 ALIVE_S = 1.0  # between two notices that tell a waiting publisher that this node is not frozen
 CHAIN_MARGIN_S = 2.0  # a reader that waits in ``publish`` outlasts the subscription for which it waits
 GRANT_SHARE = 8  # one answer gives at most this part of the limit
+OVERFULL_SHARE = 3  # times the limit
 OVERFLOW_SHARE = 4  # times the limit, and half of that again for each connected publisher
 
 
@@ -60,6 +61,7 @@ class BackPressure:
         self._share_bytes = share_bytes
         self._on_dropped = on_dropped
         self._state = CLOSED
+        self._is_overfull = False
         self._waiting: dict[str, None] = {}  # the nodes that have asked for room, the earliest first
         self._timer: asyncio.TimerHandle | None = None
         self._publishers_max = 0  # that were connected at one time, since it became full
@@ -102,6 +104,7 @@ class BackPressure:
 
     def _set_state(self, state: str) -> None:
         before, self._state = self._state, state
+        self._is_overfull = False
         self._waiting.clear()
         self._backlog.set_alarm(0)
         if self._timer is not None:
@@ -130,7 +133,16 @@ class BackPressure:
             self._review_after(UNREAD_REVIEW_S)
         else:
             self._review_after(REVIEW_S if self._waiting and self._idle_s < 1.0 else SLOW_REVIEW_S)
+            self._tell_if_overfull()
             self._give_room()
+
+    def _tell_if_overfull(self) -> None:
+        """Consumers that keep joining, filling up and leaving would hand everything over to the one that stays."""
+        is_overfull = not self.filters and self._backlog.paced[1] > OVERFULL_SHARE * self._backlog.bytes_max
+        if is_overfull != self._is_overfull:
+            self._is_overfull = is_overfull
+            self._waiting.clear()
+            self._addressing.holders.on_state_changed(self, FULL, OVERFULL if is_overfull else FULL)
 
     def _fullness(self) -> float:
         count, size_bytes = self._backlog.paced

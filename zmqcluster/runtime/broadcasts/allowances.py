@@ -33,6 +33,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
     FULL,
     OPEN,
+    OVERFULL,
     UNREAD,
     BacklogState,
     Holding,
@@ -66,6 +67,7 @@ class Allowance(BaseAllowance):
         self.queue: str | None = None
         self.filters: list[PlainFilter] = []  # a member of a queue group has none
         self.state = OPEN
+        self.is_overfull = False
         self.is_asked = False
 
 
@@ -114,8 +116,11 @@ class ScopeLimits(BaseLimits):
         groups: list[tuple[Allowance, ...]] = [(each,) for each in ordinary]
         for members in self.of_queues.values():
             limits = [limit for member, limit in members if member.matches(topic)]
-            if limits and None not in limits:
-                groups.append(tuple(each for each in limits if each is not None))
+            full = tuple(each for each in limits if each is not None)
+            if overfull := tuple(each for each in full if each.is_overfull):
+                groups.append(overfull)
+            elif full and None not in limits:
+                groups.append(full)
         if len(self.by_topic) >= CACHED_TOPICS_MAX:
             self.by_topic.clear()
         needed = self.by_topic[topic] = tuple(dict.fromkeys(groups))
@@ -176,7 +181,8 @@ class Allowances:
 
     def _on_state(self, peer: PeerBacklogs, backlog: Allowance, notice: BacklogState) -> None:
         backlog.filters += notice.filters
-        backlog.state = notice.state
+        backlog.is_overfull = notice.state == OVERFULL
+        backlog.state = FULL if backlog.is_overfull else notice.state
         backlog.is_asked = False
         with self._lock:
             backlog.left_count = backlog.left_bytes = 0

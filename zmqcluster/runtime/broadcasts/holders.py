@@ -20,6 +20,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
     FULL,
     OPEN,
+    OVERFULL,
     BacklogState,
     Filter,
     Holding,
@@ -27,7 +28,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 
 __all__ = ["Holders"]
 
-HOLDING_STATES = (OPEN, FULL)
+HOLDING_STATES = (OPEN, FULL, OVERFULL)
 
 
 class HoldingSubscription(Protocol):

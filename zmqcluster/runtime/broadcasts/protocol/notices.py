@@ -13,10 +13,10 @@ from zmqcluster.support.frozen import frozen
 
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "FULL", "JOINED", "JOINING", "LEAVING", "LEFT",
-    "LISTED", "NOTHING", "OPEN", "UNREAD", "Attendance", "BacklogState", "ClientEnded", "Confirmed", "Credit",
-    "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "GivenBack", "Greeting", "Handled", "Holding",
-    "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted",
-    "Retaining", "Room", "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
+    "LISTED", "NOTHING", "OPEN", "OVERFULL", "UNREAD", "Attendance", "BacklogState", "ClientEnded", "Confirmed",
+    "Credit", "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "GivenBack", "Greeting", "Handled",
+    "Holding", "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember",
+    "RetainedWanted", "Retaining", "Room", "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
 ]
 
 
@@ -47,6 +47,7 @@ CLOSED = "closed"
 
 # The further states of a backlog that makes its publishers wait. While it is unread, it holds nobody.
 FULL = "full"
+OVERFULL = "overfull"  # a member of a queue for which publishers wait even if other members have room
 UNREAD = "unread"
 
 # The extents of an interest: see own_interest.py.
@@ -373,7 +374,7 @@ def is_well_formed(notice: object) -> bool:
         case Holding(str(), tuple(filters)):
             return all(map(_is_filter, filters))
         case BacklogState(str(), int(), tuple(filters), str(state)):
-            return state in (OPEN, FULL, UNREAD, CLOSED) and all(map(_is_filter, filters))
+            return state in (OPEN, FULL, OVERFULL, UNREAD, CLOSED) and all(map(_is_filter, filters))
         case WindowState(str(), int(), tuple(filters), count_max, str(state)):
             return state in (JOINING, OPEN, CLOSED) and _is_count(count_max) and all(map(_is_filter, filters))
         case CreditWanted(str(), int(), count, size_bytes) | Room(str(), int(), count, size_bytes):
