@@ -79,7 +79,9 @@ class QueueReceiver(Receiver):
     def _possible_publishers(self) -> list[Link]:
         scope = self._topics.scope
         links = self._addressing.links.values()
-        return [each for each in links if scope in each.account.received or _runs_visibly(each, scope)]
+        known = {each.node for each in links if scope in each.account.received}
+        known.update(self._addressing.credits.publishers_in(scope))  # their first messages may be on their way
+        return [each for each in links if each.node in known or _runs_visibly(each, scope)]
 
     # --- outstanding work
 
