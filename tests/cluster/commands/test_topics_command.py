@@ -139,7 +139,7 @@ def test_factory_is_healthy_until_seven_mistakes_are_made(start: Start) -> None:
 
     start(*edited("analyser.py", ("analyser", "typo"), ("camera.*", "camrea.*")))
     start(*edited("analyser.py", ("analyser", "astray"), ("factory", "factroy")))
-    start(*edited("analyser.py", ("analyser", "slow"), (", latest=True", "")))
+    start(*edited("analyser.py", ("analyser", "slow"), ("latest=True", "backlog_max=250_000")))
     start(*edited("analyser.py", ("analyser", "confused"), ("Frame", "Reading")))
     start("-c", RECORDER)
     sensor.kill()

@@ -81,7 +81,7 @@ def test_a_slow_worker_and_a_restart_of_each_worker_lose_no_block(pipeline):
     with pipeline.bus.subscribe("blocks", backlog_max=1) as blocks:
         delays = ["0.01", "1"]
         workers = [pipeline.start("work", "--delay-s", each) for each in delays]
-        pipeline.bus.subscribers("blocks", min_count=3, timeout_s=30)
+        pipeline.bus.subscribers("done", min_count=2, timeout_s=30)  # the last step before a worker handles SIGTERM
         pipeline.start("write", "target")
         pipeline.start("read", "source")
         for stopped in ([0], [1], [0, 1]):
@@ -92,5 +92,5 @@ def test_a_slow_worker_and_a_restart_of_each_worker_lose_no_block(pipeline):
             for index in stopped:
                 workers[index].wait(30)
                 workers[index] = pipeline.start("work", "--delay-s", delays[index])
-            pipeline.bus.subscribers("blocks", min_count=3, timeout_s=30)
+            pipeline.bus.subscribers("done", min_count=2, timeout_s=30)
     pipeline.check()

@@ -26,8 +26,8 @@ def test_pipeline_that_waits_has_each_result_once(folder: Path) -> None:
     with terminal(folder / "source.py") as source, terminal(folder / "stage.py"), terminal(folder / "stage.py"):
         with terminal(folder / "drain.py") as drain:
             lines = [drain.stdout.readline() for _ in range(TASKS_COUNT)]
-            assert sorted(int(line.split()[0]) for line in lines) == list(range(TASKS_COUNT))
-            assert source.wait() == 0
+        assert sorted(int(line.split()[0]) for line in lines) == list(range(TASKS_COUNT))
+        assert source.wait() == 0
 
 
 def test_stored_pipeline_has_each_result_once_although_a_worker_is_killed(folder: Path) -> None:

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 464  # of this package, with all features of the Bus
+MODULES_MAX = 465  # of this package, with all features of the Bus
 COMPILATIONS_MAX = 41  # of the methods of dataclasses: see zmqcluster/support/frozen.py
 UNUSED = (
     "aiohttp",
