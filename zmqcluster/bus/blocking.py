@@ -125,16 +125,10 @@ class Bus(GuardedBlock):
             raise
         return self
 
-    def __exit__(self, error_type: object = None, *_: object) -> None:
-        try:
-            if error_type is None:
-                error_type = BaseException  # unless the wait returns
-                if (attachment := self._lifetime.last_block_with_tasks()) is not None:
-                    attachment.portal.check_may_block()
-                    PortalCall(attachment.portal, attachment.wait_for_tasks).result()
-                error_type = None
-        finally:
-            run_to_end(self._begin_exit, error_type)()
+    def _finish_work(self) -> None:
+        if (attachment := self._lifetime.last_block_with_tasks()) is not None:
+            attachment.portal.check_may_block()
+            PortalCall(attachment.portal, attachment.wait_for_tasks).result()
 
     def _begin_exit(self, error_type: object) -> Callable[[], None]:
         def wait() -> None:

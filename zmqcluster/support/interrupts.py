@@ -29,11 +29,20 @@ class GuardedBlock:
 
     def __exit__(self, error_type: object = None, *_: object) -> None:
         try:
-            wait = run_to_end(self._begin_exit, error_type)
-            if wait is not None:
-                wait()
+            if error_type is None:
+                error_type = BaseException  # unless the call returns
+                self._finish_work()
+                error_type = None
         finally:
-            run_to_end(self._after_exit)
+            try:
+                wait = run_to_end(self._begin_exit, error_type)
+                if wait is not None:
+                    wait()
+            finally:
+                run_to_end(self._after_exit)
+
+    def _finish_work(self) -> None:
+        """Wait for whatever must precede a normal end. After an interrupt, the block ends as with an exception."""
 
     def _begin_exit(self, error_type: object) -> Callable[[], object] | None:
         """A step of ``run_to_end``. Return the function that waits for the end, if there is something to wait for."""

@@ -72,6 +72,23 @@ def test_the_only_worker_restarts_while_a_thread_publishes_at_full_speed(start):
     assert output(workers) == output(producer)
 
 
+def test_the_block_of_a_publisher_outlasts_its_deadline_while_a_worker_is_busy(start):
+    start("""
+        with zc.Bus("p") as bus:
+            bus.on("t", lambda task: (time.sleep(1.5), bus.publish("done", task.value)), queue="q")
+            print("ready")
+            bus.wait()
+    """)
+    source = """
+        with zc.Bus("p") as other, other.subscribe("done") as done:
+            with zc.Bus("p", shutdown_s=1) as bus:
+                for number in range(2):
+                    bus.publish("t", number, wait=True, queue="q")
+            print(done.get(0).value, done.get(20).value)
+    """
+    assert output(start(source)) == "0 1"
+
+
 def test_ctrl_c_ends_a_wait_and_withdraws_the_message(start):
     source = """
         signal.signal(signal.SIGINT, signal.default_int_handler)
