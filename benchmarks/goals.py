@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.harness.contender import serve
-from benchmarks.plan import AGES, BACKLOGS, BUSY, GROWTH, HANDLER_GOALS, MEASURES, STORES
+from benchmarks.plan import AGES, BACKLOGS, BUSY, GROWTH, HANDLER_GOALS, MEASURES, PACING_GOALS, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -45,6 +45,7 @@ FIXED_GOALS = {
     "overload.goodput_10x": 0.9,
     "overload.starts_10x": 0.8,
     "overload.starts_10x_shards": 0.8,
+    **PACING_GOALS,
     **dict.fromkeys(AGES, 100.0),
     **{f"queues.{store}_many_memory": 1.25 for store in STORES},  # a chunk in flight, and the list that grows
     "routing.listeners": 10.0,

@@ -128,7 +128,14 @@ CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "direct_steady": 1.1,
 }
 FLOOD_GOALS = {"flood": 2, "flood_bytes": 3}  # likewise, of rates
-PIPELINE_GOALS = {"pipeline": 1.8, "pipeline_queue": 1.3, "pipeline_slow": 0.95, "pipeline_large": 0.95}  # over pyzmq
+PIPELINE_GOALS = {  # over pyzmq
+    "pipeline": 1.8,
+    "pipeline_queue": 1.3,
+    "pipeline_slow": 0.95,
+    "pipeline_large": 0.95,
+    "pipeline_plain": 0.95,
+}
+PIPELINES = (*PIPELINE_GOALS, "pipeline_distant", "pipeline_distant_queue")
 VIEW_GOALS = {"views": 0.6, "views_4": 0.3}  # of CPU time, over pyzmq
 REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
@@ -150,7 +157,7 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
     *(shape(name, (*BROKERLESS, "iceoryx2")) for name in VIEW_GOALS),
     *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
-    *(shape(name, ("pyzmq",), ("rate",), RATE, "messages/s") for name in (*PIPELINE_GOALS, "pipeline_distant")),
+    *(shape(name, ("pyzmq",), ("rate",), RATE, "messages/s") for name in PIPELINES),
     shape("request_100", (*WITH_REQUESTS, "pyzmq", LIMIT), ("rate", *COSTS), RATE, "requests/s"),
     shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
     shape("request", WITH_REQUESTS),
@@ -171,6 +178,14 @@ HANDLER_GOALS = {  # a receiver's CPU time, over that of a loop over a subscript
 }
 
 MEASURES += [Measure(name, TIME, "x", ("goal",), row_s=15.0) for name in HANDLER_GOALS]
+
+PACING_GOALS = {"pacing.beside_viewer": 0.97, "pacing.beside_unread": 0.97, "pacing.late_workers": 1.2}
+
+MEASURES += [
+    Measure("pacing.beside_viewer", RATE, "x", ("goal",), row_s=15.0),
+    Measure("pacing.beside_unread", RATE, "x", ("goal",), row_s=15.0),
+    Measure("pacing.late_workers", TIME, "x", ("goal",)),
+]
 
 AGES = ("routing.age_ms", "routing.age_later_ms")
 

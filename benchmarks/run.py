@@ -97,6 +97,7 @@ MODULES = {
     ("channels", OURS): "benchmarks.channels.channels_ours",
     ("channels", "redis"): "benchmarks.channels.channels_redis",
     ("handlers", OURS): "benchmarks.bus.handlers_ours",
+    ("pacing", OURS): "benchmarks.bus.pacing_ours",
     ("routing", OURS): "benchmarks.routing.routing_ours",
     ("balancing", OURS): "benchmarks.balancing.balancing_ours",
     ("balancing", "pyzmq"): "benchmarks.balancing.balancing_pyzmq",

@@ -75,7 +75,7 @@ async def async_echo(value: Tick) -> Tick:
 
 def run_blocking(role: Role) -> None:
     with zc.Bus(SCOPE, **options_of(role)) as bus:
-        if role.job == "publish" and role.shape.payload_bytes:
+        if role.job == "publish" and role.shape.payload_bytes and not role.shape.is_plain:
             for burst in roles.bursts(role.shape):
                 for value in burst:
                     bus.publish(FEED, value, wait=True)

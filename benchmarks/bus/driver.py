@@ -60,6 +60,8 @@ SHAPES = {
     "pipeline_slow": replace(PIPELINE, burst_size=scaled(100_000), work="spin"),
     "pipeline_large": replace(PIPELINE, burst_size=scaled(2_000), payload_bytes=200_000, work="checksum"),
     "pipeline_distant": replace(PIPELINE, is_encrypted=True, round_trip_s=0.05),
+    "pipeline_distant_queue": replace(PIPELINE, is_encrypted=True, round_trip_s=0.05, is_queue=True),
+    "pipeline_plain": replace(PIPELINE, burst_size=scaled(400_000), work="spin", is_plain=True),  # fills a backlog
     "request_100": REQUESTS,
     "request_100_servers": replace(REQUESTS, servers_count=3),
     "request": Shape("requests"),

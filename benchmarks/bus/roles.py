@@ -51,6 +51,7 @@ class Shape:
     work: str = ""  # what the subscriber does with each message: see WORK
     round_trip_s: float = 0.0  # of a proxy between the programs
     is_bytes: bool = False  # a message is 64 bytes, and not a dataclass
+    is_plain: bool = False  # the publisher of a pipeline does not pass wait=True
     is_queue: bool = False  # the subscriber is the only member of a queue
     is_latest: bool = False  # the subscriber needs only the newest message
     has_views: bool = False  # the subscribers of zmqcluster pass copy=False
