@@ -8,6 +8,7 @@ The seed draws one of these systems, and how its programs are connected:
     crowd      many callers and topics, whose subscriptions together exceed a node's budget
     scripts    publishers that start, publish and end, one after the other
     workers    the consumers of a queue group come and go, while one always stays
+    tasks      the same with ``wait=True``, where all consumers may leave, also with their Bus or their node
 
 Meanwhile event loops are blocked, and links are slow. tests/support/bus/flow_checks.py has the checks. In addition,
 every publisher must end, or the run is *stuck*. All bounds in bytes are a 64th of the real ones.
@@ -30,8 +31,8 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable.campaigns import run_command
-from tests.support.bus.bus_world import BusWorld
-from tests.support.bus.flow_checks import Reading, Sent, check_memory, check_reading, check_waits
+from tests.support.bus.bus_world import SCOPE, BusWorld
+from tests.support.bus.flow_checks import Reading, Sent, check_finished, check_memory, check_reading, check_waits
 from tests.support.bus.quiet_simulation import QuietSimulation
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus.subscriptions import backlog, receiver
@@ -39,7 +40,7 @@ from zmqcluster.runtime.broadcasts import allowances, link
 
 __all__ = ["SYSTEMS", "run_seed", "run_seeds"]
 
-SYSTEMS = ("readers", "chain", "cycle", "crowd", "scripts", "workers", "readers")
+SYSTEMS = ("readers", "chain", "cycle", "crowd", "scripts", "workers", "tasks")
 NAMES = ("a", "b", "c", "d")
 LAYOUTS = (
     {"nodes": NAMES, "hosts": [NAMES]},
@@ -52,6 +53,8 @@ UNREAD_S = 10
 GROUP_UNREAD_S = 60
 MARGIN_S = 6  # for the turns of the other callers, a slow link, and the longer patience of a stage
 RUN_S_MAX = 900
+TASK_S = 0.1
+HELD_TASKS_MAX = 20  # of one publisher: three consumers with a quarter of a second and a round trip of work each
 
 Work = Callable[[Sent, int], Awaitable[None]]  # gets a message, and how many more stages may pass it on
 
@@ -64,6 +67,7 @@ class FlowCampaign:
         self.chance = random.Random(f"flow {seed}")
         self.now_s = cluster.loop.time
         self.sent: list[Sent] = []
+        self.finished: set[Sent] = set()
         self.readings: list[Reading] = []
         self.consumers_count = 1  # of the largest queue group
         self.publishers: list[asyncio.Task[None]] = []
@@ -116,6 +120,7 @@ class FlowCampaign:
         await work(self.sent[serial], hops)
         self.busy_count -= 1
         self.moved_s = self.now_s()
+        self.finished.add(self.sent[serial])
 
     def start_reader(self, name: str, reading: Reading, work: Work) -> None:
         """It is a handler or a loop."""
@@ -288,6 +293,64 @@ class FlowCampaign:
                     with suppress(TimeoutError):
                         for _ in range(choice((0, 1, 10))):
                             await self.on_message(reading, work, await messages.get(1))
+
+    def run_tasks(self) -> None:
+        choice = self.chance.choice
+        reading = self.new_reading("tasks", "workers")
+        size_bytes = choice((10, 10, 30_000))
+        publishing_names = NAMES[: choice((1, 2))]
+        if self.chance.random() < 0.5:  # it must not stand in for the workers
+            self.world.run("d", self.world.buses["d"].on, "tasks", lambda _: None)
+        for name in publishing_names:
+            self.publishers.append(self.start_task(name, self.publish_tasks(name, size_bytes)))
+        self.cluster.run_ms(choice((0, 2_000)))
+        work = self.steady_work(TASK_S)
+        restarts = self.chance.random() < 0.5
+        for name in choice((["c"], ["c", "c"], ["c", "d"])):
+            if name == "c" or not restarts:
+                self.readers.append(self.start_task(name, self.take_tasks(reading, work)))
+        function = partial(self.on_message, reading, work)
+        for _ in range(3 if restarts else 0):
+            self.world.run("d", self.world.buses["d"].on, "tasks", function, **self.options_of(reading))
+            self.cluster.run_ms(choice((10, 300, 2_000)))
+            self.cluster.stop("d")
+            self.cluster.restart("d")
+            self.world.open("d")
+        self.run_until(lambda: all(each.done() for each in self.publishers))
+        check_memory(reading, size_bytes * HELD_TASKS_MAX * len(publishing_names))
+
+    async def publish_tasks(self, name: str, size_bytes: int) -> None:
+        await self.world.buses[name].close()
+        async with zc.AsyncBus(SCOPE) as self.world.buses[name]:
+            for _ in range(80):
+                await self.publish(name, name, "tasks", size_bytes, wait=True, queue="workers")
+        check_finished([each for each in self.sent if each.program == name], self.finished)
+
+    async def take_tasks(self, reading: Reading, work: Work) -> None:
+        """Each turn has a new Bus, whose only consumer leaves in one of four ways."""
+        choice = self.chance.choice
+        while not self.has_published.is_set():
+            way = choice(("loop", "stop", "close", "close in the handler"))
+            async with zc.AsyncBus(SCOPE) as bus:
+                if way == "loop":
+                    async with bus.subscribe("tasks", **self.options_of(reading)) as messages:
+                        with suppress(TimeoutError):
+                            for _ in range(choice((0, 1, 10))):
+                                await self.on_message(reading, work, await messages.get(1))
+                else:
+                    await self.handle_tasks(bus, reading, work, way)
+            await asyncio.sleep(choice((0, 0.05, 1)))
+
+    async def handle_tasks(self, bus: zc.AsyncBus, reading: Reading, work: Work, way: str) -> None:
+        async def handle(message: zc.Message[Any]) -> None:
+            await self.on_message(reading, work, message)
+            if way == "close in the handler":
+                await bus.close()
+
+        handler = await bus.on("tasks", handle, **self.options_of(reading))
+        await asyncio.sleep(self.chance.choice((0.01, 0.5, 2)))
+        if way == "stop":
+            await handler.stop()
 
     # --- the run
 

@@ -7,6 +7,7 @@ Each check begins its error with the words on the left:
     lost           a reader that keeps reading misses nothing, and is told of no gap
     silent loss    the gaps of any other reader account for what it has missed
     still losing   once that reader has caught up, it misses nothing more
+    unfinished     the block of a publisher with ``wait=True`` ends only when a queue group has finished its messages
     long wait      no call waits much longer than a subscription may be unread
     memory         what is published and has yet to be read stays within the bound of docs/reference/bus-limits.md
 """
@@ -14,12 +15,12 @@ Each check begins its error with the words on the left:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
 from math import inf
 
-__all__ = ["Reading", "Sent", "check_memory", "check_reading", "check_waits"]
+__all__ = ["Reading", "Sent", "check_finished", "check_memory", "check_reading", "check_waits"]
 
 
 @dataclass(eq=False)
@@ -65,6 +66,11 @@ def check_reading(reading: Reading, sent: Sequence[Sent]) -> None:
     told = [count for _, count in reading.gaps]
     assert sum(told) == len(missing) or (0 in told and sum(told) < len(missing)), f"silent loss: {problem}"
     assert all(each.began_s <= reading.may_lose_until_s for each in missing), f"still losing: {problem}"
+
+
+def check_finished(sent: Sequence[Sent], finished: Container[Sent]) -> None:
+    left = [each for each in sent if each not in finished]
+    assert not left, f"unfinished: {len(left)} at the end of their publisher's block, from {left[0]}"
 
 
 def check_waits(sent: Sequence[Sent], wait_s_max: float) -> None:
