@@ -2,7 +2,7 @@
 
 The seed draws one of these systems, and how its programs are connected:
 
-    readers    a few publishers, and readers that are quick, slow, pausing, stuck or never read
+    readers    a few publishers, and readers that are quick, slow, pausing, stuck, never read or viewers
     chain      stages that multiply their messages, some of them queue groups, before a slow or stuck reader
     cycle      stages that double their messages and feed each other
     crowd      many callers and topics, whose subscriptions together exceed a node's budget
@@ -57,6 +57,16 @@ TASK_S = 0.1
 HELD_TASKS_MAX = 20  # of one publisher: three consumers with a quarter of a second and a round trip of work each
 
 Work = Callable[[Sent, int], Awaitable[None]]  # gets a message, and how many more stages may pass it on
+
+
+class ReadingServer(zc.GenServer):
+    async def init(self, bus: zc.AsyncBus, topic: str, function: Any, options: dict[str, Any]) -> None:
+        self.function = function
+        await bus.on(topic, self.take, **options)
+
+    @zc.call
+    async def take(self, message: zc.Message[Any]) -> None:
+        await self.function(message)
 
 
 class FlowCampaign:
@@ -123,7 +133,7 @@ class FlowCampaign:
         self.finished.add(self.sent[serial])
 
     def start_reader(self, name: str, reading: Reading, work: Work) -> None:
-        """It is a handler or a loop."""
+        """It is a loop, a handler, or the method of a server."""
         bus = self.world.buses[name]
 
         async def read() -> None:
@@ -131,11 +141,14 @@ class FlowCampaign:
                 async for message in messages:
                     await self.on_message(reading, work, message)
 
-        if self.chance.random() < 0.5:
-            function = partial(self.on_message, reading, work)
+        function = partial(self.on_message, reading, work)
+        kind = self.chance.choice(("loop", "handler", "method"))
+        if kind == "loop":
+            self.readers.append(self.start_task(name, read()))
+        elif kind == "handler":
             self.world.run(name, bus.on, reading.topic, function, **self.options_of(reading))
         else:
-            self.readers.append(self.start_task(name, read()))
+            self.world.run(name, ReadingServer.start, bus, reading.topic, function, self.options_of(reading))
 
     def steady_work(self, work_s: float, pause_s: float = 0.0) -> Work:
         """With ``pause_s``, two of the messages take that long."""
@@ -169,6 +182,15 @@ class FlowCampaign:
 
         self.readers.append(self.start_task(name, read()))
 
+    def start_viewer(self, name: str, topic: str) -> None:
+        """It reads often enough to count as reading, so a publisher that waited for it would take too long."""
+
+        async def view(message: zc.Message[Any]) -> None:
+            await asyncio.sleep(UNREAD_S - 1)
+
+        options = self.chance.choice(({"latest": True}, {"backlog_max": 5, "on_lagged": lambda _: None}))
+        self.world.run(name, self.world.buses[name].on, topic, view, **options)
+
     def start_stage(self, name: str, reading: Reading, target: str, factor: int, size_bytes: int) -> None:
         caller = f"stage {self.chance.random()}"
 
@@ -195,6 +217,8 @@ class FlowCampaign:
             else:
                 work = self.steady_work(0 if kind == "quick" else 0.01, UNREAD_S - 1 if kind == "pausing" else 0)
                 self.start_reader(choice(NAMES), reading, work)
+        if self.chance.random() < 0.3:
+            self.start_viewer(choice(NAMES), "rows.all")
         self.settle()
         count = choice((1, 2, 3))
         for _ in range(count):
@@ -250,9 +274,10 @@ class FlowCampaign:
         self.disturb(may_block=True)
 
     def run_scripts(self) -> None:
-        """Each script sends its messages before it can know that the subscription is full, so the bound may drop."""
+        """A script sends before it knows that the subscription is full. Drops and long waits then keep the bound."""
         reading = self.new_reading("rows")
         reading.may_lose_until_s = inf
+        self.wait_s_max = 0.5 * 512 * MIB / 30_000  # in which the reader empties its overflow
 
         async def work(message: Sent, hops: int) -> None:
             await asyncio.sleep(0 if self.has_published.is_set() else 0.5)
@@ -272,9 +297,10 @@ class FlowCampaign:
         choice = self.chance.choice
         reading = self.new_reading("tasks", "workers")
         self.start_reader(choice(NAMES), reading, self.steady_work(choice((0.02, 0.05))))
-        self.readers += [self.start_task(name, self.come_and_go(name, reading)) for name in NAMES[1:]]
         self.consumers_count = len(NAMES)
         self.settle()
+        self.readers += [self.start_task(name, self.come_and_go(name, reading)) for name in NAMES[1:]]
+        self.cluster.run_ms(choice((0, 200)))
         for _ in range(2):
             self.start_feed(choice(NAMES), ["tasks"], 400, self.draw_size())
 

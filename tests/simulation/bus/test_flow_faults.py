@@ -1,0 +1,75 @@
+"""Under overload, a reader that keeps reading misses nothing, and nobody waits for ever. See flow_faults.py."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import pytest
+
+from tests.simulation.bus.flow_faults import run_seed, run_seeds
+from tests.simulation.planted_bugs import search_from
+from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
+from zmqcluster.bus.subscriptions import back_pressure
+from zmqcluster.bus.subscriptions.back_pressure import BackPressure
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.runtime.broadcasts.protocol.consumer_window import ConsumerWindow
+from zmqcluster.runtime.broadcasts.returns import Returns
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def test_overload_then_each_reader_has_what_it_was_promised(seeds: Sequence[int]) -> None:
+    run_seeds(seeds)
+
+
+@pytest.mark.soak
+def test_overload_with_more_seeds(soak_seeds: Iterable[int]) -> None:
+    run_seeds(soak_seeds)
+
+
+def test_a_consumer_leaves_just_as_a_publisher_opens_its_bus() -> None:
+    run_seed(54, system="tasks")
+
+
+def keeps_what_it_has_passed_on(returns, scope, queue, messages, leaving, pass_on=Returns._pass_on):
+    pass_on(returns, scope, queue, 2 * messages, leaving)
+
+
+def reverses_its_messages(pressure, on_full=BackPressure.on_full):
+    on_full(pressure)
+    for message in reversed(pressure._backlog.take_all()):
+        pressure._backlog.put(message)
+
+
+def drops_without_a_gap(pressure, on_full=BackPressure.on_full):
+    on_full(pressure)
+    pressure._backlog.take()
+
+
+def says_nothing_when_it_is_full(pressure):
+    pressure._backlog.set_alarm(2**60)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "problem", "system", "seed"),
+    [
+        (Returns, "_pass_on", keeps_what_it_has_passed_on, "repeated", "tasks", 0),
+        (BackPressure, "on_full", reverses_its_messages, "out of order", "readers", 0),
+        (back_pressure, "UNREAD_S", 5.0, "^lost", "readers", 0),
+        (QueueReceiver, "_hand_over", lambda _: True, "^lost", "workers", 0),
+        (BackPressure, "on_full", drops_without_a_gap, "silent loss", "scripts", 0),
+        (Backlog, "resume_holding", lambda _: False, "still losing", "readers", 0),
+        (UnfinishedTasks, "_count", lambda _: 0, "unfinished", "tasks", 0),
+        (back_pressure, "UNREAD_S", 90.0, "long wait", "cycle", 0),
+        (BackPressure, "_is_unread", lambda _: False, "stuck", "cycle", 0),
+        (BackPressure, "on_full", says_nothing_when_it_is_full, "memory", "scripts", 0),
+        (ConsumerWindow, "count_for", lambda *_: 1_000, "memory", "tasks", 0),
+    ],
+)
+@pytest.mark.always
+def test_planted_bug_is_found(owner, name, bug, problem, system, seed, monkeypatch):
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(AssertionError, match=problem):
+        for each in search_from(seed):
+            run_seed(each, system=system)
