@@ -402,6 +402,7 @@ class FlowCampaign:
             assert is_moving, f"stuck: {[each for each in self.sent if each.done_s == inf]}"
 
     def run(self, system: str) -> None:
+        self.links.bytes_per_s.update(dict.fromkeys(NAMES, 1_000 * MIB))  # so that what is in transit is to scale
         self.cluster.weather(latency_ms=self.chance.choice(((0.2, 2.0), (0.2, 2.0), (20.0, 30.0))))
         for name in reversed(NAMES):
             self.world.start(name)
