@@ -24,6 +24,7 @@ from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.outbox import CLOSING_S, STALL_S
 from zmqcluster.bus.pace import Pace
 from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
+from zmqcluster.bus.subscriptions.backlog import AwaitedReader
 from zmqcluster.bus.waiting_calls import WaitingCall
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
@@ -100,10 +101,11 @@ class Line:
             return self.obstacle.awaited
         return " and ".join(map(_room_in, self.full_groups()[:NAMES_SHOWN_MAX])) or "earlier messages"
 
-    def unread_s(self) -> float:
-        """Return for how long the subscription for which it waits may be unread."""
+    def awaited_reader(self) -> AwaitedReader:
         rooms = () if self.blocker is None else self.blocker.rooms
-        return GROUP_UNREAD_S if any(room.queue is not None for room in rooms) else UNREAD_S
+        unread_s = GROUP_UNREAD_S if any(room.queue is not None for room in rooms) else UNREAD_S
+        moves_s = [room.moved_s for room in rooms if isinstance(room, Allowance)]
+        return AwaitedReader(unread_s, max(moves_s, default=-inf))
 
 
 class Blocker:
@@ -181,7 +183,7 @@ class WaitingLines:
         line = self._lines.get(key) or self._lines.setdefault(key, Line(key))
         line.calls[call] = None
         for backlog in call.read_backlogs:
-            backlog.reader_waits[call] = line.unread_s
+            backlog.reader_waits[call] = line.awaited_reader
         if self._is_serve_due:  # the room may be for a line that has waited longer
             self._due[line] = None
         else:

@@ -381,6 +381,15 @@ def test_a_stage_counts_as_reading_while_its_messages_leave(trio, is_loop):
     assert len(got) > 900
 
 
+def test_a_stage_counts_as_reading_while_the_messages_of_a_later_one_leave(trio):
+    got = []
+    first, second = stage(trio, "b", "t", "u", 1), stage(trio, "a", "u", "v", 300)
+    handle(trio, "c", got, topic="v", work_s=0.1)
+    assert Feed(trio, range(COUNT)).count_after(70_000) < 3 * LIMIT
+    assert (first, second, got) == ([], [], list(range(len(got))))
+    assert len(got) > 600
+
+
 def test_a_stuck_end_of_a_chain_causes_no_loss_before_it(trio):
     gaps = stage(trio, "b", "t", "u", 1)
     trio.subscribe("u", name="c", queue="workers")

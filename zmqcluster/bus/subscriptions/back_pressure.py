@@ -156,11 +156,11 @@ class BackPressure:
         self._idle_s = 0.0 if has_moved else self._idle_s + min(now_s - self._reviewed_s, STEP_S_MAX)
         self._progress_count = progress_count
         self._reviewed_s = now_s
+        awaited = [describe() for describe in list(backlog.reader_waits.values())]
+        # The next stage of a chain may need long for one message, and admits nothing while its own messages leave.
+        self._idle_s = min([self._idle_s, *(max(0.0, now_s - each.moved_s) for each in awaited)])
         own_s = UNREAD_S if backlog.queue is None else GROUP_UNREAD_S
-        if self._idle_s < own_s:
-            return False
-        awaited_s = [max(own_s, unread_s()) + CHAIN_MARGIN_S for unread_s in list(backlog.reader_waits.values())]
-        return self._idle_s >= max(awaited_s, default=own_s)
+        return self._idle_s >= max((max(own_s, each.unread_s) + CHAIN_MARGIN_S for each in awaited), default=own_s)
 
     def _give_room(self) -> None:
         """Above its limit, it admits half of what is read, so that it shrinks and yet each wait is short."""
@@ -174,14 +174,15 @@ class BackPressure:
         if size_bytes < 2 * limit_bytes + self._publishers_max * self._backlog.bytes_max:  # more than was on its way
             free_count = max(free_count, ceil((self._backlog.read_count - self._granted_count) / 2))
         now_s = self._scheduler.loop.time()
+        idle_ms = ceil(self._idle_s * 1000)
         if free_count > 0:
             self._granted_count = self._backlog.read_count
             each_count = max(1, min(free_count // len(self._waiting), int(count / fullness) // GRANT_SHARE))
-            room = Room(self.scope, self.number, each_count, max(1, each_count * size_bytes // count))
+            room = Room(self.scope, self.number, each_count, max(1, each_count * size_bytes // count), idle_ms)
             for node in list(self._waiting)[:free_count]:
                 del self._waiting[node]
                 self._addressing.tell_publisher(node, room)
         if now_s >= self._told_s + ALIVE_S:
             self._told_s = now_s
             for node in list(self._waiting):
-                self._addressing.tell_publisher(node, Room(self.scope, self.number, 0, 0))
+                self._addressing.tell_publisher(node, Room(self.scope, self.number, 0, 0, idle_ms))

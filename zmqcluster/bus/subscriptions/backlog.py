@@ -14,7 +14,7 @@ from zmqcluster.core import BaseBacklog, Delivery, Gap, ReentrantLock
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.callbacks import BusCallback
 
-__all__ = ["BACKLOG_MAX", "READ_BACKLOGS", "REPLAY_S", "Backlog", "backlogs_of_caller"]
+__all__ = ["BACKLOG_MAX", "READ_BACKLOGS", "REPLAY_S", "AwaitedReader", "Backlog", "backlogs_of_caller"]
 
 BACKLOG_MAX = 250_000  # messages, by default
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024
@@ -77,6 +77,13 @@ class RejectedMessage(NamedTuple):
     time_s: float  # monotonic
 
 
+class AwaitedReader(NamedTuple):
+    """The reader of a full subscription for which a call of ``publish`` waits."""
+
+    unread_s: float  # for so long, that subscription may be unread
+    moved_s: float  # the latest known progress, on the node's clock
+
+
 class Backlog(BaseBacklog):
     """The backlog of a subscription to ``topic``. It is safe in any thread.
 
@@ -85,8 +92,7 @@ class Backlog(BaseBacklog):
         callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
         merged_into: the backlog to which its messages move at once, together with those of other subscriptions.
         has_own_bound: whether the program has set ``backlog_max``, and so lets it drop messages.
-        reader_waits: the calls of ``publish`` in which its reader waits. Each value returns for how long the awaited
-            subscription may be unread.
+        reader_waits: the calls of ``publish`` in which its reader waits. Each value describes the awaited reader.
         forwarded_count: how many of those calls have sent their message.
     """
 
@@ -109,7 +115,7 @@ class Backlog(BaseBacklog):
         super().__init__(topic, is_pattern, latest, queue, backlog_max or BACKLOG_MAX, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
         self.has_own_bound = backlog_max is not None
-        self.reader_waits: dict[object, Callable[[], float]] = {}
+        self.reader_waits: dict[object, Callable[[], AwaitedReader]] = {}
         self.forwarded_count = 0
         self.reference = weakref.ref(self)
         self.filters = (TopicFilter(topic, is_pattern), *further_filters)

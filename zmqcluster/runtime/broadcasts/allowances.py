@@ -25,6 +25,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from math import inf
 
 from zmqcluster.core import BaseAllowance, BaseLimits, ReentrantLock, Scheduler, running_sender
 from zmqcluster.network.node_identity import program_name
@@ -69,6 +70,7 @@ class Allowance(BaseAllowance):
         self.state = OPEN
         self.is_overfull = False
         self.is_asked = False
+        self.moved_s = -inf  # the latest progress of its reader, as far as a ``Room`` has told
 
 
 class PeerBacklogs:
@@ -171,12 +173,20 @@ class Allowances:
         backlog = peer.by_number.get(notice.subscription)
         if isinstance(notice, BacklogState):
             self._on_state(peer, backlog or Allowance(node, notice.scope, notice.subscription), notice)
-        elif backlog is not None and backlog.state == FULL and notice.count > 0:
+        elif backlog is not None and backlog.state == FULL:
+            self._on_granted(backlog, notice)
+
+    def _on_granted(self, backlog: Allowance, room: Room) -> None:
+        """The time in transit counts as idle, or the readers of a cycle would keep each other's progress recent."""
+        link = self._links.get(backlog.node)
+        transit_s = 0.0 if link is None else link.connection.round_trip_s
+        backlog.moved_s = self._scheduler.loop.time() - room.idle_ms / 1000 - transit_s
+        if room.count > 0:
             backlog.is_asked = False
             with self._lock:
-                backlog.left_count, backlog.left_bytes = notice.count, notice.size_bytes
-            if (member := self._table.find(node, notice.subscription)) is not None:
-                member.set_allowed(max(0, member.allowed_count) + notice.count)
+                backlog.left_count, backlog.left_bytes = room.count, room.size_bytes
+            if (member := self._table.find(backlog.node, room.subscription)) is not None:
+                member.set_allowed(max(0, member.allowed_count) + room.count)
             self._on_room(backlog)
 
     def _on_state(self, peer: PeerBacklogs, backlog: Allowance, notice: BacklogState) -> None:

@@ -326,12 +326,16 @@ class RoomWanted:
 @message(tag="broadcast.room")
 @frozen
 class Room:
-    """A subscription that is full admits so many messages and bytes. With 0, it only shows that its node runs."""
+    """A subscription that is full admits so many messages and bytes. With 0, it only shows that its node runs.
+
+    ``idle_ms`` is the time since a message has moved, at its reader or in the chain for which that reader waits.
+    """
 
     scope: str
     subscription: int
     count: int
     size_bytes: int
+    idle_ms: int
 
 
 Notice = (
@@ -377,8 +381,10 @@ def is_well_formed(notice: object) -> bool:
             return state in (OPEN, FULL, OVERFULL, UNREAD, CLOSED) and all(map(_is_filter, filters))
         case WindowState(str(), int(), tuple(filters), count_max, str(state)):
             return state in (JOINING, OPEN, CLOSED) and _is_count(count_max) and all(map(_is_filter, filters))
-        case CreditWanted(str(), int(), count, size_bytes) | Room(str(), int(), count, size_bytes):
+        case CreditWanted(str(), int(), count, size_bytes):
             return _is_count(count) and _is_count(size_bytes)
+        case Room(str(), int(), count, size_bytes, idle_ms):
+            return all(map(_is_count, (count, size_bytes, idle_ms)))
         case Credit(str(), int(), int(count), int(size_bytes)):
             return _is_count(abs(count)) and _is_count(abs(size_bytes))
     return False
