@@ -38,6 +38,7 @@ from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.shared_docstrings import documented_like
 from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
+from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
@@ -123,7 +124,7 @@ class AsyncBus:
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
         try:
             if error_type is None and (publishing := self._lifetime.last_block_with_tasks()) is not None:
-                await PortalCall(publishing.portal, publishing.wait_for_tasks).outcome()
+                await PortalCall(publishing.portal, partial(publishing.wait_for_tasks, current_consumer())).outcome()
         except BaseException as error:
             error_type = type(error)
             raise

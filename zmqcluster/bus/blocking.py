@@ -30,6 +30,7 @@ from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import ServiceStream
 from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
+from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import Subscription
@@ -128,7 +129,7 @@ class Bus(GuardedBlock):
     def _finish_work(self) -> None:
         if (attachment := self._lifetime.last_block_with_tasks()) is not None:
             attachment.portal.check_may_block()
-            PortalCall(attachment.portal, attachment.wait_for_tasks).result()
+            PortalCall(attachment.portal, partial(attachment.wait_for_tasks, current_consumer())).result()
 
     def _begin_exit(self, error_type: object) -> Callable[[], None]:
         def wait() -> None:

@@ -215,6 +215,66 @@ def test_a_block_waits_for_its_own_handler_and_not_for_plain_messages(trio):
     assert got == [0, 1]
 
 
+def errors_in(caplog):
+    return [each.message for each in caplog.records if each.levelname == "ERROR"]
+
+
+@pytest.mark.parametrize("is_left", [True, False], ids=["left", "still_open"])
+def test_a_block_abandons_what_its_own_loop_has_not_read(trio, caplog, is_left):
+    async def script():
+        bus = trio.buses["a"]
+        subscription = await bus.subscribe("t", queue="workers").__aenter__()
+        for number in range(5):
+            await bus.publish("t", number, wait=True)
+        await subscription.get(1)
+        if is_left:
+            await subscription.__aexit__()
+        await bus.__aexit__()
+
+    assert is_done_after(trio, start(trio, "a", script()), 2_000)
+    (error,) = errors_in(caplog)
+    assert "before 4 messages with wait=True were finished by a consumer of the queue group 'workers'" in error
+
+
+def test_a_block_that_has_left_its_group_waits_only_while_that_has_consumers(trio, caplog):
+    own, other = (trio.subscribe(name=name, queue="workers") for name in "ab")
+    assert tasks(trio, range(5)).count_after() == 5
+    leave(own)
+    end = end_block(trio)
+    assert not is_done_after(trio, end, 100_000)
+    take(other, 2)
+    leave(other)
+    assert is_done_after(trio, end, 2_000)
+    assert "before 3 messages" in errors_in(caplog)[0]
+
+
+def test_a_block_waits_for_its_own_loop_in_another_task(trio):
+    got = []
+
+    async def work():
+        async with trio.buses["a"].subscribe("t", queue="workers") as messages:
+            async for message in messages:
+                await asyncio.sleep(50)
+                got.append(message.value)
+
+    worker = start(trio, "a", work())
+    assert tasks(trio, range(2)).count_after() == 2
+    assert is_done_after(trio, end_block(trio), 102_000)
+    assert got == [0, 1]
+    assert worker.done()
+
+
+def test_a_stage_waits_for_the_next_one_whose_group_has_the_same_name(trio):
+    leave(trio.subscribe("earlier", name="a", queue="workers"))
+    reader = trio.subscribe(queue="workers")
+    assert tasks(trio, range(2)).count_after() == 2
+    leave(reader)
+    end = end_block(trio)
+    assert not is_done_after(trio, end, 100_000)
+    handle(trio, "c", [], queue="workers")
+    assert is_done_after(trio, end, 2_000)
+
+
 def test_a_block_does_not_wait_for_a_consumer_that_has_crashed(trio):
     trio.subscribe(queue="workers")
     assert tasks(trio, range(2)).count_after() == 2
@@ -238,7 +298,7 @@ def test_any_other_end_has_a_deadline_and_counts_what_is_left(trio, caplog, how)
     if how == "cancelled":
         end.cancel()
     trio.cluster.run_ms(60_000)
-    errors = [each.message for each in caplog.records if each.levelname == "ERROR"]
+    errors = errors_in(caplog)
     assert errors == [f"Bus({SCOPE!r}) has closed before 2 messages with wait=True were finished by b in 'workers'"]
     assert end.cancelled() == (how == "cancelled")
     assert end.cancelled() or isinstance(end.exception(), zc.NoConnectionError) == (how == "close")

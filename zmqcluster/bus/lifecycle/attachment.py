@@ -259,14 +259,15 @@ class BusAttachment:
         self.check()
         return self.state is AttachmentState.OPEN and not self._is_told_to_stop and not self.waits_for_caller()
 
-    async def wait_for_tasks(self) -> None:
+    async def wait_for_tasks(self, closer: Consumer) -> None:
         """On the loop, before the close: wait until queue groups have finished its messages with ``wait=True``."""
+        self.endpoint.subscriptions.leave_queues_of(closer, self.outbox.required_queues)
         await self._unfinished_tasks().wait(lambda: self.is_closing or phase_of(current_scheduler()) == "stopping")
 
     def _unfinished_tasks(self) -> UnfinishedTasks:
         from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks  # most programs never need it
 
-        return UnfinishedTasks(self.scope, self.endpoint.topics, self.outbox.required_queues)
+        return UnfinishedTasks(self.scope, self.endpoint, self.outbox.required_queues)
 
     def close(self, failure: Exception | None = None, *, waits_for_peers: bool = True) -> None:
         """Begin to close, and settle ``closed`` later. Idempotent.

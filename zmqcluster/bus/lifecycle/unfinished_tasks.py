@@ -4,6 +4,9 @@
     any other end ────────────────────────────────────┘               what is left is counted in one error <┘
 
 Each wait is for the messages that were sent before it began, because handlers and other Buses may go on publishing.
+
+A message is *declined* if it has no consumer, and this Bus has been one of its consumers. The program has then chosen
+to stop that work, so no wait is for a declined message. The error counts it, but the close does not fail.
 """
 
 from __future__ import annotations
@@ -12,8 +15,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection
 
+from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.outbox import CLOSING_S, STALL_S
-from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.fairness import wait_until
@@ -29,14 +32,17 @@ ABANDONED = "Bus(%r) has closed before %d messages with wait=True were finished 
 class UnfinishedTasks:
     """Those of the queue groups ``queues``, on the node's loop."""
 
-    def __init__(self, name: str, topics: Topics, queues: Collection[str]) -> None:
+    def __init__(self, name: str, endpoint: Endpoint, queues: Collection[str]) -> None:
+        topics = endpoint.topics
         self._name = name
+        self._has_been_member = endpoint.subscriptions.has_been_member
         self._scope = topics.scope
         self._queues = queues
         self._table = topics.addressing.table
         self._returns = topics.addressing.start_returns()
         self._now_s = asyncio.get_running_loop().time
         self._moves_count = -1
+        self._declined_count = 0
         self._targets: dict[QueueTableMember, int] = {}  # each has finished when its ``handled_count`` reaches this
 
     async def wait(self, is_stopping: Callable[[], bool]) -> None:
@@ -58,25 +64,36 @@ class UnfinishedTasks:
 
         await wait_until(is_over, limit_s)
         count, awaited = self._count(), self._awaited()
-        if count == 0:
-            return None
-        log.error(ABANDONED, self._name, count, awaited)
+        if count + self._declined_count:
+            log.error(ABANDONED, self._name, count + self._declined_count, awaited)
         for queue in self._queues:
             self._returns.drop_kept(self._scope, queue)
-        return awaited
+        return awaited if count else None
 
     def _count(self) -> int:
         return self._kept_count() + sum(self._counts_by_member().values())
 
     def _kept_count(self) -> int:
-        return sum(self._returns.kept_count(self._scope, queue) for queue in self._queues)
+        """Return how many messages wait for a consumer to start."""
+        self._follow_moves()
+        return sum(self._returns.kept_count(self._scope, queue) for queue in self._queues) - self._declined_count
+
+    def _follow_moves(self) -> None:
+        if self._moves_count == self._returns.moves_count:
+            return
+        self._moves_count = self._returns.moves_count
+        members = [each for each in self._table.members_in(self._scope) if each.notice.queue in self._queues]
+        self._targets = {each: each.handled_count + each.protected_count for each in members}
+        self._declined_count = sum(
+            count
+            for queue in self._queues
+            for topic, count in self._returns.kept_topics(self._scope, queue).items()
+            if self._has_been_member(queue, topic)
+        )
 
     def _counts_by_member(self) -> dict[QueueTableMember, int]:
         """A member that has gone counts no longer: the group gets a gap for what it had."""
-        if self._moves_count != self._returns.moves_count:
-            self._moves_count = self._returns.moves_count
-            members = [each for each in self._table.members_in(self._scope) if each.notice.queue in self._queues]
-            self._targets = {each: each.handled_count + each.protected_count for each in members}
+        self._follow_moves()
         return {
             member: count - member.handled_count
             for member, count in self._targets.items()

@@ -8,6 +8,7 @@ The other methods choose which subscriptions end:
 
     unsubscribe            one, at the end of its block or handler; it waits for the drain
     drain_for_node_stop    the members of queues, before the node stops
+    leave_queues_of        the members of some queues that only the caller reads, before it waits for those queues
     drain_for_bus_close    the members of queues, as the first step of ``bus.close``
     close                  all that are left, as its last step
 """
@@ -15,7 +16,7 @@ The other methods choose which subscriptions end:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Container, Coroutine, Iterable
 from typing import Any
 
 from zmqcluster.bus.retained import Retainer
@@ -26,6 +27,7 @@ from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
 __all__ = ["OpenSubscriptions", "start_on_node"]
 
@@ -43,10 +45,16 @@ class OpenSubscriptions:
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
         self._consumers: dict[Backlog, Consumers] = {}  # the threads and tasks that read each queue
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
+        self._joined: dict[str, set[tuple[str, bool]]] = {}  # by queue, the topics and patterns of all members so far
 
     def has_any(self) -> bool:
         """In any thread."""
         return bool(self._receivers)
+
+    def has_been_member(self, queue: str, topic: str) -> bool:
+        """Return whether the Bus has ever been a consumer of ``topic`` in that queue group."""
+        filters = self._joined.get(queue, ())
+        return any(matches(text, topic) if is_pattern else text == topic for text, is_pattern in filters)
 
     async def subscribe(self, backlog: Backlog, consumers: Consumers | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
@@ -62,6 +70,8 @@ class OpenSubscriptions:
             receiver = TopicReceiver(self._topics, backlog, self._retainer, min(DRAIN_S_MAX, self._shutdown_s / 4))
         else:
             receiver = QueueReceiver(self._topics, backlog, backlog.queue)
+            if not is_of_tool:
+                self._joined.setdefault(backlog.queue, set()).add((backlog.topic, backlog.is_pattern))
         if consumers is not None:
             self._consumers[backlog] = consumers
         self._receivers[backlog] = receiver
@@ -134,6 +144,12 @@ class OpenSubscriptions:
             if backlog.queue is not None and backlog.callback is None:  # a handler leaves its queue when it stops
                 self.unsubscribe_nowait(backlog, AckState.BUSY, limit_s)
         return list(self._drains.values())
+
+    def leave_queues_of(self, closer: Consumer, queues: Container[str]) -> None:
+        """``closer`` is about to wait for the work of ``queues``, so it cannot do any of that work itself."""
+        for backlog, consumers in list(self._consumers.items()):
+            if backlog.queue in queues and (ack_state := consumers.ack_state_at_close(closer)) is not AckState.BUSY:
+                self.unsubscribe_nowait(backlog, ack_state)
 
     def drain_for_bus_close(
         self, closer: Consumer, failure: Exception | None, limit_s: float

@@ -13,6 +13,7 @@ Bound: what is kept was within the windows of the consumers, and callers wait wh
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable
 
 from zmqcluster.core import Delivery, running_sender
@@ -62,7 +63,11 @@ class Returns:
     def kept_count(self, scope: str, queue: str) -> int:
         return len(self._kept.get((scope, queue), ()))
 
+    def kept_topics(self, scope: str, queue: str) -> Counter[str]:
+        return Counter(message.topic for message in self._kept.get((scope, queue), ()))
+
     def drop_kept(self, scope: str, queue: str) -> None:
+        self.moves_count += 1
         self._kept.pop((scope, queue), None)
 
     def _pass_on(self, scope: str, queue: str, messages: list[Delivery], leaving: QueueTableMember | None) -> None:
