@@ -129,7 +129,7 @@ class AsyncBus:
             error_type = type(error)
             raise
         finally:
-            attachment = self._lifetime.end_block()
+            attachment = self._lifetime.end_block(error_type=error_type)
             if error_type is not GeneratorExit:  # a process that is killed cannot wait
                 await self._lifetime.until_closed(attachment, may_raise=error_type is None)
 

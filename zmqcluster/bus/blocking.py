@@ -135,7 +135,8 @@ class Bus(GuardedBlock):
         def wait() -> None:
             self._finish(attachment, may_raise=error_type is None)
 
-        attachment = self._lifetime.end_block()  # the last call, because it must not be repeated once it has returned
+        # The last call, because it must not be repeated once it has returned.
+        attachment = self._lifetime.end_block(error_type=error_type)
         return wait
 
     def wrap(self, application: AsgiApplication) -> AsgiApplication:

@@ -304,6 +304,31 @@ def test_any_other_end_has_a_deadline_and_counts_what_is_left(trio, caplog, how)
     assert end.cancelled() or isinstance(end.exception(), zc.NoConnectionError) == (how == "close")
 
 
+@pytest.mark.parametrize("how", ["in_block", "in_wait"])
+def test_an_interrupt_gives_a_busy_consumer_only_seconds(trio, caplog, how):
+    handle(trio, "b", [], queue="workers", work_s=30)
+    assert tasks(trio, range(2)).count_after() == 2
+    end = end_block(trio, KeyboardInterrupt if how == "in_block" else None)
+    trio.cluster.run_ms(100)
+    if how == "in_wait":
+        end.cancel()
+    trio.cluster.run_ms(8_000)
+    assert end.done()
+    assert errors_in(caplog) == [
+        f"Bus({SCOPE!r}) has closed before 2 messages with wait=True were finished by b in 'workers'"
+    ]
+
+
+def test_after_an_error_it_says_what_it_waits_for_until_the_deadline(trio, caplog):
+    handle(trio, "b", [], queue="workers", work_s=10)
+    assert tasks(trio, range(2)).count_after() == 2
+    end = end_block(trio, KeyError)
+    assert not is_done_after(trio, end, 3_000)
+    assert "stopping: waiting for b in 'workers'" in caplog.text
+    assert is_done_after(trio, end, 20_000)
+    assert not errors_in(caplog)
+
+
 def test_all_stages_stop_within_8_s_and_say_what_they_abandon(trio, caplog):
     async def forward(task):
         await trio.buses["b"].publish("results", task.value, wait=True)

@@ -37,7 +37,7 @@ from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.phase import PROCESSES, is_ending_processes, phase_of, shutdown_plan
-from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, ShutdownTime
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
 
@@ -121,6 +121,7 @@ class BusAttachment:
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
         self._is_told_to_stop = False  # by a signal
+        self._was_block_interrupted = False  # by Ctrl-C or a cancellation
         self._assigning_thread: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
         self._scheduler: Scheduler | None = None
@@ -255,6 +256,11 @@ class BusAttachment:
         """``bus.wait()`` has returned, so a signal has arrived, unless the Bus has ended."""
         self._is_told_to_stop = True
 
+    def on_block_ended(self, error_type: object) -> None:
+        """Its last block ends, with an exception of this type or with None."""
+        if isinstance(error_type, type) and not issubclass(error_type, Exception | SystemExit):
+            self._was_block_interrupted = True
+
     def may_wait_for_tasks(self) -> bool:
         self.check()
         return self.state is AttachmentState.OPEN and not self._is_told_to_stop and not self.waits_for_caller()
@@ -352,8 +358,9 @@ class BusAttachment:
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         unreached = [] if is_sent else ["a slow subscriber"]
         if self.outbox.required_queues and waits_for_peers:
-            limit_s = DRAIN_SHARE * deadline.left_s
-            awaited = await self._unfinished_tasks().wait_or_abandon(began_s, limit_s, lambda: self.is_interrupted)
+            awaited = await self._unfinished_tasks().wait_or_abandon(
+                began_s, deadline, lambda: self.is_interrupted, is_brief=self._was_block_interrupted
+            )
             if awaited is not None and not self._is_told_to_stop:
                 unreached.append(awaited)
         await self.endpoint.close(self.failure)

@@ -334,7 +334,7 @@ class Lifetime(BusUsage):
             return None
         return attachment if attachment.may_wait_for_tasks() else None
 
-    def end_block(self, failure: Exception | None = None) -> BusAttachment | None:
+    def end_block(self, failure: Exception | None = None, error_type: object = None) -> BusAttachment | None:
         """As ``begin_close``, if this was the last block. If it is interrupted, the block still counts."""
         usage = self._usage()
         if not usage.blocks_count:  # the block began on a simulated node, and ends outside, as the simulation closes
@@ -347,6 +347,7 @@ class Lifetime(BusUsage):
                 attachment = None if usage.blocks_count else usage.mark_closed()
             if attachment is not None:
                 usage.has_lost_state = failure is not None and attachment.is_open and attachment.endpoint.has_state
+                attachment.on_block_ended(error_type)
                 attachment.close(failure)
         except BaseException:
             if not is_counted:

@@ -20,10 +20,13 @@ from zmqcluster.bus.outbox import CLOSING_S, STALL_S
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, ShutdownTime
 
 __all__ = ["UnfinishedTasks"]
 
 log = logging.getLogger("zmqcluster.bus")
+
+INTERRUPTED_S = CLOSING_S + 2  # a stage that got the same Ctrl-C may need ``CLOSING_S`` before it returns its messages
 
 STALLED = "Bus(%r): the end of its block has waited %.0f s for %s to finish %d messages"
 ABANDONED = "Bus(%r) has closed before %d messages with wait=True were finished by %s"
@@ -54,15 +57,24 @@ class UnfinishedTasks:
                 logged_count = count
                 log.warning(STALLED, self._name, STALL_S, self._awaited(), count)
 
-    async def wait_or_abandon(self, began_s: float, limit_s: float, is_interrupted: Callable[[], bool]) -> str | None:
-        """Return whom it has given up on, if any. A missing consumer gets ``CLOSING_S`` from the start of the close."""
+    async def wait_or_abandon(
+        self, began_s: float, deadline: ShutdownTime, is_interrupted: Callable[[], bool], *, is_brief: bool
+    ) -> str | None:
+        """Return whom it has given up on, if any.
+
+        A missing consumer gets ``CLOSING_S`` from the start of the close.
+        If the wait ``is_brief``, a busy consumer gets ``INTERRUPTED_S``.
+        """
 
         def is_over() -> bool:
             if self._count() == 0 or is_interrupted():
                 return True
             return self._now_s() >= began_s + CLOSING_S and self._count() == self._kept_count()
 
-        await wait_until(is_over, limit_s)
+        limit_s = DRAIN_SHARE * deadline.left_s
+        if is_brief:
+            limit_s = min(limit_s, began_s + INTERRUPTED_S - self._now_s())
+        await deadline.wait_until(is_over, lambda: [self._awaited()], limit_s)
         count, awaited = self._count(), self._awaited()
         if count + self._declined_count:
             log.error(ABANDONED, self._name, count + self._declined_count, awaited)
