@@ -444,6 +444,8 @@ class WaitingLines:
     def _note_stall(self, blocker: Blocker, now_s: float) -> None:
         line = next(iter(blocker.lines))
         waited_s = now_s - blocker.moved_s
+        if blocker.rooms and waited_s >= BRIEF_S:
+            line.attachment.endpoint.subscriptions.on_publish_stalled()
         if waited_s >= STALL_S and (awaited := line.awaited()) != blocker.stall:
             blocker.stall = awaited
             if not line.is_plain and self._warnings.allows((blocker.scope, line.topic, awaited), int(now_s * 1000)):

@@ -88,6 +88,35 @@ def test_workers_can_feed_their_own_group(trio, names):
     assert len(got) == 1 + 4 + 16 + 64
 
 
+@in_each_layout
+@pytest.mark.parametrize("work_s", [0, 0.5])
+def test_a_script_can_read_its_results_after_it_has_published_all_tasks(trio, work_s):
+    async def work(task):
+        await asyncio.sleep(work_s)
+        await trio.buses["b"].publish("results", task.value, wait=True, queue="sink")
+
+    trio.run("b", trio.buses["b"].on, "t", work, queue="workers")
+    results = trio.subscribe("results", name="a", queue="sink")
+    for _ in range(2):
+        assert tasks(trio, range(30)).count_after(17_000) == 30
+        assert take(results, 30) == list(range(30))
+
+
+@pytest.mark.parametrize("has_sink", [True, False])
+def test_a_middle_stage_that_waits_leaves_the_job_with_its_publisher(trio, has_sink):
+    async def stage(bus):
+        async with bus.subscribe("t", queue="workers") as messages:
+            await bus.publish("results", "heading", wait=True)
+            async for message in messages:
+                await bus.publish("results", message.value, wait=True)
+
+    if has_sink:
+        trio.subscribe("results", name="c", queue="sink")
+    running = start(trio, "b", stage(trio.buses["b"]))
+    assert 2 <= tasks(trio, range(100)).count_after(20_000) <= 5
+    running.cancel()
+
+
 def test_an_ordinary_subscription_keeps_its_window(trio):
     trio.subscribe()
     assert Producer(trio, range(2_000)).count_after() == 2_000

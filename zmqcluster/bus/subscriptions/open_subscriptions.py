@@ -111,6 +111,12 @@ class OpenSubscriptions:
             backlog.close()
             self._remove(backlog, receiver)
 
+    def on_publish_stalled(self) -> None:
+        """A call of ``publish`` on this Bus waits for room, and has not moved for a while."""
+        for backlog in self._consumers:
+            if isinstance(receiver := self._receivers[backlog], QueueReceiver):
+                receiver.on_publish_stalled()
+
     def has_member_elsewhere(self, backlog: Backlog) -> bool:
         """Return whether the subscription is in a queue group that also has a member on another node."""
         receiver = self._receivers.get(backlog)

@@ -48,6 +48,7 @@ class QueueReceiver(Receiver):
         self._unread: deque[Delivery | Gap] = deque()  # once it is leaving
         self._lost_count = 0
         self._window = None if backlog.has_own_bound else ConsumerWindow(backlog.count_max)
+        self._is_read_afterwards = False  # its program publishes first, and reads later
         self._marks: dict[str, asyncio.Future[None]] = {}  # by publisher, done when that knows that it is leaving
         self._is_waiting_for_marks = False
         self._returned: dict[str, asyncio.Future[None] | None] = {}  # by publisher, done when that has passed them on
@@ -92,13 +93,24 @@ class QueueReceiver(Receiver):
     def window_count_for(self, node: str) -> int:
         """A program that feeds its own group, as a crawler does, would deadlock with a small window."""
         members = self._addressing.table.members_of(self.scope, self.queue)
-        if self._window is None or any(each.node == node for each in members):
+        if self._window is None or self._is_read_afterwards or any(each.node == node for each in members):
             return self._read.count_max
         self._window.on_progress(*self._read.work_until(self._topics.now_s()))
         others = [each for each in self._addressing.credits.publishers_in(self.scope) if each != node]
         sharing_count = 1 + sum(self._read.account_of(each).held_count > 0 for each in others)
         link = self._addressing.links.get(node)
         return self._window.count_for(0.0 if link is None else link.connection.round_trip_s, sharing_count)
+
+    def on_publish_stalled(self) -> None:
+        """Its program waits for room, and has not begun to read what is here. So this may be the cause of that wait.
+
+        A script that reads its results after it has published all tasks needs the large window, also for later batches.
+        A stage in the middle of a pipeline reads before it publishes, so it keeps the small one.
+        """
+        read = self._read
+        if not self._is_read_afterwards and read.callback is None and read.read_count == 0 and read.protected_count:
+            self._is_read_afterwards = True
+            self._addressing.credits.on_window_grown(self)
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         super().on_dropped(dropped)

@@ -96,6 +96,10 @@ class Credits:
         for node in creditor.counted_backlog.take_due():
             self._send_credit(node, creditor)
 
+    def on_window_grown(self, creditor: Creditor) -> None:
+        for node in self.publishers_in(creditor.scope):
+            self._send_credit(node, creditor)
+
     # --- publishers
 
     def on_notice(self, node: str, notice: WindowsWanted | CreditWanted) -> None:
