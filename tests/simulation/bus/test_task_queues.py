@@ -176,6 +176,18 @@ def test_the_last_loop_returns_its_unread_messages(trio, name, size_bytes, caplo
     assert not caplog.messages
 
 
+@in_each_layout
+def test_a_loop_that_starts_after_the_last_publish_also_returns_its_messages(trio, caplog):
+    first = trio.subscribe(queue="workers", backlog_max=5)
+    assert tasks(trio, range(5)).count_after() == 5
+    leave(first)
+    second = trio.subscribe(name="c", queue="workers")
+    assert take(second, 2) == [0, 1]
+    leave(second)
+    assert trio.subscribe(queue="workers").read() == [2, 3, 4]
+    assert not caplog.messages
+
+
 @pytest.mark.parametrize("delay_ms", [0, 1, 3])
 def test_handlers_that_leave_together_finish_everything(trio, delay_ms):
     got = []

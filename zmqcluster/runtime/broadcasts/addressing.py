@@ -109,6 +109,8 @@ class KnownWindows(Protocol):
 
     def on_member_changing(self, node: str, member: QueueMember) -> None: ...
 
+    def ask(self, node: str, scope: str) -> None: ...
+
     def on_change(self) -> None: ...
 
     def on_down(self, node: str) -> None: ...
@@ -164,8 +166,15 @@ class Addressing(BaseAddressing):
         if self._returns is None:
             from zmqcluster.runtime.broadcasts.returns import Returns  # most programs never need it
 
-            self._returns = Returns(self.table, self.assign, self.addressees.__contains__)
+            self._returns = Returns(self.table, self._assign_returned, self.addressees.__contains__)
         return self._returns
+
+    def _assign_returned(self, scope: str, members: list[QueueTableMember], message: Delivery, sender: int) -> None:
+        """A member returns messages only to a node that has asked for its windows, and it may be new since then."""
+        if self.windows is not None:
+            for member in members:
+                self.windows.ask(member.node, scope)
+        self.assign(scope, members, message, sender)
 
     def use_windows(self, windows: KnownWindows) -> None:
         self.windows = windows

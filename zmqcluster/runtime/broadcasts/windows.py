@@ -165,6 +165,11 @@ class Windows(BaseWindows):
         asked = {node: self._known(node, scope) for node, link in self._links.items() if not link.marks.is_overdue}
         return [node for node, known in asked.items() if known is not None and not known.has_answered]
 
+    def ask(self, node: str, scope: str) -> None:
+        """Ask a peer for its windows, unless that has been done."""
+        if (link := self._links.get(node)) is not None and not link.is_hidden:
+            self._windows_on(link, scope)
+
     def _windows_on(self, link: Link | None, scope: str) -> NodeWindows:
         """Return the windows of a peer, or with None those of this node. The first call asks for them."""
         by_scope = self._by_node.setdefault(self._node if link is None else link.node, {})
