@@ -55,7 +55,7 @@ def await_rows(page: Any, status: str, count: int) -> None:
 @pytest.mark.parametrize("server", [pytest.param("runserver", marks=pytest.mark.always), "uvicorn"])
 def test_operator_finds_retries_and_cancels(tmp_path: Path, capfd: pytest.CaptureFixture[str], server: str) -> None:
     name = f"django@127.0.0.1:{free_port()}"
-    with tutorial_project(tmp_path) as project, chromium() as browser:
+    with tutorial_project(tmp_path, has_cookie=True) as project, chromium() as browser:
         workers = tmp_path / "shop/workers.py"
         workers.write_text(workers.read_text().replace("store=", f"topologies=[zc.Static([{name!r}])], store="))
         project.append("settings.py", SETTINGS)

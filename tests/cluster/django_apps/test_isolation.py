@@ -13,7 +13,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_web_tests_leave_the_real_cluster_alone(tmp_path: Path) -> None:
-    """The cases are in support/django_apps/web_project. The first and the last one look at the real node."""
+    """The cases are in support/django_apps/web_project. The last one looks at the real node."""
     source = Path(__file__).parents[2] / "support" / "django_apps" / "web_project"
     project = shutil.copytree(source, tmp_path / "project")
     store = str(project / "real.db")

@@ -77,7 +77,9 @@ def test_each_sale_is_settled_once_through_kills_and_a_deploy(tmp_path) -> None:
 def test_each_sale_is_settled_once_through_crashes_a_hang_and_a_deploy(tmp_path) -> None:
     """tests/simulation/bus/server_handlers/test_auction_throughput.py asserts the throughput, in virtual time."""
     folder = copy_example(tmp_path)
-    plant_bugs(folder)
+    program = plant_bugs(folder)
+    # The deploy waits for the hung handler as long as the rooms' shutdown_s allows, which is 48 s by default.
+    program.write_text(program.read_text().replace("start=ROOMS)", "start=ROOMS, shutdown_s=5)"))
     hung, *others = ROOMS
     with (
         auction_house(folder, 0.2) as (script, address),

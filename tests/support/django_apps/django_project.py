@@ -15,6 +15,7 @@ from pathlib import Path
 
 import django
 
+from tests.support.cookie import COOKIE
 from tests.support.node_process import free_port
 
 ROOT = Path(__file__).parents[3]
@@ -46,10 +47,12 @@ def outcome(result_id):
 class Project:
     """The tutorial's task does not sleep, but runs for as long as the file ``gate`` exists."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, has_cookie: bool = False) -> None:
         self.folder, self.gate = folder, folder / "gate"
         inherited = {name: text for name, text in os.environ.items() if not name.startswith(("DJANGO", "ZMQCLUSTER"))}
         self._environment = {**inherited, "PYTHONPATH": str(ROOT), "ZMQCLUSTER_RUN_DIR": str(folder / "run")}
+        if has_cookie:
+            self._environment["ZMQCLUSTER_COOKIE"] = COOKIE
         self._processes: list[subprocess.Popen[bytes]] = []
         self._port = 0
 
@@ -102,9 +105,9 @@ class Project:
 
 
 @contextmanager
-def tutorial_project(folder: Path) -> Iterator[Project]:
+def tutorial_project(folder: Path, *, has_cookie: bool = False) -> Iterator[Project]:
     page = (ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")
-    with closing(Project(folder)) as project:
+    with closing(Project(folder, has_cookie=has_cookie)) as project:
         project.run("-m", "django", "startproject", "shop", ".")
         (folder / "shop/urls.py").unlink()
         for name, code in re.findall(r"`shop/(\w+\.py)`:\n\n```[\w ]+\n(.*?)^```", page, re.S | re.M):

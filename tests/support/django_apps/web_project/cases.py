@@ -20,8 +20,9 @@ lifespans = pytest.mark.parametrize("lifespan", [shop.client, shop.with_client, 
 backgrounds = pytest.mark.parametrize("background", [shop.client, shop.background])
 
 
-def test_without_our_fixtures_the_real_cluster_is_used():
-    assert shop.client.run(carts["ada"].add.within(30), "real") == ["real"]
+def test_without_our_fixtures_the_real_store_is_refused():
+    with pytest.raises(zc.UsageError, match="the program's real store"):
+        shop.client.run(carts["ada"].add.within(30), "refused")
 
 
 @pytest.fixture
@@ -191,7 +192,7 @@ def test_store_of_the_test_lets_no_client_join(node, monkeypatch, tmp_path):
 def test_topologies_of_the_test_hold(node, monkeypatch):
     monkeypatch.setenv("ZMQCLUSTER_TOPOLOGIES", "local")
     with TestClient(shop.fastapi_app()) as web:
-        assert web.post("/add/wanted").json() == ["real", "wanted"]
+        assert web.post("/add/wanted").json() == ["wanted"]
 
 
 def test_variable_holds_also_with_the_value_of_the_shell(node, monkeypatch):
@@ -228,6 +229,7 @@ def test_shared_fixture_is_refused(node, shared_error):
     assert "shared_error outlasts the node" in str(shared_error)
 
 
-def test_nothing_else_has_reached_the_real_cluster():
-    assert shop.client.run(carts["ada"].add.within(30), "end") == ["real", "wanted", "end"]
+def test_nothing_else_has_reached_the_real_cluster(node, monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_TOPOLOGIES", "local")
+    assert shop.client.run(carts["ada"].add.within(30), "end") == ["wanted", "end"]
     assert shop.client.run(carts["warm"].add, "end") == ["end"]
