@@ -50,7 +50,7 @@ def test_progress_of_a_full_link_wakes_its_publisher_without_a_review(pair, monk
     monkeypatch.setattr(publishing, "REVIEW_MS", 600_000)
     reader = pair.subscribe()
     with spy(Publishing, "call_when_room") as call_when_room:
-        pair.publish(*BURST)
+        pair.publish(*BURST, wait=False)
     assert call_when_room.called
     assert reader.read() == BURST
 
@@ -59,7 +59,7 @@ def test_stalled_link_is_tried_again_only_at_its_reviews(pair):
     pair.subscribe()
     pair.cluster.block("b")
     with spy(Publishing, "call_when_room") as call_when_room:
-        pair.publish(*BURST)
+        pair.publish(*BURST, wait=False)
     assert 1 < call_when_room.call_count < 2 * STALL_MS / REVIEW_MS
 
 
