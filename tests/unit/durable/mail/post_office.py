@@ -64,6 +64,7 @@ class PostOffice:
         self.store = store
         self.cls: Any = Account
         self.is_open = True
+        self.supervised: set[str] = set()  # names that only their supervisor starts
         self.parked_count = 0
         self._timers: list[zc.Ref] = []
         self._pid = zc.spawn(self._run)
@@ -93,7 +94,7 @@ class PostOffice:
                     zc.send(pid, MailHint())
 
     async def open(self, name: str) -> Any:
-        if zc.whereis(name) is None:
+        if name not in self.supervised and zc.whereis(name) is None:
             with suppress(zc.AlreadyStarted):
                 await self.cls.start(name=name)
         return self.cls.at(name)

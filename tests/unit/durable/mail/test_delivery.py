@@ -161,6 +161,7 @@ async def test_a_reply_that_shows_a_refused_change_is_not_sent(office: PostOffic
 
 async def test_failing_letters_do_not_use_up_restarts(office: PostOffice) -> None:
     supervisor = await zc.Supervisor.start_link([zc.ChildSpec("b", Account, name="b")], max_restarts=0)
+    office.supervised.add("b")
     Account.behaviour.update(bad=crash, refused=refuse)
     await office.send("a", "b", "credit", "bad", "refused")
     await office.drain()

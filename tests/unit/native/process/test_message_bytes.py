@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import tracemalloc
 from array import array
 from collections import deque
@@ -43,6 +44,7 @@ MESSAGES: dict[str, Callable[[int], Any]] = {
 
 
 def allocated_bytes(kind: str) -> int:
+    gc.collect()  # empties the free lists, whose objects tracemalloc would not count
     tracemalloc.start()
     try:
         before_bytes, _ = tracemalloc.get_traced_memory()
