@@ -83,6 +83,8 @@ class EnqueueManyCall:
         elif self._ids is not None:
             self._held_chunks = []
             count = yield from _read_into(self._held_chunks, self._values)
+        else:
+            return  # the values are streamed
         if self._ids is not None:
             remaining = islice(self._ids, count + 1)
             while ids := checked_ids(islice(remaining, CHUNK_MAX)):

@@ -114,7 +114,7 @@ def _compares_equal(one: Any, other: Any) -> bool:
         return one.astimezone(UTC) == other.astimezone(UTC)  # == is wrong in the hour that a zone repeats
     if isinstance(one, float) and isinstance(other, float):  # a computed NaN may have a sign
         return one == other or (one != one and other != other)
-    result = one == other
+    result: Any = one == other
     if hasattr(result, "ndim"):  # numpy compares each element
         have_one_shape = result.shape == getattr(one, "shape", ()) == getattr(other, "shape", ())
         return have_one_shape and bool((result | ((one != one) & (other != other))).all())

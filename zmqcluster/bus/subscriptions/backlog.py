@@ -140,7 +140,8 @@ class Backlog(BaseBacklog):
     def note_reader(self) -> None:
         """The calling thread or task reads it, and so do the tasks that the caller starts from now on."""
         if self.reference not in READ_BACKLOGS.get():
-            READ_BACKLOGS.set((self.reference, *(each.reference for each in backlogs_of_caller())))
+            backlogs: list[Backlog] = [self, *backlogs_of_caller()]
+            READ_BACKLOGS.set(tuple(each.reference for each in backlogs))
 
     def counts(self) -> dict[str, int]:
         """For runtime/totals.py."""

@@ -154,7 +154,9 @@ class OpenSubscriptions:
     def leave_queues_of(self, closer: Consumer, queues: Container[str]) -> None:
         """``closer`` is about to wait for the work of ``queues``, so it cannot do any of that work itself."""
         for backlog, consumers in list(self._consumers.items()):
-            if backlog.queue in queues and (ack_state := consumers.ack_state_at_close(closer)) is not AckState.BUSY:
+            if backlog.queue is None or backlog.queue not in queues:
+                continue
+            if (ack_state := consumers.ack_state_at_close(closer)) is not AckState.BUSY:
                 self.unsubscribe_nowait(backlog, ack_state)
 
     def drain_for_bus_close(

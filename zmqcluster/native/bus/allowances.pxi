@@ -45,7 +45,7 @@ cdef bint take_allowances(BaseLimits limits, Delivery message) except -1:
             if first_allowed(<tuple>group) is None:
                 return False
         for group in groups:
-            allowance = first_allowed(<tuple>group) or <BaseAllowance>(<tuple>group)[0]     # two groups may share a link
+            allowance = first_allowed(<tuple>group) or <BaseAllowance>(<tuple>group)[0]  # two groups may share a link
             allowance.left_count -= 1
             allowance.left_bytes -= backlog_bytes_of(message)
         return True

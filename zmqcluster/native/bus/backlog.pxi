@@ -11,8 +11,9 @@
 # window. When later messages are dropped, the protected ones before them move to the ring ``spared``, which is read
 # first. A gap then follows in ``items``, so that ring is empty only if the whole backlog is.
 #
-# While a backlog ``holds`` its publishers, it also spares the *paced* messages, whose publishers can wait. It then tells
-# its sink that it is full: see bus/subscriptions/back_pressure.py. The other messages have the same bounds, by themselves.
+# While a backlog ``holds`` its publishers, it also spares the *paced* messages, whose publishers can wait. It then
+# tells its sink that it is full: see bus/subscriptions/back_pressure.py. The other messages have the same bounds, by
+# themselves.
 #
 # Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.
 # Rule: the usual ``take`` runs no interpreted code under the lock. A signal handler could run there, and close the Bus.

@@ -124,7 +124,8 @@ cdef object valid_topic(BasePublisher publisher, object topic, object retain):
 
 
 cdef inline bint offer_plain_message(BaseOutbox outbox, Delivery message) except -1:
-    return is_usable(outbox) and not message.is_retained and admit_message(outbox, message) and offer_message(outbox, message)
+    return (is_usable(outbox) and not message.is_retained and admit_message(outbox, message)
+            and offer_message(outbox, message))
 
 
 cdef BaseOutbox current_outbox(BasePublisher publisher):

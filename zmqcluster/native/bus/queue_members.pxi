@@ -11,7 +11,7 @@ cdef class BaseMember:
     cdef readonly str node
     cdef readonly object address        # of the subscription, among those of its node
     cdef public int64_t outstanding_count
-    cdef public int64_t protected_count # of the outstanding messages, those up to the last protected one
+    cdef public int64_t protected_count  # of the outstanding messages, those up to the last protected one
     cdef public int64_t allowed_count   # it is full when this is used up: see runtime/broadcasts/allowances.py
     cdef int64_t last_turn
     cdef BroadcastLink link             # see ``link_of``

@@ -66,8 +66,8 @@ cdef class BoundCall:
     def once(self, str key not None):
         """Return the same method with an idempotency key: a durable server runs it once, and stores the reply.
 
-        A caller that got no reply can safely retry with the same ``key``. A server stores such replies for a day. A call
-        with a used key and other arguments does not run, and raises ``KeyReused``.
+        A caller that got no reply can safely retry with the same ``key``. A server stores such replies for a day.
+        A call with a used key and other arguments does not run, and raises ``KeyReused``.
         """
         return self._with(self.dest, self.name, self.timeout_s, key)
 
