@@ -286,7 +286,9 @@ class BusTopic(Shared):
     async def produce(self, number):
         if number == 0:
             self.bus = zc.AsyncBus("bus")
-        await self.bus.publish(f"items.{number % KEPT_COUNT}", (number, self.padding), retain=self.is_retained)
+        # By default, a full subscription makes its publisher wait: see tests/simulation/bus/test_back_pressure.py.
+        topic = f"items.{number % KEPT_COUNT}"
+        await self.bus.publish(topic, (number, self.padding), retain=self.is_retained, wait=False)
 
     async def observe(self):
         await self.read()

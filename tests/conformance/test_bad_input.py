@@ -541,7 +541,7 @@ def test_unsendable_reply_then_the_caller_gets_the_error_and_the_server_lives(
             worker = DonationWorker.at(("worker_ann", simulation.full_name("b")))
             with pytest.raises(zc.ClusterError) as caught:
                 await worker.report()
-            assert "write_to" in str(caught.value)
+            assert "<key at index 1>" in str(caught.value)
             assert await worker.process(Decimal("2.50")) == Decimal("2.50")
 
         simulation.run_on("b", serves)
