@@ -32,7 +32,6 @@ class Receipts(zc.GenServer):
 
 class Audit(zc.GenServer):
     def init(self) -> None:
-        zc.trap_exits()  # so that terminate runs when the tree is stopped
         print("audit starts")
 
     def terminate(self, reason: object) -> None:

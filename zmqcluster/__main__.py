@@ -110,10 +110,14 @@ def _without_own_stalls(command: str) -> Iterator[None]:
 def _commands(first_word: str | None) -> Mapping[str, Command]:
     """Return the commands that a command line can mean.
 
-    ``node`` does without the others, because they import durable workers, which its program may not use.
+    ``node`` and ``up`` do without the others, because those import durable workers, which a program may not use.
     """
     if first_word == "node":
         return {"node": NODE}
+    if first_word == "up":
+        from zmqcluster.tools.commands.up import UP
+
+        return {"up": UP}
     from zmqcluster.tools.commands.all_commands import COMMANDS
 
     return COMMANDS

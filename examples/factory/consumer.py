@@ -10,7 +10,7 @@ def consume(reading: zc.Message[Reading]) -> None:
         grade = bus.request("grade", reading.value.celsius)
     except zc.ClusterError as error:  # no grader is running, or it was lost during the request
         grade = f"not graded: {error}"
-    print(f"{sys.argv[1]}: reading {reading.value.number} is {grade}", flush=True)
+    print(f"reading {reading.value.number} is {grade}", flush=True)
 
 
 with zc.Bus("factory", name=sys.argv[1]) as bus:

@@ -1,4 +1,4 @@
-"""Compress a large file on all cores: python pipeline.py run SOURCE TARGET
+"""Compress a large file on all cores, with the three stages of the Procfile.
 
     reader ──"blocks"──> a queue group of workers ──"compressed"──> writer
 
@@ -8,11 +8,8 @@ Each stage publishes with ``wait=True``, so it runs at the pace of the next one.
 import argparse
 import gzip
 import math
-import os
-import subprocess
 import sys
 import time
-from contextlib import ExitStack
 from pathlib import Path
 
 from tqdm import tqdm
@@ -49,7 +46,7 @@ def write(bus: zc.Bus, target: Path) -> None:
     early: dict[int, bytes] = {}
     written_count = 0
     blocks = bus.subscribe("compressed", queue="writer")
-    with target.open("wb") as file, blocks, tqdm(unit="block") as progress:
+    with blocks, target.open("wb") as file, tqdm(unit="block", mininterval=1) as progress:
         while progress.total is None or written_count < progress.total:
             try:
                 number, progress.total, data = blocks.get(None if progress.total is None else SILENCE_S).value
@@ -63,33 +60,16 @@ def write(bus: zc.Bus, target: Path) -> None:
     bus.publish("done", None, retain=True)  # retained for a worker that is still starting
 
 
-def run(bus: zc.Bus, source: Path, target: Path, workers_count: int) -> None:
-    """Start the reader and the workers as programs of their own, and be the writer."""
-    source.open("rb").close()  # fail here if it is missing
-    with ExitStack() as stack:
-        stages = []
-        for arguments in [["read", source], *[["work"]] * workers_count]:
-            stages.append(stack.enter_context(subprocess.Popen([sys.executable, __file__, *arguments])))
-            stack.callback(stages[-1].kill)  # only if the writer has failed
-        write(bus, target)
-        for stage in stages:
-            stage.wait()
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description="Compress a file with a reader, a pool of workers and a writer.")
     stages = parser.add_subparsers(dest="stage", required=True)
-    whole = stages.add_parser("run", help="run all stages")
-    whole.add_argument("source", type=Path)
-    whole.add_argument("target", type=Path)
-    whole.add_argument("--workers", type=int, default=os.cpu_count() or 1, dest="workers_count")
     stages.add_parser("read", help="run the reader").add_argument("source", type=Path)
     stages.add_parser("work", help="run one worker").add_argument("--delay-s", type=float, default=0.0)
     stages.add_parser("write", help="run the writer").add_argument("target", type=Path)
     options = vars(parser.parse_args())
     stage = options.pop("stage")
     with zc.Bus("pipeline", name=stage) as bus:
-        {"run": run, "read": read, "work": work, "write": write}[stage](bus, **options)
+        {"read": read, "work": work, "write": write}[stage](bus, **options)
 
 
 if __name__ == "__main__":

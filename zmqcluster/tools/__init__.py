@@ -1,6 +1,7 @@
 """The tools with which people watch, operate and test a cluster.
 
     commands/    the command line
+    launcher/    starts, restarts and stops OS processes, for ``up`` and ``node``
     monitoring/  what a node tells about itself, to the commands, the dashboard and Prometheus
     dashboard/   one page that shows the traffic, the workers and what is wrong
     gateway/     connects plain ZeroMQ programs with a Bus

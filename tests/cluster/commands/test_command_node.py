@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.command_line.commands import CommandHost, command_host
+from tests.support.command_line.launcher import await_true
 from tests.support.node_process import free_port
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.runtime.current_node import node
@@ -52,6 +53,16 @@ def test_node_prints_its_endpoints_and_holds_its_name_until_it_stops(host: Comma
     assert re.search(rf"is in use: process {first.process.pid} .* tcp://{name[2:]}", second.err)
     assert first.stop() == 0
     assert "SIGTERM: shutting down gracefully" in first.log.read_text()
+
+
+def test_node_of_workers_needs_a_store(host: CommandHost, tmp_path: Path) -> None:
+    command = (f"a@127.0.0.1:{free_port()}", "--app", "tests.support.durable.client_shop:baskets")
+    refused = host.run("node", *command)
+    assert refused.code != 0 and "--store" in refused.err
+    started = host.node(*command, "--store", str(tmp_path / "shop.db"))
+    assert started.ready
+    await_true((tmp_path / "shop.db").exists)
+    assert started.stop() == 0
 
 
 def test_node_with_static_and_import_then_it_connects_and_logs_it(host: CommandHost) -> None:
@@ -194,14 +205,14 @@ def test_ping_prints_the_round_trip_times(pair: CommandHost) -> None:
         ("nobody", "", 2, "no node of this host is called 'nobody' in "),
         ("no@name@", "", 2, "node name 'no@name@'"),
         ("c@127.0.0.1:7", "", 1, "nobody listens there"),
-        ("b", "another", 1, "share our cookie"),
+        ("b", "another", 1, "does not share our cookie|has another cookie"),
     ],
 )
 def test_ping_of_a_node_that_is_missing_or_refuses_then_the_reason(
     node: str, cookie: str, code: int, problem: str, pair: CommandHost
 ) -> None:
     ran = pair.run("ping", node, **({"ZMQCLUSTER_COOKIE": cookie} if cookie else {}))
-    assert (ran.code, ran.out) == (code, "") and problem in ran.err
+    assert (ran.code, ran.out) == (code, "") and re.search(problem, ran.err)
 
 
 # --- spawn

@@ -53,7 +53,7 @@ def test_killed_child_then_started_again_and_the_others_see_it(host: CommandHost
     before = pids_of(host)
     os.kill(before[names[1]], signal.SIGKILL)
     assert parent.line().startswith(f"{names[1]} listens at")
-    parent.await_log(f"{names[1]} exited with code -9; restarting in 0.2 s")
+    parent.await_log(f"{names[1]} was killed by signal 9; restarting in 0.2 s")
     after = pids_of(host)
     assert after[names[0]] == before[names[0]] and after[names[1]] != before[names[1]]
     assert parent.stop() == 0 and pids_of(host) == {}
@@ -81,6 +81,15 @@ def test_killed_parent_then_its_nodes_stop_gracefully(host: CommandHost) -> None
     for name in names_of(first, 2):
         parent.await_log(f"{name}: the parent process is gone")
     assert parent.line() == "end of output"  # when the last child has closed it
+
+
+def test_typo_under_reload_waits_for_the_next_change(host: CommandHost, tmp_path: Path) -> None:
+    (tmp_path / "typo.py").write_text("def (", encoding="utf-8")
+    name, path = f"shop@127.0.0.1:{free_port()}", f"{ROOT}{os.pathsep}{tmp_path}"
+    parent = host.node(name, "--processes", "2", "--reload", "--app", "typo:main", PYTHONPATH=path)
+    for each in names_of(name, 2):
+        parent.await_log(f"{each} exited with code 1; it restarts when a file changes")
+    assert parent.stop() == 0 and "restarting in" not in parent.log.read_text()
 
 
 def test_wrong_setting_then_exit_code_2_and_no_new_start(host: CommandHost) -> None:

@@ -138,7 +138,9 @@ def test_the_page_finds_the_bus_again_after_all_programs_have_ended(opened: Open
     headline = opened.page.locator("#sentences")
     expect(headline).to_contain_text("No node can be reached", timeout=SHOWN_MS_MAX)
     programs["settings"] = start("settings.py", "settings")
-    expect(headline).to_have_text("All is well: one program runs.", timeout=SHOWN_MS_MAX)
+    expect(opened.page.locator("#nodes")).to_contain_text("settingsup", timeout=SHOWN_MS_MAX)
+    expect(headline).to_contain_text("went down")
+    expect(headline).not_to_contain_text("settings")
     assert opened.errors == []
 
 

@@ -127,6 +127,4 @@ def test_no_error_and_no_request_elsewhere(opened: OpenPage) -> None:
 
 def test_a_page_whose_dashboard_has_ended_says_so(opened: OpenPage, server: subprocess.Popen[str]) -> None:
     server.terminate()
-    expect(opened.page.locator("#sentences")).to_contain_text(
-        "The dashboard server is unreachable.", timeout=SHOWN_MS_MAX
-    )
+    expect(opened.page.locator("#sentences")).to_contain_text("The figures below are old", timeout=SHOWN_MS_MAX)

@@ -123,6 +123,12 @@ def test_phone_in_the_dark(browser: Any, address: str) -> None:
     assert page.evaluate("document.documentElement.scrollWidth") == 360
     red, *_ = re.findall(r"\d+", page.evaluate("getComputedStyle(document.body).backgroundColor"))
     assert int(red) < 60
+    for dismiss in (page.get_by_role("button", name="Cancel").tap, lambda: page.touchscreen.tap(2, 2)):
+        page.get_by_role("button", name="node b, up").tap()
+        expect(page.get_by_role("dialog")).to_be_visible()
+        dismiss()
+        expect(page.get_by_role("dialog")).to_be_hidden()
+    expect(page.locator("#story li")).to_have_count(0)
     page.get_by_role("button", name="node c, up").tap()
     page.get_by_role("button", name="Freeze it").tap()
     expect(page.locator("#story")).to_contain_text("c is frozen", timeout=RUN_MS_MAX)

@@ -1,4 +1,4 @@
-"""examples/agent with its start script, real nodes and a real browser."""
+"""examples/agent with its Procfile, real nodes and a real browser."""
 
 from __future__ import annotations
 
@@ -7,11 +7,8 @@ import os
 import re
 import shutil
 import signal
-import subprocess
-import sys
-import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
@@ -19,6 +16,7 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.support.command_line.launcher import Up, living, up
 from tests.support.node_process import await_text, free_port
 from tests.support.readme import ROOT
 from tests.support.web.browser import chromium, expect, open_page
@@ -28,8 +26,6 @@ pytestmark = pytest.mark.cluster
 AGENT = ROOT / "examples/agent"
 MARKUP = "<img src=x onerror=alert(1)> ☕"
 WITHIN_MS = 30_000  # on a busy machine
-# A background job, such as a run of CI, inherits an ignored SIGINT, which a shell script cannot trap.
-AS_IN_A_TERMINAL = "import os, sys, signal as s; s.signal(s.SIGINT, s.SIG_DFL); os.execv(sys.argv[1], sys.argv[1:])"
 
 # Appended to a copy of the example: the model waits in mid-sentence while the file "hold" exists.
 HELD_MODEL = """
@@ -51,22 +47,13 @@ scripted_model = FunctionModel(stream_function=held)
 
 
 @contextmanager
-def running(folder: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
+def running(folder: Path, port: int) -> Iterator[Up]:
     """Run a copy of the example in ``folder``, with its output in the file ``log``."""
     shutil.copytree(AGENT, folder, ignore=shutil.ignore_patterns("agent.db*", "ticket-*"))
     with (folder / "scripted.py").open("a", encoding="utf-8") as program:
         program.write(HELD_MODEL)
-    with tempfile.TemporaryDirectory(prefix="zc-") as run_dir, (folder / "log").open("wb") as log:
-        path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-        environment = {**os.environ, "PATH": path, "ZMQCLUSTER_RUN_DIR": run_dir, "SECONDS_PER_WORD": "0"}
-        environment.pop("AGENT_MODEL", None)
-        command = [sys.executable, "-c", AS_IN_A_TERMINAL, str(folder / "run"), "--port", str(port)]
-        with subprocess.Popen(command, env=environment, stdout=log, stderr=log, start_new_session=True) as script:
-            try:
-                yield script
-            finally:
-                with suppress(ProcessLookupError):
-                    os.killpg(script.pid, signal.SIGKILL)  # the nodes end with their parent
+    with up(folder, UVICORN_PORT=str(port), SECONDS_PER_WORD="0", AGENT_MODEL="") as system:
+        yield system
 
 
 def ask_until_mid_sentence(page: Any, folder: Path, question: str) -> Path:
@@ -103,7 +90,7 @@ def test_the_python_is_short() -> None:
 @pytest.mark.always
 def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) -> None:
     folder, port = tmp_path / "agent", free_port()
-    with chromium() as browser, running(folder, port) as script:
+    with chromium() as browser, running(folder, port) as system:
         for started in ("Uvicorn running", *(f"agent{each}@127.0.0.1 is up" for each in ("", "-2", "-3"))):
             await_text(folder / "log", started)
         opened = open_page(browser, f"http://127.0.0.1:{port}/?chat=ada")
@@ -153,8 +140,5 @@ def test_answer_survives_a_kill_and_a_reload_and_can_be_stopped(tmp_path: Path) 
         assert read_events(f"{chat}/events", "garbage", "data") == ["event: reset"]
 
         node = httpx.get(chat, trust_env=False).json()["pid"]
-        os.killpg(script.pid, signal.SIGINT)  # Ctrl-C, while the page is open
-        script.wait(WITHIN_MS / 1000)
-        for pid in (node, -script.pid):
-            with pytest.raises(ProcessLookupError):
-                os.kill(pid, 0)
+        system.interrupt()  # while the page is open
+        assert system.wait() == 0 and living([node]) == []

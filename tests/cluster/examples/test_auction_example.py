@@ -5,16 +5,12 @@ from __future__ import annotations
 import os
 import re
 import signal
-import subprocess
-import sys
-import tempfile
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 
 import httpx
 import pytest
 
-from tests.support.logged_program import Program
+from tests.support.command_line.launcher import up
 from tests.support.node_process import free_port
 from tests.support.readme import ROOT, run_python
 from tests.support.web.auction import ROOMS, WITHIN_S, bidding, copy_example, plant_bugs
@@ -26,30 +22,16 @@ pytestmark = pytest.mark.cluster
 @contextmanager
 def auction_house(folder, hammer_s):
     port = free_port()
-    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-    with tempfile.TemporaryDirectory(prefix="zc-") as run_dir:
-        environment = {**os.environ, "PATH": path, "ZMQCLUSTER_RUN_DIR": run_dir, "HAMMER_S": str(hammer_s)}
-        script = Program(["./run", "--port", str(port)], folder, environment, folder / "log", enter=os.setsid)
-        try:
-            script.expect("Uvicorn running")
-            script.expect("(?s)(listens at.*){3}")
-            yield script, f"http://127.0.0.1:{port}"
-            script.stop()
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(script.process.pid, signal.SIGKILL)
-            script.process.wait()
+    with up(folder, UVICORN_PORT=str(port), HAMMER_S=str(hammer_s)) as script:
+        script.expect("Uvicorn running")
+        script.expect("(?s)(listens at.*){3}")
+        yield script, f"http://127.0.0.1:{port}"
+        script.stop()
 
 
 def node_pids(script):
-    """The nodes are the children of a process in the script's session, and each has a session of its own."""
-    listed = subprocess.check_output(["ps", "-A", "-ww", "-o", "pid=,ppid=,args="], text=True)
-    found = []
-    for pid, parent in re.findall(r"^ *(\d+) +(\d+) .*auction:AuctionHouse.* --number", listed, re.MULTILINE):
-        with suppress(ProcessLookupError):
-            if os.getsid(int(parent)) == script.process.pid:
-                found.append(int(pid))
-    return found
+    """Return the pid of the last start of each node."""
+    return list(map(int, dict(re.findall(r"(\S+@\S+) started with pid (\d+)", script.output())).values()))
 
 
 @pytest.mark.always

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from tests.support.command_line.commands import CommandHost, command_host
+from tests.support.command_line.launcher import up
 from tests.support.readme import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -112,6 +113,18 @@ def test_service_of_the_page_shares_its_work(host: CommandHost) -> None:
             assert two.wait(60) == 0
             assert all(buyer.stdout.readline().startswith("tin costs 29") for _ in range(3))
         check_requests(host, "Call a service")
+
+
+def test_procfile_of_the_page_runs_its_programs(host: CommandHost) -> None:
+    save_programs(host)
+    (host.run_dir / "Procfile").write_text(PAGE.partition("```procfile\n")[2].partition("```")[0], encoding="utf-8")
+    arguments, _, _, *shown = PAGE.partition("$ python -m zmqcluster up ")[2].partition("```")[0].splitlines()
+    with up(host.run_dir, *arguments.split()) as system:
+        for line in shown:
+            system.expect(re.escape(line))
+        system.interrupt()
+        assert system.wait() == 0
+        assert system.stopped() == ["feed", "desk", "buyer", "pricer", "pricer"]
 
 
 def test_server_of_the_page_is_restarted(host: CommandHost) -> None:

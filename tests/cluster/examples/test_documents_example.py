@@ -8,17 +8,16 @@ import shutil
 import signal
 import socket
 import sqlite3
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
-from tests.support.logged_program import WITHIN_S, Program
+from tests.support.command_line.launcher import Up, living, up
+from tests.support.logged_program import WITHIN_S
 from tests.support.readme import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -37,33 +36,20 @@ def summarize(text):
 def folder() -> Iterator[Path]:
     pytest.importorskip("fastapi")
     with tempfile.TemporaryDirectory(prefix="zc-") as name:  # the paths of pytest are too long for sockets
-        for program in EXAMPLE.glob("*.py"):
+        for program in [*EXAMPLE.glob("*.py"), EXAMPLE / "Procfile"]:
             shutil.copy(program, name)
         yield Path(name)
 
 
-def pids_of_session(leader: int) -> list[int]:
-    found = []
-    for pid in map(int, subprocess.check_output(["ps", "-A", "-o", "pid="]).split()):
-        with suppress(ProcessLookupError):
-            if os.getsid(pid) == leader:
-                found.append(pid)
-    return found
-
-
 @contextmanager
-def service_until_killed(folder: Path) -> Iterator[Program]:
-    """The end of the block sends SIGKILL to start.py, and to each program that it has started."""
-    command = [sys.executable, "start.py", "--uds", "front.socket"]
-    environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": str(folder)}
-    service = Program(command, folder, environment, folder / "log", enter=os.setsid)
-    try:
+def service_until_killed(folder: Path) -> Iterator[Up]:
+    """The end of the block sends SIGKILL to each program."""
+    with up(folder, "--scale", "worker=3", UVICORN_UDS="front.socket", ZMQCLUSTER_RUN_DIR=str(folder)) as service:
         service.expect("Uvicorn running")
         yield service
-    finally:
-        for pid in pids_of_session(service.process.pid):
+        service.process.send_signal(signal.SIGSTOP)  # so that it restarts nothing
+        for pid in living(service.pids()):
             os.kill(pid, signal.SIGKILL)
-        service.process.wait()
 
 
 def submit(folder: Path) -> str:
@@ -79,7 +65,7 @@ def submit(folder: Path) -> str:
 
 def test_programs_are_short() -> None:
     programs = [each for each in EXAMPLE.glob("*.py") if each.name != "model.py"]
-    assert sum(len(each.read_text(encoding="utf-8").splitlines()) for each in programs) < 60
+    assert sum(len(each.read_text(encoding="utf-8").splitlines()) for each in programs) < 45
 
 
 @pytest.mark.always
@@ -89,7 +75,7 @@ def test_kill_of_every_program_loses_no_document(folder: Path) -> None:
     with service_until_killed(folder) as service:
         ids = [submit(folder) for _ in range(5)]
         service.expect("(?s)(the model is stuck.*){3}")
-        assert len(pids_of_session(service.process.pid)) == 6
+        assert len(living(service.pids())) == 5
         ids.append(submit(folder))
 
     shutil.copy(EXAMPLE / "model.py", folder)
@@ -97,7 +83,7 @@ def test_kill_of_every_program_loses_no_document(folder: Path) -> None:
         for each in ids:
             service.expect(f"documents.done {each}")
         assert service.stop() == 0
-        assert pids_of_session(service.process.pid) == []
+        assert living(service.pids()) == []
         assert "Traceback" not in service.output()
 
     with closing(sqlite3.connect(folder / "audit.db")) as audit:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import subprocess
 import sys
 import tempfile
@@ -13,6 +12,7 @@ from typing import TypedDict
 import pytest
 
 import zmqcluster as zc
+from tests.support.command_line.launcher import up
 from tests.support.readme import ROOT
 
 pytestmark = pytest.mark.cluster
@@ -50,18 +50,16 @@ def running(program: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
 
 
 def test_programs_are_short() -> None:
-    assert sum(len(each.read_text(encoding="utf-8").splitlines()) for each in FOLDER.glob("*.py")) <= 101
+    assert sum(len(each.read_text(encoding="utf-8").splitlines()) for each in FOLDER.glob("*.py")) <= 82
 
 
-def test_one_command_starts_all_and_ctrl_c_ends_all() -> None:
-    """``communicate`` returns only when each process that has inherited the pipes has ended."""
-    with running("start.py") as factory:
-        for words in ("one: reading", "two: reading", "three: reading", "is fine", "camera.belt: the frame"):
-            assert any(words in line for line in factory.stdout)
-        factory.send_signal(signal.SIGINT)
-        _, errors = factory.communicate(timeout=WITHIN_S)
-    assert factory.returncode == 0
-    assert "Traceback" not in errors
+def test_one_command_starts_all_and_ctrl_c_ends_all(tmp_path) -> None:
+    with up(tmp_path, "-f", str(FOLDER / "Procfile"), "--scale", "consumer=3", "--scale", "grader=2") as factory:
+        for words in (*(rf"consumer.{number} \| reading" for number in (1, 2, 3)), "is fine", "camera.belt: the frame"):
+            factory.expect(words)
+        factory.interrupt()
+        assert factory.wait() == 0
+        assert len(factory.stopped()) == 9 and "Traceback" not in factory.output()
 
 
 def test_sensor_that_starts_late_gets_its_setting() -> None:

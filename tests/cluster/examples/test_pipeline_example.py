@@ -2,6 +2,7 @@
 
 import gzip
 import random
+import re
 import subprocess
 import sys
 import tempfile
@@ -11,11 +12,13 @@ from itertools import permutations
 import pytest
 
 import zmqcluster as zc
+from tests.support.command_line.launcher import await_true, up
 from tests.support.readme import ROOT
 
 pytest.importorskip("tqdm")
 pytestmark = pytest.mark.cluster
 
+FOUR_WORKERS = ["-f", str(ROOT / "examples/pipeline/Procfile"), "--scale", "work=4", "--until", "read"]
 STAGES = {"read": ["read", "source"], "work": ["work"], "write": ["write", "target"]}
 
 
@@ -55,9 +58,24 @@ def pipeline(tmp_path, monkeypatch):
 
 @pytest.mark.always
 def test_one_command_runs_all_stages_to_their_end(pipeline):
-    pipeline.fill(3)
-    pipeline.start("run", "source", "target", "--workers", "2")
-    pipeline.check()
+    pipeline.fill(12)
+    with up(pipeline.folder, *FOUR_WORKERS, SOURCE=str(pipeline.folder / "source")) as system:
+        assert system.wait() == 0, system.output()
+        assert "13/13" in system.lines_of("write.1")[-1] and "Traceback" not in system.output()
+    assert gzip.decompress((pipeline.folder / "source.gz").read_bytes()) == pipeline.data
+
+
+def test_ctrl_c_leaves_a_valid_beginning_of_the_file(pipeline):
+    source, target = pipeline.folder / "source", pipeline.folder / "source.gz"
+    with source.open("wb") as file:
+        file.truncate(2**36)  # a hole, which takes no space
+    with up(pipeline.folder, *FOUR_WORKERS, SOURCE=str(source)) as system:
+        await_true(lambda: target.exists() and target.stat().st_size > 0)
+        system.interrupt()
+        assert system.wait() == 130, system.output()
+        assert system.stopped() == ["read", *["work"] * 4, "write"]
+        received_count = int(re.search(r"(\d+)/65536", system.lines_of("write.1")[-1])[1])
+    assert len(gzip.decompress(target.read_bytes())) == received_count * 2**20
 
 
 @pytest.mark.parametrize("order", list(permutations(STAGES)), ids="_".join)

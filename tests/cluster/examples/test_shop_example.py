@@ -1,24 +1,23 @@
-"""examples/shop with its start script, real nodes and a real browser, through the outage of its README."""
+"""examples/shop with its Procfile, real nodes and a real browser, through the outage of its README."""
 
 from __future__ import annotations
 
 import os
 import re
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 import uuid
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 
-from tests.support.node_process import await_text, free_port
+from tests.support.command_line.launcher import up
+from tests.support.node_process import free_port
 from tests.support.readme import ROOT
 from tests.support.web.browser import chromium, expect, open_page
 
@@ -41,26 +40,20 @@ zc.set_alarm = lambda name, after_s: set_alarm(name, hurried(after_s))
 
 @pytest.fixture
 def address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """Run a copy of the example in the current directory, and check that it ends with its script."""
+    """Run a copy of the example in the current directory, and check that it ends at SIGTERM."""
     folder, port = tmp_path / "shop", free_port()
     shutil.copytree(SHOP, folder, ignore=shutil.ignore_patterns("shop.db*", "provider", "outage"))
     with (folder / "shop.py").open("a", encoding="utf-8") as program:
         program.write(SHORT_HOLDS)
     monkeypatch.chdir(folder)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    with tempfile.TemporaryDirectory(prefix="zc-") as run_dir, (folder / "log").open("wb") as log:
-        for name, value in {"ZMQCLUSTER_RUN_DIR": run_dir, "HOLD_S": "600", "STUCK_S": "2"}.items():
-            monkeypatch.setenv(name, value)
-        with subprocess.Popen(["./run", "--port", str(port)], stdout=log, stderr=log, start_new_session=True) as script:
-            try:
-                for started in ("Uvicorn running", "shop@127.0.0.1 is up", "shop-2@127.0.0.1 is up"):
-                    await_text(folder / "log", started)
-                yield f"http://127.0.0.1:{port}"
-                script.terminate()
-                script.wait(WITHIN_S)
-            finally:
-                with suppress(ProcessLookupError):
-                    os.killpg(script.pid, signal.SIGKILL)
+    with tempfile.TemporaryDirectory(prefix="zc-") as run_dir:
+        monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", run_dir)
+        with up(folder, ZMQCLUSTER_RUN_DIR=run_dir, UVICORN_PORT=str(port), HOLD_S="600", STUCK_S="2") as system:
+            for started in ("Uvicorn running", "shop@127.0.0.1 is up", "shop-2@127.0.0.1 is up"):
+                system.expect(started)
+            yield f"http://127.0.0.1:{port}"
+            assert system.stop() == 0
 
 
 def shell(commands: str) -> str:

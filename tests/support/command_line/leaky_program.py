@@ -101,7 +101,7 @@ class Machine(zc.StateMachine):
 
 
 class Account(zc.GenServer, durable="accounts"):
-    note: str
+    note: str = ""
 
     def init(self):
         self.note = PLANTED

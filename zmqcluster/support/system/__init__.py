@@ -7,7 +7,8 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
                     CPU clocks of threads; without them no step that computes is noticed
     processes.py    ``/proc/PID/stat``; without it ``ls`` shows no age, and a zombie counts as alive.
                     The affinity of a process; without it all cores count.
-                    ``/proc/loadavg``; without it an overloaded host is not recognized
+                    ``/proc/loadavg``; without it an overloaded host is not recognized.
+                    Control groups; without them a caller spins for its replies even under a CPU quota
     memory.py       ``/proc/PID/statm``; without it the collector is not paced.
                     ``memfd_create`` with seals; without it long messages pass through sockets
     descriptors.py  ``/dev/fd``; without it every descriptor is polled.

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from functools import cache
+from math import inf
 from pathlib import Path
 
 from zmqcluster.support.system.clocks import lease_clock_ms
@@ -11,6 +14,8 @@ __all__ = [
     "BOOT_ID",
     "PID_NAMESPACE",
     "ProcessStatus",
+    "has_cpu_quota",
+    "has_only_zombies",
     "is_host_overloaded",
     "process_status",
     "program_name",
@@ -21,6 +26,8 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # its text differs between ho
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # its inode differs between containers
 FORKED_WITHOUT_EXEC = 0x40  # PF_FORKNOEXEC among the flags
 LOADAVG = Path("/proc/loadavg")
+OWN_CGROUPS = Path("/proc/self/cgroup")
+CGROUP_MOUNT = Path("/sys/fs/cgroup")
 OVERLOAD_THREADS = 16  # for each core. A thread that computes then waits for a tenth of a second at a time
 
 
@@ -31,6 +38,7 @@ class ProcessStatus:
         fields = content.rpartition(b")")[2].split()  # from the third on: the second is a name, which may have spaces
         self.is_zombie = fields[0] == b"Z"
         self.is_stopped = fields[0] in (b"T", b"t")  # by a signal, or by a debugger
+        self.group = int(fields[2])
         self.is_forked = bool(int(fields[6]) & FORKED_WITHOUT_EXEC)
         self.age_s = lease_clock_ms() / 1000 - int(fields[19]) / os.sysconf("SC_CLK_TCK")  # both count from the boot
 
@@ -51,6 +59,16 @@ def process_status(pid: int | None = None) -> ProcessStatus | None:
         return None
 
 
+def has_only_zombies(group: int) -> bool:
+    """Return whether all processes of a process group are zombies; False if the system does not tell.
+
+    An orphan stays a zombie for good in a container whose first process does not reap it.
+    """
+    statuses = (process_status(int(path.name)) for path in Path("/proc").glob("[0-9]*"))
+    members = [status for status in statuses if status is not None and status.group == group]
+    return bool(members) and all(member.is_zombie for member in members)
+
+
 def is_host_overloaded() -> bool:
     """Return whether many threads of the host wait for each core at this moment; False if the system does not tell."""
     try:
@@ -63,3 +81,25 @@ def is_host_overloaded() -> bool:
 def usable_cores_count() -> int:
     affinity = getattr(os, "sched_getaffinity", None)
     return len(affinity(0)) if affinity else os.cpu_count() or 1
+
+
+@cache
+def has_cpu_quota() -> bool:
+    """Return whether a control group grants this process less CPU time than its cores have. Source: cgroups(7)."""
+    try:
+        groups = [line.split(":", 2) for line in OWN_CGROUPS.read_text(errors="replace").splitlines()]
+    except OSError:
+        return False
+    paths = [Path(path.lstrip("/")) for _, controllers, path in groups if {"", "cpu"} & set(controllers.split(","))]
+    return any(_quota_cores(group) < usable_cores_count() for path in paths for group in (path, *path.parents))
+
+
+def _quota_cores(group: Path) -> float:
+    """Return the quota of one control group, of version 2 or 1. In a container, only the root group may be visible."""
+    version_1 = CGROUP_MOUNT / "cpu" / group
+    version_2 = CGROUP_MOUNT / group
+    for files in ([version_2 / "cpu.max"], [version_1 / "cpu.cfs_quota_us", version_1 / "cpu.cfs_period_us"]):
+        with suppress(OSError):
+            quota_us, period_us = " ".join(file.read_text() for file in files).split()
+            return int(quota_us) / int(period_us) if quota_us.isdigit() else inf
+    return inf

@@ -6,8 +6,8 @@
 Commands that run something:
 
     node.py               runs a node
-    node_processes.py     the option ``--processes`` of ``node``
-    node_reload.py        the option ``--reload`` of ``node``
+    node_processes.py     the options ``--processes`` and ``--reload`` of ``node``
+    up.py                 runs the programs of a Procfile
     gateway.py            connects plain ZeroMQ sockets with a Bus
     config.py             prints the settings of a node
     cookie.py             generates a cookie
@@ -32,6 +32,7 @@ Commands that send and receive:
     pub.py                publishes a value, or replays a recording
     recording.py          reads what ``tap`` has written
     request.py            calls a service
+    host_cluster.py       the cluster's name, if the settings have none
     command_bus.py        the Bus of ``pub`` and ``request``
     shell_values.py       the values of ``pub`` and ``request``, as people type them
     running_scopes.py     whether any node runs the scope that a command names

@@ -32,12 +32,14 @@ from zmqcluster.tools.commands.states import STATES
 from zmqcluster.tools.commands.tap import TAP
 from zmqcluster.tools.commands.top import TOP
 from zmqcluster.tools.commands.topics import TOPICS
+from zmqcluster.tools.commands.up import UP
 from zmqcluster.tools.commands.upgrade import UPGRADE
 
 __all__ = ["COMMANDS"]
 
 COMMANDS: Mapping[str, Command] = {
     "node": NODE,
+    "up": UP,
     "ls": LS,
     "ping": PING,
     "call": CALL,

@@ -21,13 +21,13 @@ from typing import Any
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import ConfigError
-from zmqcluster.program.settings import find_settings
 from zmqcluster.stores.backup_queues import BackupMessage, BackupQueue, BackupTask
 from zmqcluster.stores.backup_rows import BackupItem, LifeRow
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path
 from zmqcluster.support.system.threads import ThreadExecutor
+from zmqcluster.tools.commands.chosen_store import store_of_settings
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
 from zmqcluster.tools.monitoring.readable_state import is_internal
 
@@ -107,8 +107,7 @@ def _file_of(options: Options) -> Path:
 
 
 def _name_of_store(options: Options) -> str:
-    setting = find_settings().get("store")
-    name = options.store if options.store is not None else setting.value if setting else None
+    name = options.store if options.store is not None else store_of_settings()
     if not isinstance(name, str):  # a Django project may have a store object, which does not tell its address
         raise ConfigError("which store? write --store state.db or --store postgresql://..., or set ZMQCLUSTER_STORE")
     if name == COPIES:

@@ -10,6 +10,7 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
+from zmqcluster.program.real_store import check_store_of_subprocess
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.open_store import COPIES, open_store
@@ -19,7 +20,7 @@ from zmqcluster.tools.commands.command import FAILED, Options, add_security, pri
 from zmqcluster.tools.monitoring.cluster_nodes import list_members
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 
-__all__ = ["add_store", "check_kind", "run_with_store", "store_name"]
+__all__ = ["add_store", "check_kind", "run_with_store", "store_name", "store_of_settings"]
 
 Action = Callable[[Store, Options], Awaitable[int]]  # returns the exit code
 
@@ -39,8 +40,16 @@ def check_kind(kind: str) -> None:
 
 def store_name(options: Options) -> Any:
     """Return the value for ``store=``."""
+    return options.store or (COPIES if options.node else store_of_settings())
+
+
+def store_of_settings() -> Any:
+    """Return the store for a command without ``--store``. Raises UsageError for the real store in a test."""
     setting = find_settings().get("store")
-    return options.store or (COPIES if options.node else setting.value if setting else None)
+    if setting is None:
+        return None
+    check_store_of_subprocess(setting.value)
+    return setting.value
 
 
 def run_with_store(action: Action, options: Options, *, may_create: bool = False, only_reads: bool = False) -> int:

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.bus.blocking import Bus
 from zmqcluster.bus.portal import PortalCall
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, UsageError
@@ -78,7 +79,7 @@ class CommandBus(Bus):
     def request_encoded(self, name: str, arguments: tuple[bytes, ...], timeout_s: float) -> bytes:
         """As ``request``, without the classes of the result."""
         endpoint = self._lifetime.attachment().endpoint
-        return self._on_node(lambda: endpoint.start_services().caller.request(name, arguments, timeout_s))
+        return self._on_node(lambda: endpoint.start_services(Services).caller.request(name, arguments, timeout_s))
 
     def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         portal = self._lifetime.attachment().portal

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import argparse
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -20,7 +20,8 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_command_name
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.extras import needs_extra
-from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, print_text, security_of
+from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, print_text
+from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.commands.running_scopes import nodes_of_this_host
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to, full_name_of, nodes_called, run_hidden_node
@@ -43,19 +44,19 @@ def _perform(options: Options) -> None:
     with needs_extra("dashboard"):
         from zmqcluster.tools.dashboard import application
         from zmqcluster.tools.web import server
-    security = security_of(options)
-
-    def run(target: NodeName, main: Callable[..., Awaitable[Any]], *arguments: Any) -> Any:
-        return run_hidden_node(main, *arguments, peer=target, purpose="dashboard", **security)
-
     has_waited = False
-    while (found := _first_answer(_targets(options.node), lambda each: run(each, _members, each))) is None:
+    while True:
+        targets = _targets(options.node)
+        security = security_to_watch(options, None if options.node is None else next(iter(targets), options.node))
+        if (found := _first_answer(targets, partial(_members_of, security))) is not None:
+            break
         if not has_waited:
             has_waited = True
             print_remark(_waiting_text(options.node))
         time.sleep(LOOK_AGAIN_S)
     target, members = found
-    server.serve(application.dashboard_app(members), partial(run, target), port=options.port, on_start=print_text)
+    run = partial(run_hidden_node, peer=target, purpose="dashboard", **security)
+    server.serve(application.dashboard_app(members), run, port=options.port, on_start=print_text)
 
 
 def _targets(name: str | None) -> list[NodeName]:
@@ -87,6 +88,10 @@ def _waiting_text(name: str | None) -> str:
     if name is None:
         return "waiting for a program: no node or Bus of this user runs on this host yet"
     return f"waiting for {name!r}, which does not run yet"
+
+
+def _members_of(security: dict[str, Any], target: NodeName) -> list[str] | None:
+    return run_hidden_node(_members, target, peer=target, purpose="dashboard", **security)
 
 
 async def _members(target: str) -> list[str] | None:

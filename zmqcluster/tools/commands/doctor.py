@@ -120,8 +120,8 @@ def _report(diagnosis: Diagnosis, traffic: Sequence[Finding] = ()) -> int:
 
 
 def _print_findings(found: Sequence[Finding]) -> None:
-    notes = [f"note: {each.text}" for each in found if not each.is_problem]
-    problems = [f"problem: {each.text}" for each in found if each.is_problem]
+    notes = [f"note: {each.with_command()}" for each in found if not each.is_problem]
+    problems = [f"problem: {each.with_command()}" for each in found if each.is_problem]
     if problems:
         print_text(*notes, *problems)
     elif notes:

@@ -12,11 +12,10 @@ from pathlib import Path
 
 from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.bus.checks import checked_filter, checked_seconds
-from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S
-from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
+from zmqcluster.support.constants import REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.shown_text import printable
 from zmqcluster.tools.commands.command import (
     Command,

@@ -16,7 +16,9 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict
 
+from zmqcluster.network.protocol.session.peer_offers import OTHER_CLUSTER
 from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.runtime.current_node import node
 from zmqcluster.tools.commands.command import (
     EVERY_S,
     Command,
@@ -27,6 +29,7 @@ from zmqcluster.tools.commands.command import (
     print_text,
     security_of,
 )
+from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.monitoring.cluster_nodes import MemberRow, list_members, members_table, overviews
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.host_nodes import HostRow, list_nodes, nodes_table
@@ -53,7 +56,7 @@ def _perform(options: Options) -> None:
 
 def _show_cluster(options: Options) -> None:
     target = full_name_of(options.node)
-    members = run_hidden_node(list_members, target, peer=target, purpose="ls", **security_of(options))
+    members = run_hidden_node(list_members, target, peer=target, purpose="ls", **security_to_watch(options, target))
     _show(options, members, members_table(members))
 
 
@@ -62,9 +65,13 @@ def _show_host(options: Options) -> None:
     nodes = list_nodes(run_dirs)
     security = security_of(options)
     has_cookie = security["cookie"] is not None
-    names = {row.node for row in nodes if row.state == "up" and row.has_cookie == has_cookie}
-    if names:
-        nodes = run_hidden_node(_with_answers, nodes, names, purpose="ls", **security)
+    by_cluster: dict[str | None, set[str]] = {}
+    for row in nodes:
+        if row.state == "up" and row.has_cookie == has_cookie:
+            by_cluster.setdefault(row.cluster or security.get("cluster"), set()).add(row.node)
+    for cluster, names in by_cluster.items():
+        settings = security if cluster is None else {**security, "cluster": cluster}
+        nodes = run_hidden_node(_with_answers, nodes, names, purpose="ls", **settings)
     _show(options, nodes, nodes_table(nodes))
     if not nodes:
         print_remark(f"no node of this user has an entry in {run_dirs}; zc.run and zc.Local() make one")
@@ -75,6 +82,7 @@ def _show_host(options: Options) -> None:
 async def _with_answers(rows: list[HostRow], names: set[str]) -> list[HostRow]:
     answers = await overviews(sorted(names))
     counts = unconnected_counts(answers)
+    names = {each for each in names if OTHER_CLUSTER not in (node().last_problem(each) or "")}  # that is an answer
     return [
         row.with_answer(answers.get(row.node), counts.get(row.node, 0)) if row.node in names else row for row in rows
     ]

@@ -21,15 +21,22 @@ from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.load import import_by_name, load, search_current_folder
-from zmqcluster.program.run import SERVICES, is_children, run
+from zmqcluster.program.run import is_children, run
+from zmqcluster.program.running_node import SERVICES
 from zmqcluster.program.settings import TIMINGS, find_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.own_command import python_arguments
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, print_text, security_of
-from zmqcluster.tools.commands.node_processes import Service, count_of, names_of, run_child, run_processes
-from zmqcluster.tools.commands.node_reload import run_with_reload, watch_reloader
+from zmqcluster.tools.commands.node_processes import (
+    Service,
+    claim_child_role,
+    count_of,
+    names_of,
+    run_child,
+    run_parent,
+)
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 from zmqcluster.values.converter import Misfit
 
@@ -55,6 +62,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
         "--app", action=StoreLast, metavar="MODULE:NAME", help="Workers, Supervisor, Application or async function"
     )
     options.add_argument("--arg", action="append", default=[], metavar="VALUE", help="an argument for --app")
+    options.add_argument("--store", help="as in zc.run(main, store=...); default: from the settings")
     options.add_argument("--local", action="store_true", help="connect to the nodes of this host and user")
     options.add_argument("--static", action="append", default=[], metavar="NODE,NODE", help="connect to these nodes")
     options.add_argument(
@@ -83,11 +91,9 @@ def perform_node(
 ) -> int | None:
     """Run the node. ``command`` runs this program again, and ``children`` start after those of ``--app``."""
     logging.basicConfig(level=options.log_level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
-    if options.reload and not options.siblings and not watch_reloader():
-        run_with_reload(command)
-        return None
-    if options.processes and not options.siblings:
-        return _run_processes(options, command)
+    is_child = claim_child_role()
+    if (options.processes or options.reload) and not is_child:
+        return _run_parent(options, command)
     main, values = _program(options, children)
 
     def run_node(*of_child: Service) -> None:
@@ -98,8 +104,8 @@ def perform_node(
     async def join() -> None:
         await node().add_topology(Static(options.siblings.split(","), label="processes"))
 
-    if options.siblings:
-        return run_child(partial(run_node, join))
+    if is_child:
+        return run_child(partial(run_node, join) if options.siblings else run_node)
     run_node()
     return None
 
@@ -130,7 +136,9 @@ def _arguments_of(main: Any, options: Options) -> list[Any]:
         raise ConfigError(f"--arg does not fit {options.app}: {misfit}") from None
 
 
-def _run_processes(options: Options, command: Sequence[str]) -> int:
+def _run_parent(options: Options, command: Sequence[str]) -> int:
+    if not options.processes:
+        return run_parent(command, [], None, reloads=True)
     settings = find_settings()
     name = options.name or (settings["name"].value if "name" in settings else None)
     if name is None:
@@ -140,7 +148,8 @@ def _run_processes(options: Options, command: Sequence[str]) -> int:
     names = names_of(name, count_of(options.processes), any_port=any_port)
     if options.listen or "listen" in settings:
         raise ConfigError("--processes takes the ports from the names: leave out --listen")
-    return run_processes(names, command, settings["health"].value if "health" in settings else None)
+    health = settings["health"].value if "health" in settings else None
+    return run_parent(command, names, health, reloads=options.reload)
 
 
 def _given(options: Options) -> NodeOptions:
@@ -152,6 +161,8 @@ def _given(options: Options) -> NodeOptions:
         raise ConfigError(NAMELESS)
     if topologies := _topologies(options):
         given["topologies"] = topologies
+    if options.store:
+        given["store"] = options.store
     if options.allow:
         given["allow"] = options.allow
     if options.spawn_allow:

@@ -1,11 +1,11 @@
-"""``node --processes N``: a node for each core of the machine, under one parent process.
+"""``node --processes N`` and ``node --reload``: nodes as the children of the launcher.
 
     parent ──> shop@10.0.0.5:7100, shop@10.0.0.5:7101, ...    each with the arguments of the command
            <── its program has finished, or a setting is wrong: not restarted
-           <── any other exit, also with code 0: restarted, with exponential backoff while it fails at once
-    SIGTERM, SIGINT ──> all of them, which shut down gracefully
+           <── any other exit, also with code 0: restarted, however often it fails
+    SIGTERM, SIGINT ──> all of them shut down gracefully
 
-The children know each other's names, and stop when their parent is gone: its exit closes their standard input.
+The parent never imports the program. The children know each other's names, and share the parent's streams.
 """
 
 from __future__ import annotations
@@ -13,26 +13,27 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import signal
-import sys
-import time
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from contextlib import closing
 from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END
+from zmqcluster.support.abandoned import is_under_up
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.system.processes import usable_cores_count
 from zmqcluster.tools.commands.command import DONE, WRONG
+from zmqcluster.tools.launcher.guardian import Guardian
+from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
+from zmqcluster.tools.launcher.process_group import ProgramSpec
+from zmqcluster.tools.launcher.protocol import LaunchPolicy, ProgramNote
 
-__all__ = ["Service", "count_of", "names_of", "run_child", "run_processes"]
+__all__ = ["Service", "claim_child_role", "count_of", "names_of", "run_child", "run_parent"]
 
 FINISHED = 113  # a child's exit code if its program has finished; it exits with 0 also after a stray SIGTERM
-PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 5.0
-STEADY_S = 30.0  # the backoff is reset for a child that ran this long
+CHILD_VARIABLE = "_ZMQCLUSTER_CHILD"
 
 Service = Callable[[], Coroutine[Any, Any, None]]
 
@@ -62,63 +63,41 @@ def names_of(first: str, count: int, *, any_port: bool = False) -> list[str]:
     return [NodeName.parse(f"{first.rpartition(':')[0]}:{name.port + number}") for number in range(count)]
 
 
-def run_processes(names: Sequence[str], command: Sequence[str], health: str | None) -> int:
-    """Run the command again for each name, until all have ended; return the greatest exit code."""
-    return asyncio.run(_Parent(names, command, health).run())
+def run_parent(command: Sequence[str], names: Sequence[str], health: str | None, *, reloads: bool) -> int:
+    """Run the command again for each name, or once if there are no names. Return the greatest final exit code."""
+    specs = [_sibling(command, names, number, health) for number in range(len(names))]
+    specs = specs or [ProgramSpec("the node", command, {CHILD_VARIABLE: "1"})]
+    policy = LaunchPolicy(stop_ms=stop_time_ms(), done_code=FINISHED, fatal_code=WRONG, reloads=reloads)
+    if reloads:
+        log.info("watching the Python files in %s", os.getcwd())
+    # When ``up`` kills this process, it cannot reach the nodes. They must be gone before it exits or starts new ones.
+    grace_s = 0 if is_under_up() else policy.stop_ms / 1000
+    with closing(Guardian(grace_s)) as guardian:
+        launcher = Launcher([specs], policy, guardian, _log_note)
+        asyncio.run(launcher.run())
+    return max(map(abs, launcher.supervision.final_codes), default=DONE)
 
 
-class _Parent:
-    def __init__(self, names: Sequence[str], command: Sequence[str], health: str | None) -> None:
-        self._names, self._command, self._health = names, command, health
-        self._children: dict[str, asyncio.subprocess.Process] = {}
-        self._stopping = asyncio.Event()
-
-    async def run(self) -> int:
-        loop = asyncio.get_running_loop()
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._pass_on, number)
-        codes = await asyncio.gather(*map(self._keep, range(len(self._names))))
-        return max(codes)
-
-    def _pass_on(self, number: signal.Signals) -> None:
-        self._stopping.set()
-        for child in self._children.values():
-            if child.returncode is None:
-                child.send_signal(number)
-
-    async def _keep(self, index: int) -> int:
-        """Run one node, and restart it when it ends without being asked to; return its last exit code."""
-        name, pause_s = self._names[index], PAUSE_S_MIN
-        while not self._stopping.is_set():
-            began_s = time.monotonic()
-            child = self._children[name] = await self._start(index)
-            code = await child.wait()
-            if code == FINISHED:
-                return DONE
-            if code == WRONG or self._stopping.is_set():  # with a wrong setting it can never start
-                return abs(code)
-            pause_s = PAUSE_S_MIN if time.monotonic() - began_s > STEADY_S else min(2 * pause_s, PAUSE_S_MAX)
-            log.warning("%s exited with code %d; restarting in %.1f s", name, code, pause_s)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), pause_s)
-        return DONE
-
-    async def _start(self, index: int) -> asyncio.subprocess.Process:
-        environment = dict(os.environ)
-        if self._health:
-            host, _, port = self._health.rpartition(":")
-            environment["ZMQCLUSTER_HEALTH"] = f"{host}:{int(port) + index}"
-        return await asyncio.create_subprocess_exec(
-            *self._command,
-            *("--siblings", ",".join(self._names), "--number", str(index)),
-            stdin=asyncio.subprocess.PIPE,
-            env=environment,
-            start_new_session=True,  # Ctrl-C in a terminal would reach the children twice
-        )
+def _sibling(command: Sequence[str], names: Sequence[str], number: int, health: str | None) -> ProgramSpec:
+    environment = {CHILD_VARIABLE: "1"}
+    if health:
+        host, _, port = health.rpartition(":")
+        environment["ZMQCLUSTER_HEALTH"] = f"{host}:{int(port) + number}"
+    return ProgramSpec(names[number], [*command, "--siblings", ",".join(names), "--number", str(number)], environment)
 
 
-def run_child(run_node: Callable[[Service, Service], object]) -> int:
-    """Run the node of a child with these further services. Return the exit code for the parent."""
+def _log_note(note: ProgramNote) -> None:
+    text = note.text if note.name is None else f"{note.name} {note.text}"
+    log.log(logging.WARNING if note.is_failure else logging.INFO, "%s", text)
+
+
+def claim_child_role() -> bool:
+    """Return whether ``run_parent`` has started this process. Its own children do not inherit the role."""
+    return os.environ.pop(CHILD_VARIABLE, None) is not None
+
+
+def run_child(run_node: Callable[[Service], object]) -> int:
+    """Run the node of a child with this further service. Return the exit code for the parent."""
     code = DONE
 
     def on_own_end() -> None:
@@ -129,20 +108,8 @@ def run_child(run_node: Callable[[Service, Service], object]) -> int:
         node().scheduler.node_local[ON_OWN_END] = on_own_end
 
     try:
-        run_node(watch_program, _watch_parent)
+        run_node(watch_program)
     except SystemExit as end:
         if end.code not in (None, DONE):
             raise
     return code
-
-
-async def _watch_parent() -> None:
-    """Shut this program down gracefully when its parent is gone. A service of the children."""
-    loop, gone = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(sys.stdin, gone.set)
-    try:
-        await gone.wait()
-    finally:
-        loop.remove_reader(sys.stdin)
-    log.warning("%s: the parent process is gone", node().name)
-    os.kill(os.getpid(), signal.SIGTERM)

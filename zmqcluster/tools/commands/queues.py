@@ -158,6 +158,8 @@ async def _list(database: QueueDatabase, options: Options) -> None:
         print_text(*columns(HEADER, rows), *delayed_lines, *running_lines, *error_lines)
     if options.queue is None:
         _print_unmatched(await summary.count_unmatched(database), options)
+    if (delayed_lines or error_lines) and not options.json:
+        print_remark("")  # or a hint looks like a part of the last error
     if delayed_lines and not options.json:
         print_remark("--queue NAME --list delayed prints the delayed messages")
     if error_lines:

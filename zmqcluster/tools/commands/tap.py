@@ -29,7 +29,8 @@ from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.daemon_threads import DaemonThreads
-from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, security_of, utf_8_text
+from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, utf_8_text
+from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.commands.running_scopes import check_scope, nodes_of_this_host, required_nodes_of_this_host
 from zmqcluster.tools.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
 from zmqcluster.tools.commands.tapped_nodes import TappedNodes
@@ -111,9 +112,10 @@ def _perform(options: Options) -> None:
     seeds = nodes_of_this_host if peer is None else lambda: [str(peer)]
     if peer is None:
         required_nodes_of_this_host()
+    security = security_to_watch(options, peer)
     output = TapOutput(backlog, _form_of(options))
     try:
-        run_hidden_node(_tap, name, backlog, output, seeds, peer=peer, purpose="tap", **security_of(options))
+        run_hidden_node(_tap, name, backlog, output, seeds, peer=peer, purpose="tap", **security)
     except KeyboardInterrupt:
         output.finish()
         raise

@@ -7,7 +7,9 @@ import sys
 from importlib.util import find_spec
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.tools.commands.command import EVERY_S, Command, Options, add_security, print_text, security_of
+from zmqcluster.tools.commands.command import EVERY_S, Command, Options, add_security, print_text
+from zmqcluster.tools.commands.host_cluster import security_to_watch
+from zmqcluster.tools.monitoring.hidden_node import full_name_of
 from zmqcluster.tools.monitoring.top import top
 
 __all__ = ["TOP"]
@@ -22,9 +24,9 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 
 def _perform(options: Options) -> None:
-    security = security_of(options)
     if not options.every > 0:
         raise ConfigError(f"--every takes a number of seconds greater than 0, not {options.every}")
+    security = security_to_watch(options, full_name_of(options.node))
     if not options.plain and not options.once and _has_textual_terminal():
         from zmqcluster.tools.monitoring.top_screen import top_screen  # needs Textual
 

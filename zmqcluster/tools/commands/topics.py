@@ -16,9 +16,9 @@ from zmqcluster.tools.commands.command import (
     add_security,
     non_negative,
     print_text,
-    security_of,
     to_json,
 )
+from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.commands.running_scopes import required_nodes_of_this_host
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.text_table import columns, count, listed, short_duration, size
@@ -72,7 +72,7 @@ def _measure(options: Options) -> Summary:
     else:
         peer = full_name_of(options.node)
         seeds = [str(peer)]
-    security = security_of(options)
+    security = security_to_watch(options, peer)
     return run_hidden_node(measure, seeds, options.interval, options.timeout, peer=peer, purpose="topics", **security)
 
 
@@ -115,8 +115,8 @@ def _document(summary: Summary, found: list[Finding]) -> dict[str, Any]:
 
 def _sentences(found: list[Finding]) -> list[str]:
     """The problems come last, where a terminal still shows them."""
-    notes = [f"Note: {each.text}" for each in found if not each.is_problem]
-    problems = [f"Problem: {each.text}" for each in found if each.is_problem]
+    notes = [f"Note: {each.with_command()}" for each in found if not each.is_problem]
+    problems = [f"Problem: {each.with_command()}" for each in found if each.is_problem]
     return notes + (problems or ["No problems found."])
 
 

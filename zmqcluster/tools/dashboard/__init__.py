@@ -16,6 +16,8 @@ It is read-only, and needs the extra ``zmqcluster[dashboard]``.
     bus_history.py      the last two minutes of topics, services and gaps
     call_history.py     the last two minutes of calls
     kind_history.py     the last two minutes of each kind of workers
+    last_counts.py      the last count of the stored queues that no program counts any more
+    lost_programs.py    which lost programs have not been restarted
     merged_events.py    the events of all nodes, in one list
 
     view.py             all that the page shows at one moment

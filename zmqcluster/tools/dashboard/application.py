@@ -54,8 +54,10 @@ def dashboard_app(targets: Sequence[str] | None = None) -> Starlette:
 
     def watch() -> ClusterWatch:
         node = current_node()
-        if not watches or watches[0].node is not node:  # the application may restart its node
-            watches[:] = [ClusterWatch(node, watches[0].targets if watches else targets)]
+        if not watches:
+            watches.append(ClusterWatch(node, targets))
+        elif watches[0].node is not node:  # the application may restart its node
+            watches[0] = watches[0].through(node)
         return watches[0]
 
     async def live(_: Request) -> Response:

@@ -9,11 +9,12 @@ A *flow* is a topic or a service, with the programs that send to it and those th
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 from zmqcluster.support.shown_text import printable
+from zmqcluster.tools.dashboard.last_counts import LastCounts, UncountedQueue
 from zmqcluster.tools.dashboard.view import (
     SAMPLES_MAX,
     BusView,
@@ -24,6 +25,7 @@ from zmqcluster.tools.dashboard.view import (
     SubscriptionLine,
     TopicTrend,
 )
+from zmqcluster.tools.monitoring.recent_events import Level
 from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed, short_duration
 from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
@@ -44,12 +46,16 @@ FLOWS_SHOWN = 16
 MESSAGE_BYTES = 100  # what a message weighs beside its value, which has no size unless it is encoded
 
 TOPICS_MAX = 3  # in the name of a subscription
+# A healthy program can cause these findings too, but beside them nobody can say that all is well.
+HEADLINE_NOTES = ("waiting_publisher", "slow_subscriber", "failing_handler", "uncounted_queues")
+FAILED_REQUESTS = ("hung_service", "timeouts", "no_server", "failing_service", "crashing_server", "server_down")
 
 
 class BusHistory:
     """The last snapshots, and the rates of the busiest topics."""
 
-    def __init__(self) -> None:
+    def __init__(self, last_counts: LastCounts) -> None:
+        self._last_counts = last_counts
         self._snapshots: deque[Snapshot] = deque(maxlen=SNAPSHOTS_MAX)
         self._summary = summarize(None, Snapshot({}, {}))
         self._findings: list[Finding] = []
@@ -67,7 +73,8 @@ class BusHistory:
         for trend in self._trends.values():
             trend.append(trend[-1])
 
-    def add(self, snapshot: Snapshot) -> None:
+    def add(self, clock_ms: int, snapshot: Snapshot, running: Set[str]) -> None:
+        """``running`` are all nodes that are not down, whether or not they have answered."""
         scopes = [scope for report in snapshot.reports.values() for scope in report.scopes]
         rows = sum(len(each.published) + len(each.received) + len(each.subscribed) for each in scopes)
         rows += sum(len(each.counts.queues) for each in snapshot.queues.values() if each.counts is not None)
@@ -81,12 +88,13 @@ class BusHistory:
             trend.append(round(topic.per_s, 2))
             trends[topic.scope, topic.name] = trend
         self._trends = trends
-        self._view = self._new_view()
+        self._last_counts.add(clock_ms, snapshot, self._summary.stored_queues.rows)
+        self._view = self._new_view(clock_ms, self._last_counts.missing_from(snapshot, running))
 
     def view(self) -> BusView:
         return self._view
 
-    def _new_view(self) -> BusView:
+    def _new_view(self, clock_ms: int, uncounted: list[UncountedQueue]) -> BusView:
         troubled = self._troubled_nodes()
         flows = [
             replace(flow, troubled=tuple(sorted(troubled.get((flow.scope, flow.name), ()))))
@@ -95,7 +103,9 @@ class BusHistory:
         drawn = _drawn(flows)
         services = service_lines(self._summary)
         gaps = gap_lines(self._summary)
-        queues = self._summary.stored_queues.rows
+        queues = [_queue_line(*each) for each in uncounted]
+        queues += [_queue_line(each) for each in self._summary.stored_queues.rows[:LINES_SHOWN]]
+        queue_problems = list(_of_uncounted(uncounted, clock_ms))[:LINES_SHOWN]
         return BusView(
             flows=[replace(each, scope=printable(each.scope), name=printable(each.name)) for each in drawn],
             flows_left_out=len(flows) - sum(1 + each.others for each in drawn),
@@ -105,11 +115,13 @@ class BusHistory:
             services_count=len(services),
             gaps=gaps[:LINES_SHOWN],
             gaps_count=len(gaps),
-            stored_queues=[_queue_line(each) for each in queues[:LINES_SHOWN]],
-            stored_queues_count=len(queues),
+            stored_queues=queues[:LINES_SHOWN],
+            stored_queues_count=len(uncounted) + len(self._summary.stored_queues.rows),
             is_partial=bool(self._summary.partial_scopes),
-            has_timeouts=any(each.is_problem and each.kind in ("hung_service", "timeouts") for each in self._findings),
-            problems=[_sentence(each) for each in self._findings if _is_problem(each)],
+            clock_ms=clock_ms,
+            explains_failures=any(each.is_problem and each.kind in FAILED_REQUESTS for each in self._findings),
+            queue_problems=queue_problems,
+            problems=[*queue_problems, *(_sentence(each) for each in self._findings if _is_problem(each))],
             notes=[_sentence(each) for each in self._findings if not _is_problem(each)],
         )
 
@@ -134,15 +146,34 @@ class BusHistory:
 
 def _is_problem(finding: Finding) -> bool:
     """The headline has its own sentences for silent nodes."""
-    return finding.is_problem and finding.kind != "not_answering"
+    return finding.kind in HEADLINE_NOTES or (finding.is_problem and finding.kind != "not_answering")
 
 
 def _sentence(finding: Finding) -> Sentence:
     text = printable(finding.text)
     if not text.endswith((".", "?")):
-        text += "."
-    title = finding.kind.replace("_", " ").capitalize()
-    return Sentence("bad" if finding.kind == "server_down" else "look", f"{title}:", text)
+        text += ":" if finding.command else "."
+    title = finding.kind.replace("_", " ").replace("member", "consumer").capitalize()
+    level: Level = "bad" if finding.kind == "server_down" else "look"
+    return Sentence(level, f"{title}:", text, command=printable(finding.command))
+
+
+def _of_uncounted(queues: Iterable[UncountedQueue], clock_ms: int) -> Iterator[Sentence]:
+    for row, counted_ms in queues:
+        queue = row.queue
+        backlog = queue.waiting + queue.running + row.delayed
+        if not queue.failed and (row.members or not backlog):
+            continue
+        name = f"the stored queue {queue.name!r} in {queue.scope!r}"
+        counts = (
+            f"When it was last counted, {duration((clock_ms - counted_ms) / 1000)} ago, it had "
+            f"{capped_count(backlog, QUEUE_COUNT_MAX)} unfinished and {capped_count(queue.failed, QUEUE_COUNT_MAX)} "
+            "failed messages."
+        )
+        if row.members:
+            yield Sentence("look", "Failed messages:", printable(f"{name} cannot be counted now. {counts}"))
+        else:
+            yield Sentence("look", "No consumer:", printable(f"no program consumes {name}. {counts}"))
 
 
 def _weight(flow: Flow | FlowRow) -> float:
@@ -225,7 +256,7 @@ def _joined(flows: Iterable[FlowRow]) -> list[FlowRow]:
     return list(firsts.values())
 
 
-def _queue_line(row: StoredQueueRow) -> StoredQueueLine:
+def _queue_line(row: StoredQueueRow, counted_ms: int | None = None) -> StoredQueueLine:
     queue = row.queue
     return StoredQueueLine(
         printable(queue.scope),
@@ -236,6 +267,7 @@ def _queue_line(row: StoredQueueRow) -> StoredQueueLine:
         running=capped_count(queue.running, QUEUE_COUNT_MAX),
         failed=capped_count(queue.failed, QUEUE_COUNT_MAX),
         oldest=duration(queue.oldest_s),
+        counted_ms=counted_ms,
     )
 
 

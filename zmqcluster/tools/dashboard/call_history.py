@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from zmqcluster.core import CALL_DURATIONS_S
-from zmqcluster.tools.dashboard.view import CallRow
+from zmqcluster.tools.dashboard.view import UNTYPED, CallRow
 from zmqcluster.tools.monitoring.inspect import CallInfo
 
 __all__ = ["CallHistory"]
@@ -70,7 +70,7 @@ class CallHistory:
 
 
 def _row(method: str, sum: _Sum, span_s: float) -> CallRow:
-    name = method.rpartition(":")[2]
+    name = UNTYPED if method == "handle_call" else method.rpartition(":")[2]
     p50, p99 = (_text(_quantile(sum.durations, part)) for part in (0.5, 0.99))
     return CallRow(name, sum.count, sum.count / span_s, sum.timeouts, p50, p99, sum.failed)
 

@@ -6,7 +6,8 @@ It has no clock and no I/O. A lost node is kept as ``down`` for ``GONE_MS``, one
 forgotten, and one that only the others see is ``unreachable``. Times of events are converted to the local clock.
 
 A client, such as a web process, is no node of the view: it runs no workers, comes and goes with its web server, and
-need not see other clients. Its calls, queues, events and traffic count.
+need not see other clients. Its calls, queues, events and traffic count. A client is a *program* if it has a Bus, or if
+the cluster has no workers. A program that is known to be lost is kept as ``down`` too, until it has been restarted.
 
 A worker counts once: on a node that does not answer while the others still see it, and on its new node when they have
 lost the old one. A frozen process is ``down`` then too, though its connections are open.
@@ -25,18 +26,20 @@ from zmqcluster.network.node_identity import INCARNATION_RANDOM_BITS, is_client_
 from zmqcluster.tools.dashboard.bus_history import BusHistory
 from zmqcluster.tools.dashboard.call_history import CallHistory
 from zmqcluster.tools.dashboard.kind_history import KindHistory
-from zmqcluster.tools.dashboard.merged_events import MergedEvents, join_nodes, out_of_reach
+from zmqcluster.tools.dashboard.last_counts import LastCounts
+from zmqcluster.tools.dashboard.lost_programs import not_restarted
+from zmqcluster.tools.dashboard.merged_events import IS_UP, SAME_MS, MergedEvents, join_nodes, out_of_reach
 from zmqcluster.tools.dashboard.sentences import sentences
-from zmqcluster.tools.dashboard.view import SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
+from zmqcluster.tools.dashboard.view import GONE_MS, SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
 from zmqcluster.tools.monitoring.inspect import NodeReport, ProcessInfo
-from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS
+from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS, Event
 from zmqcluster.tools.monitoring.traffic.program_names import program_names
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.web.edge import Edge
 
 __all__ = ["ClusterHistory"]
 
-GONE_MS = 600_000
+OWN_NAME = "the dashboard"  # as the reporter of an event
 CRASHES_MS = 60_000
 GROWTH_SAMPLES = 10
 CLOCK_MS_MAX = 2_000  # a smaller difference may be the latency of the response
@@ -46,12 +49,15 @@ CRASHES = ("gen_server.terminated", "process.crashed", "supervisor.child_failed"
 @dataclass(slots=True)
 class _Node:
     report: NodeReport | None = None  # the last one
-    seen_ms: int | None = None
+    reported_ms: int = 0  # when that report has arrived
+    seen_ms: int | None = None  # when it was last known to run
     incarnation: int | None = None
+    started_ms: int | None = None
     last_event: int = 0
     ahead_ms: int = 0  # how far its clock is ahead of the local one
     state: str = "up"
     is_client: bool = False
+    has_bus: bool = False
     workers: deque[int] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
     states: deque[str] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
 
@@ -66,8 +72,11 @@ class _Node:
 class ClusterHistory:
     """What is known of the nodes of one cluster."""
 
-    def __init__(self, cluster: str = "") -> None:
+    def __init__(self, cluster: str = "", last_counts: LastCounts | None = None) -> None:
         self._cluster = cluster
+        self._last_counts = last_counts or LastCounts()
+        self._first_ms: int | None = None  # the time of the first poll
+        self._running_here: Set[str] = frozenset()
         self._stores: dict[str, Mapping[str, Any]] = {}
         self._clock_ms = 0
         self._nodes: dict[str, _Node] = {}
@@ -75,11 +84,41 @@ class ClusterHistory:
         self._calls = CallHistory()
         self._work: list[WorkRow] = []  # of the last poll
         self._kinds = KindHistory()
-        self.bus = BusHistory()
+        self.bus = BusHistory(self._last_counts)
         self._had_workers = False  # it stays set when their nodes are lost
         self._events = MergedEvents()
         self._unconnected: set[str] = set()  # nodes that only others see
         self._short: dict[str, str] = {}  # the name of each node on the page
+
+    def resumed(self) -> ClusterHistory:
+        """Return a history for polling after a pause, without any figures. It knows what no node may remember."""
+        history = ClusterHistory(self._cluster, self._last_counts)
+        missing = self._missing_programs()
+        for name, node in self._nodes.items():
+            if node.is_client and (node.state != "down" or name in missing):
+                history._nodes[name] = _Node(
+                    seen_ms=node.seen_ms, state=node.state, is_client=True, has_bus=node.has_bus
+                )
+        for loss in self._events.since(0, "node.down"):
+            if loss.about in missing:
+                history._events.add(OWN_NAME, Event(0, loss.clock_ms, loss.kind, loss.level, loss.about, loss.text))
+        return history
+
+    def clients(self) -> list[str]:
+        return [name for name, node in self._nodes.items() if node.is_client]
+
+    def add_own_event(self, event: Event) -> None:
+        """Add an event of the dashboard's hidden node, which may be the only peer of a client, or of the last node."""
+        if event.kind == "node.down" and (event.level == "good" or is_client_name(event.about)):
+            self._events.add(OWN_NAME, event)
+
+    def add_host(self, running: Set[str], killed: Set[str]) -> None:
+        """Add what the run directory says of the cluster's clients on this host, before the results of a poll."""
+        self._running_here = running
+        for name in sorted((self._nodes.keys() & killed) - self._losses().keys()):
+            text = "went down: its process ended, at that time or since"
+            seen_ms = self._nodes[name].seen_ms or self._clock_ms
+            self._events.add(OWN_NAME, Event(0, seen_ms, "node.down", "bad", name, text))
 
     def last_event(self, node: str) -> int:
         """Return the number of the last event that is known of ``node``."""
@@ -101,16 +140,25 @@ class ClusterHistory:
         """
         self._clock_ms = clock_ms
         self._nodes |= {name: _Node() for name in reports if name not in self._nodes}
-        for name, report in reports.items():
-            self._add_report(name, report, states[name])
+        if self._first_ms is None:
+            self._first_ms = clock_ms
+        events = {name: self._add_report(name, report, states[name]) for name, report in reports.items()}
+        for name, reported in events.items():  # now that the start of each node is known
+            self._add_events(name, reported)
         answers = [report for report in reports.values() if report is not None]
         seen = {peer for report in answers for peer in _peers(report)}
         self._add_lost(seen)
-        self._add_unconnected(seen - reports.keys())
+        self._add_unconnected({*seen, *self._running_here} - reports.keys())
         for name, node in list(self._nodes.items()):
             node.is_client = node.is_client or name in clients or is_client_name(name)
-            if name not in reports:
+            if name in self._running_here:  # it need not have peers, and is not lost when they have given it up
+                node.seen_ms = clock_ms
+                node.has_bus = True
+                node.add_sample(node.state if name in reports else "silent")
+            elif name not in reports:
                 node.add_sample("unreachable" if name in seen else "down")
+                if node.seen_ms is None and name not in seen:
+                    node.seen_ms = clock_ms
                 if self._has_left(name) or clock_ms - (node.seen_ms or clock_ms) > GONE_MS:
                     del self._nodes[name]
             else:
@@ -129,7 +177,9 @@ class ClusterHistory:
         """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
         running = {name for name, node in self._nodes.items() if node.state != "down"}
         silent = {name: why for name, why in snapshot.silent.items() if name in running}
-        self.bus.add(replace(snapshot, silent=silent))
+        for name in snapshot.reports.keys() & self._nodes.keys():
+            self._nodes[name].has_bus |= bool(snapshot.reports[name].scopes)
+        self.bus.add(self._clock_ms, replace(snapshot, silent=silent), running)
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see tools/monitoring/worker_requests.py."""
@@ -141,10 +191,12 @@ class ClusterHistory:
 
     def view(self) -> View:
         newest = self._events.newest()
-        self._short = self._short_names(newest)
+        missing = self._missing_programs()
+        self._short = self._short_names(newest, missing)
         rows = self._node_rows()
         nodes = [row for row in rows if not self._nodes[row.full_name].is_client]
-        clients = [row for row in rows if self._nodes[row.full_name].is_client and row.state != "down"]
+        clients = [row for row in rows if self._nodes[row.full_name].is_client]
+        clients = [row for row in clients if row.state != "down" or row.full_name in missing]
         edges = self._edges()
         queues, calls = self._queue_rows(), self._calls.rows()
         crashes = self._events.since(self._clock_ms - CRASHES_MS, *CRASHES)
@@ -154,7 +206,7 @@ class ClusterHistory:
         ]
         stores, kinds = self._store_rows(), self._kinds.rows(lambda name: self._short.get(name, name))
         bus = self.bus.view()
-        has_workers = self._had_workers or bool(kinds or self._work)
+        has_workers = self._has_workers()
         said = sentences(
             nodes,
             edges,
@@ -192,23 +244,44 @@ class ClusterHistory:
 
     # --- reports
 
-    def _add_report(self, name: str, report: NodeReport | None, state: str) -> None:
+    def _add_report(self, name: str, report: NodeReport | None, state: str) -> Sequence[Event]:
+        """Return the events that are to be added."""
         node = self._nodes[name]
         if report is None:
             node.state = "silent" if state == "up" else state
-            return
-        if node.incarnation not in {None, report.overview.incarnation}:
-            node.last_event = 0  # it restarted, and numbers its events from 1: the next report has all its events
-            report = replace(report, events=())
-        node.incarnation = report.overview.incarnation
+            return ()
         node.report, node.seen_ms, node.state = report, self._clock_ms, state
+        node.reported_ms = self._clock_ms
         ahead_ms = report.overview.clock_ms - self._clock_ms
         node.ahead_ms = ahead_ms if abs(ahead_ms) > CLOCK_MS_MAX else 0
-        for reported in report.events:
+        if node.incarnation == report.overview.incarnation:
+            return report.events
+        has_restarted = node.incarnation is not None
+        node.incarnation = report.overview.incarnation
+        node.started_ms = (node.incarnation >> INCARNATION_RANDOM_BITS) - node.ahead_ms
+        if node.started_ms > (self._first_ms or 0):  # it may have no peer that reports its start
+            self._events.add(OWN_NAME, Event(0, node.started_ms, "node.up", "good", name, IS_UP))
+        if has_restarted:
+            node.last_event = 0  # it numbers its events from 1: the next report has all its events
+            return ()
+        return report.events
+
+    def _add_events(self, name: str, events: Sequence[Event]) -> None:
+        node = self._nodes[name]
+        for reported in events:
             event = replace(reported, clock_ms=reported.clock_ms - node.ahead_ms)
-            if event.kind != "node.stalled" or event.about in self._nodes:  # else of a command such as ``top``
+            is_of_command = event.kind == "node.stalled" and event.about not in self._nodes  # such as ``top``
+            if not is_of_command and not self._is_first_meeting(name, event):
                 self._events.add(name, event)
             node.last_event = event.number
+
+    def _is_first_meeting(self, reporter: str, event: Event) -> bool:
+        """Whether ``event`` says that a node is up which has neither just started, nor was lost by ``reporter``."""
+        started_ms = self._nodes[event.about].started_ms if event.about in self._nodes else None
+        if event.kind != "node.up" or started_ms is None or event.clock_ms - started_ms < SAME_MS:
+            return False
+        losses = self._events.since(max(started_ms, self._nodes[reporter].started_ms or 0), "node.down")
+        return not any(loss.about == event.about and reporter in loss.by for loss in losses)
 
     def _add_lost(self, seen: Set[str]) -> None:
         """Add the nodes that went down before the first poll, and are not ``seen`` again."""
@@ -223,15 +296,36 @@ class ClusterHistory:
 
     def _has_left(self, name: str) -> bool:
         ends = [event for event in self._events.since(0, "node.down") if event.about == name]
+        if is_client_name(name):  # it never starts again under this name
+            return any(event.level == "good" for event in ends)
         return bool(ends) and max(ends, key=lambda event: event.clock_ms).level == "good"
+
+    def _losses(self) -> dict[str, int]:
+        """Return when each node was last reported as lost."""
+        return {event.about: event.clock_ms for event in self._events.since(0, "node.down") if event.level == "bad"}
+
+    def _missing_programs(self) -> set[str]:
+        """Return the programs that were lost, and have not been restarted."""
+        reported = self._losses()
+        has_workers = self._has_workers()
+        losses_ms = {
+            name: min(node.seen_ms or 0, reported[name])
+            for name, node in self._nodes.items()
+            if node.is_client and node.state == "down" and name in reported and (node.has_bus or not has_workers)
+        }
+        starts_ms = {each.about: each.clock_ms for each in self._events.since(0, "node.up")}
+        starts_ms |= {name: node.started_ms for name, node in self._nodes.items() if node.started_ms is not None}
+        return not_restarted(losses_ms, {name: ms for name, ms in starts_ms.items() if is_client_name(name)})
+
+    def _has_workers(self) -> bool:
+        return self._had_workers or bool(self._work or self._kinds.rows(str))
 
     def _has_survived(self, event: EventRow) -> bool:
         """Whether ``event`` is the loss of a node that has answered since, and was not restarted."""
         node = self._nodes.get(event.about)
         if event.kind != "node.down" or event.level != "bad" or node is None or node.report is None:
             return False
-        started_ms = (node.report.overview.incarnation >> INCARNATION_RANDOM_BITS) - node.ahead_ms
-        return started_ms + CLOCK_MS_MAX < event.clock_ms < (node.seen_ms or 0)
+        return (node.started_ms or 0) + CLOCK_MS_MAX < event.clock_ms < (node.seen_ms or 0)
 
     def _add_queues(self, processes: Sequence[ProcessInfo]) -> None:
         """Add the queue lengths just reported. A node that is too busy to answer keeps its last ones."""
@@ -242,11 +336,12 @@ class ClusterHistory:
 
     # --- rows
 
-    def _short_names(self, events: Sequence[EventRow]) -> dict[str, str]:
+    def _short_names(self, events: Sequence[EventRow], missing: Set[str]) -> dict[str, str]:
         """A client that has restarted keeps its short name, and its former run is shown with its pid."""
         shown = [name for name, node in self._nodes.items() if node.state != "down" or not node.is_client]
+        shown += missing
         mentioned = [each.about for each in events if each.kind.startswith("node.")]
-        mentioned += [node for each in events for node in each.by]
+        mentioned += [node for each in events for node in each.by if node != OWN_NAME]
         return program_names([*self._nodes, *self.peers(), *mentioned]) | program_names(shown)
 
     def _shorten(self, text: str) -> str:
@@ -280,6 +375,8 @@ class ClusterHistory:
                     (self._clock_ms - (node.seen_ms or self._clock_ms)) / 1000 if node.state == "down" else None,
                     _as_sentence(whys.get(name, "")) if node.state == "down" else "",
                     node.ahead_ms / 1000,
+                    (self._clock_ms - node.reported_ms) / 1000 if overview else 0.0,
+                    node.has_bus,
                 )
             )
         return rows

@@ -7,19 +7,24 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
 
+from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.tools.dashboard.view import NAMES_MAX, EventRow
 from zmqcluster.tools.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, Event
 from zmqcluster.tools.monitoring.text_table import listed
 
-__all__ = ["MergedEvents", "join_nodes", "out_of_reach", "overload_count", "overload_text"]
+__all__ = [
+    "IS_UP", "SAME_MS", "MergedEvents", "crash_class", "join_nodes", "out_of_reach", "overload_count", "overload_text",
+]  # fmt: skip
 
 EVENTS_MAX = 500
 SHOWN = 60
 BLOCKED = "had their event loops blocked: long computations, or busy hosts"
 PLURAL = {"is": "are", "was": "were"}
+IS_UP = "is up"
 TAKEN = "supervisor.taken"
 REFUSED = "node.refused"
+OWN_CRASHES = ("gen_server.terminated", "process.crashed", "job.failed")  # each is reported by one node
 STARTED = re.compile(r"^starts (one|[\d,]+) ", re.MULTILINE)
 COUNT = re.compile(r"had ([\d,]+) ")  # in the event of an overload
 SAME_MS = 10_000  # maximum time between two reports of one change, or two repetitions of an event
@@ -46,9 +51,10 @@ class MergedEvents:
             if abs(event.clock_ms - known.clock_ms) < SAME_MS:
                 if event.kind == TAKEN:
                     _add_line(known, node, event.text)
-                elif node in known.by:
+                    return
+                if node in known.by or event.kind in OWN_CRASHES:
                     known.times += 1
-                else:
+                if node not in known.by:
                     known.by.append(node)
                 return
         merged = EventRow(event.clock_ms, event.kind, event.level, event.about, event.text, event.detail, [node])
@@ -102,6 +108,11 @@ def out_of_reach(event: EventRow) -> EventRow:
     return replace(event, level="look", text=f"was unreachable{whose}: {why}")
 
 
+def crash_class(event: Event | EventRow) -> str:
+    """Return the class in the text of a crash, such as ``crashed: KeyError: 'gold'``. The rest may differ each time."""
+    return re.split(r"[:(\n]", event.text.partition(": ")[2], maxsplit=1)[0]
+
+
 def overload_count(events: Sequence[EventRow]) -> int:
     return sum(int(found[1].replace(",", "")) for event in events if (found := COUNT.match(event.text)))
 
@@ -119,6 +130,8 @@ def join_nodes(events: Sequence[EventRow]) -> list[EventRow]:
     rows: list[list[EventRow]] = []
     alike: dict[str, list[EventRow]] = {}  # the last row of each text
     for event in events:
+        if event.kind == "node.down":
+            alike.pop(IS_UP, None)  # a restart is told apart from the starts before the loss
         what = BLOCKED if event.kind in {"node.stalled", "loop.stalled"} else event.text
         is_overload = event.kind.startswith(OVERLOAD)
         if is_overload:
@@ -164,4 +177,8 @@ def _subject(event: Event | EventRow) -> tuple[str, ...]:
         return event.kind, event.about, event.text
     if event.kind == REFUSED:
         return event.kind, event.about, event.text
+    if event.kind in OWN_CRASHES:
+        return event.kind, event.about, event.text.partition(": ")[0], crash_class(event)
+    if event.kind == "node.down" and is_client_name(event.about):  # one node may have lost it before it has left
+        return event.kind, event.about, event.level
     return event.kind, event.about

@@ -6,9 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 
 from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
-from zmqcluster.tools.dashboard.merged_events import overload_count, overload_text
+from zmqcluster.tools.dashboard.merged_events import crash_class, overload_count, overload_text
 from zmqcluster.tools.dashboard.view import (
     NAMES_MAX,
+    UNTYPED,
     BusView,
     CallRow,
     EventRow,
@@ -75,27 +76,21 @@ def sentences(
     """Return the summary at the top of the page.
 
     Args:
+        clients: those that run, and the lost programs that have not been restarted.
         crashes: the events of the last minute about crashed servers.
         overloads: the events of recent overloads, one of each node.
     """
-    needed = [*nodes]
-    client_states = ["up", "stalled"]
-    if not has_workers:  # a bus can consist of clients alone
-        needed += clients
-        client_states += ["suspect", "silent", "unreachable"]
+    needed = nodes if has_workers else [*nodes, *clients]  # a bus can consist of clients alone
     if all(node.state == "down" for node in needed):
-        return [
-            Sentence(
-                "bad",
-                "No node can be reached:",
-                "all known nodes are down, replaced, or cut off from the dashboard.",
-            )
-        ]
-    if bus.has_timeouts:  # requests count as calls of this method, and their own sentence says more
-        calls = [each for each in calls if each.method != "handle_call"]
+        why = "all known nodes are down, replaced, or cut off from the dashboard."
+        return [Sentence("bad", "No node can be reached:", why), *bus.queue_problems][:SHOWN]
+    if bus.explains_failures:
+        calls = [each for each in calls if each.method != UNTYPED]
+    judged = [each for each in clients if each.has_bus or not has_workers or each.state in ("up", "stalled")]
     found = [
         *_of_lost(nodes, has_workers),
-        *_of_nodes([*nodes, *(each for each in clients if each.state in client_states)]),
+        *_of_lost(judged, has_workers=False),
+        *_of_nodes([*nodes, *judged]),
         *_of_cuts(nodes, edges),
         *_of_stores(stores),
         *_of_unhosted(work),
@@ -337,13 +332,21 @@ def _of_crashes(crashes: Sequence[EventRow]) -> Iterator[Sentence]:
     ]
     if crashes:
         who = list(dict.fromkeys(event.about for event in crashes))
-        times = sum(event.times for event in crashes)
-        count = "once" if times == 1 else f"{times} times"
-        yield Sentence(
-            "look",
-            f"{listed([*map(_brief, who)], NAMES_MAX)} crashed:",
-            f"{count} in the last minute, {_why(crashes[-1])}.",
-        )
+        by_class: dict[str, list[EventRow]] = {}
+        for event in crashes:
+            by_class.setdefault(crash_class(event), []).append(event)
+        if len(by_class) == 1:
+            more = f"{_times(crashes)} in the last minute, {_why(crashes[-1])}."
+        else:
+            most = sorted(by_class.values(), key=lambda events: -sum(each.times for each in events))
+            causes = "; ".join(f"{_times(events)} {_why(events[-1])}" for events in most[:NAMES_MAX])
+            more = f"{_times(crashes)} in the last minute: {causes}{'; and others' if most[NAMES_MAX:] else ''}."
+        yield Sentence("look", f"{listed([*map(_brief, who)], NAMES_MAX)} crashed:", more)
+
+
+def _times(crashes: Sequence[EventRow]) -> str:
+    times = sum(event.times for event in crashes)
+    return "once" if times == 1 else f"{times:,} times"
 
 
 def _why(event: EventRow) -> str:

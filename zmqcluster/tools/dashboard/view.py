@@ -9,22 +9,26 @@ from zmqcluster.tools.monitoring.recent_events import Level
 from zmqcluster.tools.web.edge import Edge
 
 __all__ = [
-    "NAMES_MAX", "SAMPLES_MAX", "BusView", "CallRow", "EventRow", "FlowRow", "KindRow", "NodeRow", "QueueRow",
-    "Sentence", "ServiceLine", "StoreRow", "StoredQueueLine", "SubscriptionLine", "TopicTrend", "View", "WorkRow",
+    "GONE_MS", "NAMES_MAX", "SAMPLES_MAX", "UNTYPED", "BusView", "CallRow", "EventRow", "FlowRow", "KindRow", "NodeRow",
+    "QueueRow", "Sentence", "ServiceLine", "StoreRow", "StoredQueueLine", "SubscriptionLine", "TopicTrend", "View",
+    "WorkRow",
 ]
 
+GONE_MS = 600_000  # for how long something that was lost is shown
 NAMES_MAX = 4  # a longer list of names is abbreviated
 SAMPLES_MAX = 120  # of a trend, one for each poll
+UNTYPED = "services and untyped servers"  # in place of a method, for the calls that a node counts as handle_call
 
 
 @dataclass(frozen=True, slots=True)
 class Sentence:
-    """A line of the summary: ``what`` is bold, and ``more`` continues it."""
+    """A line of the summary: ``what`` is bold, and ``more`` continues it. A ``command`` is offered to copy."""
 
     level: Level
     what: str
     more: str
     link: str = ""
+    command: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +42,8 @@ class NodeRow:
         gone_s: how long it has been down; None if it is running.
         gone_why: the cause that other nodes reported, as a sentence.
         ahead_s: how far its clock is ahead of the dashboard's; 0 if they agree.
+        age_s: the age of its counts; 0 if it has answered the last poll.
+        has_bus: whether it is known to have a Bus or a PubSub.
     """
 
     name: str
@@ -52,6 +58,8 @@ class NodeRow:
     gone_s: float | None
     gone_why: str = ""
     ahead_s: float = 0.0
+    age_s: float = 0.0
+    has_bus: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,7 +230,10 @@ class SubscriptionLine:
 
 @dataclass(frozen=True, slots=True)
 class StoredQueueLine:
-    """A stored queue in its table, with its counts as text. ``programs`` is the number of those with a member."""
+    """A stored queue in its table, with its counts as text. ``programs`` is the number of those with a member.
+
+    ``counted_ms`` is the time of the counts if no program counts the queue any more, and otherwise None.
+    """
 
     scope: str
     name: str
@@ -232,6 +243,7 @@ class StoredQueueLine:
     running: str
     failed: str
     oldest: str
+    counted_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,9 +252,11 @@ class BusView:
 
     Attributes:
         is_partial: a node has reported only its busiest topics.
-        has_timeouts: one of the ``problems`` is that requests time out, or hang.
+        clock_ms: when the nodes were asked. On a large bus, that does not happen at each poll.
+        explains_failures: one of the ``problems`` says why requests fail.
+        queue_problems: those of the ``problems`` that are about the last counts of queues.
         gaps: the first of the ``gaps_count`` subscriptions that have had any.
-        notes: the findings that a healthy program can also cause.
+        notes: the findings that a healthy program can also cause, except those that belong in the headline.
     """
 
     flows: list[FlowRow] = field(default_factory=list)
@@ -256,7 +270,9 @@ class BusView:
     stored_queues: list[StoredQueueLine] = field(default_factory=list)
     stored_queues_count: int = 0
     is_partial: bool = False
-    has_timeouts: bool = False
+    clock_ms: int = 0
+    explains_failures: bool = False
+    queue_problems: list[Sentence] = field(default_factory=list)
     problems: list[Sentence] = field(default_factory=list)
     notes: list[Sentence] = field(default_factory=list)
 

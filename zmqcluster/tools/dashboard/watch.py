@@ -14,9 +14,10 @@ import time
 from collections.abc import AsyncGenerator, Sequence
 
 from zmqcluster.errors import ClusterError
-from zmqcluster.network.discovery.node_entries import list_entries
-from zmqcluster.network.node_identity import is_client_name
-from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.node_entries import NodeEntry, list_entries
+from zmqcluster.network.node_identity import is_client_name, is_command_name
+from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.runtime.node import Node
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.dashboard.open_work import OpenWork
@@ -24,6 +25,7 @@ from zmqcluster.tools.dashboard.view import View
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import NodeReport
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.tools.monitoring.recent_events import RecentEvents, record_events
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
 from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
@@ -44,22 +46,29 @@ class ClusterWatch:
 
     Args:
         targets: nodes to connect to at first, for the hidden node of a command. None: ``node`` is a member, and shown.
+        history: that of an earlier watch of the same cluster.
 
     Attributes:
         targets: the nodes of the last poll. The watch reconnects to them when it has lost all connections.
     """
 
-    def __init__(self, node: Node, targets: Sequence[str] | None = None) -> None:
+    def __init__(self, node: Node, targets: Sequence[str] | None = None, history: ClusterHistory | None = None) -> None:
         self.node = node
         self.targets = targets
         self.open_work = OpenWork()
         self._own = [str(node.name)] if targets is None else []
-        self._history = ClusterHistory(self.node.cluster)
+        self._history = history or ClusterHistory(node.cluster)
+        self._own_events: RecentEvents | None = None  # a member reports its events as the others do
+        self._last_own_event = 0
         self._view: View | None = None
         self._readers_count = 0
         self._last_reader_s = 0.0
         self._is_polling = False
         self._has_polled = asyncio.Condition()
+
+    def through(self, node: Node) -> ClusterWatch:
+        """Return a watch of the same cluster for a node that replaces this one's."""
+        return ClusterWatch(node, self.targets, self._history)
 
     async def views(self, seconds: float | None = None) -> AsyncGenerator[View, None]:
         """Yield the last view at once, if there is one, and then each new one, for ``seconds``."""
@@ -92,6 +101,8 @@ class ClusterWatch:
 
     async def _poll_while_read(self) -> None:
         loop = asyncio.get_running_loop()
+        if not self._own and self._own_events is None:
+            self._own_events = record_events()
         try:
             await self._find_nodes()
             while self._readers_count or loop.time() - self._last_reader_s < PAUSE_S:
@@ -101,6 +112,7 @@ class ClusterWatch:
                     self._view = self._history.view()
                 except Exception:
                     log.exception("the dashboard could not poll the cluster, and will retry")
+                    self._view = None
                 async with self._has_polled:
                     self._has_polled.notify_all()
                 await asyncio.sleep(max(POLL_S / 10, POLL_S - (loop.time() - began_s)))
@@ -109,14 +121,14 @@ class ClusterWatch:
 
     async def _find_nodes(self) -> None:
         """Connect to all nodes before anything is shown, and begin a new history: the last one may be hours old."""
-        self._history = ClusterHistory(self.node.cluster)
+        self._history = self._history.resumed()
         for _ in range(FIRST_TRIES):
             await self._connect_to_others()
             if self.members():
                 break
         await self._poll()
         await self._connect_to_others()
-        self._history = ClusterHistory(self.node.cluster)
+        self._history = self._history.resumed()
 
     async def _poll(self) -> None:
         names = self.members()
@@ -131,6 +143,7 @@ class ClusterWatch:
             self._connect_to_others(),
         )
         self._history.add_stores(dict(zip(names, stores, strict=True)))
+        self._add_own_observations(names)
         states = {name: self.node.state(name) for name in names}
         self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
         if is_traffic_due:
@@ -143,29 +156,44 @@ class ClusterWatch:
         self.open_work.add(dict(zip(names, stores, strict=True)))
         self._history.add_work(await self.open_work.rows(ANSWER_S_MAX))
 
+    def _add_own_observations(self, members: Sequence[str]) -> None:
+        """Add what no node may report: a Bus connects only to the programs that it needs."""
+        entries = self._entries()
+        for event in self._own_events.since(self._last_own_event) if self._own_events else ():
+            self._history.add_own_event(event)
+            self._last_own_event = event.number
+        ours = set(with_unconnected_programs([*members, *self._history.clients()]))
+        programs = [each for each in entries if each.name in ours and is_client_name(each.name) and each.bus_cluster]
+        running = {each.name for each in programs if each.is_alive}
+        self._history.add_host(running, {each.name for each in programs} - running)
+
     async def _connect_to_others(self) -> None:
         """Connect to the nodes that the others see and this one does not, as a hidden node has to.
 
-        If it has lost all, it tries those it knew: the network may be back, or the cluster has restarted.
+        If it has lost all, it tries those it knew, and the new ones of this host: the network may be back, or the
+        cluster has restarted.
         """
         members = sorted(self.members(), key=self.node.is_client)  # the name of a client does not say its port
-        if not self._own:
-            self.targets = members or self._with_restarted(self.targets or ())
-        others = {*self._history.peers(), *with_unconnected_programs(members)}
-        wanted = others - set(members) if members else (self.targets or ())[1:]
-        if not members and self.targets and await self.node.connect(self.targets[0], timeout_s=ANSWER_S_MAX):
-            members = [self.targets[0]]  # it knows the ports of the others
+        if members:
+            if not self._own:
+                self.targets = members
+            wanted = list({*self._history.peers(), *with_unconnected_programs(members)} - set(members))
+        else:
+            wanted = list(dict.fromkeys([*self._nodes_of_this_host(), *(self.targets or ())]))
+            first = wanted.pop(0) if wanted else None
+            if first is not None and await self.node.connect(first, timeout_s=ANSWER_S_MAX):
+                members = [first]  # it knows the ports of the others
         await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))
 
-    def _with_restarted(self, targets: Sequence[str]) -> list[str]:
-        """A client has a new name at each start. Replace each target with the current runs of its program here."""
-        if not self.node.run_directories():
-            return list(targets)
-        running: dict[str, list[str]] = {}
-        for entry in list_entries(RunDirectories()):
-            if entry.is_alive:
-                running.setdefault(_program_of(entry.name), []).append(entry.name)
-        return list(dict.fromkeys(name for target in targets for name in running.get(_program_of(target), [target])))
+    def _nodes_of_this_host(self) -> list[str]:
+        """Return those with the cluster's name, if the cluster has run here. Otherwise they are another system."""
+        if not any(is_of_this_host(NodeName.parse(each), self.node.name.host) for each in self.targets or ()):
+            return []
+        running = [each for each in self._entries() if each.is_alive and not is_command_name(each.name)]
+        return [each.name for each in running if each.cluster in (None, self.node.cluster)]
+
+    def _entries(self) -> list[NodeEntry]:
+        return list_entries() if self.node.run_directories() else []
 
     async def _connect(self, name: str, known_to: str | None) -> None:
         endpoints = await endpoints_of(name, known_to, ANSWER_S_MAX)
@@ -180,7 +208,7 @@ class ClusterWatch:
     def _add_blocked_loops(self, traffic: Snapshot) -> None:
         """A program of this host tells where its loop is blocked, also if it is not connected."""
         if self.node.run_directories():
-            for name in {*self._history.peers(), *traffic.silent} - traffic.reports.keys():
+            for name in {*self._history.peers(), *self._history.clients(), *traffic.silent} - traffic.reports.keys():
                 if reason := explain_silence(name, without_file=None):
                     traffic.silent[name] = reason
 
@@ -189,11 +217,3 @@ class ClusterWatch:
             return await inspect.at(name).report.within(ANSWER_S_MAX)(self._history.last_event(name))
         except ClusterError:
             return None
-
-
-def _program_of(node: str) -> str:
-    """Return the name of a node without the pid and the random part that a client adds."""
-    if not is_client_name(node):
-        return node
-    first, _, host = node.partition("@")
-    return f"{first.rsplit('-', 2)[0]}@{host}"

@@ -14,9 +14,10 @@ from itertools import count
 from math import inf
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
-from zmqcluster.bus.subscriptions.backlog import REPLAY_S, Backlog
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery, Gap, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, PatternIndex
+from zmqcluster.support.constants import REPLAY_S
 
 __all__ = ["MergedSubscription"]
 

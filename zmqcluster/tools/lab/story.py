@@ -49,7 +49,7 @@ def story(run: SimulatedRun) -> list[StoryEntry]:
         *_output(run.lines),
         *_faults(trace),
         *_noticed(trace),
-        *_workers(run.frames),
+        *_workers(run.frames, [entry.at_ms for entry in trace if _is_fault(entry)]),
         *_refused(run.store.refused),
     ]
     return sorted(events, key=lambda event: event.at_ms)
@@ -61,6 +61,10 @@ def _faults(trace: list[TraceEntry]) -> Iterator[StoryEntry]:
             yield StoryEntry(round(at_ms), "fault", f"The network is cut: {event[4:].replace('<->', '|')}")
         elif event in FAULTS:
             yield StoryEntry(round(at_ms), "fault", FAULTS[event].format(node))
+
+
+def _is_fault(entry: TraceEntry) -> bool:
+    return entry.event in FAULTS or entry.event.startswith("cut ")
 
 
 def _output(lines: list[PrintedLine]) -> Iterator[StoryEntry]:
@@ -82,17 +86,20 @@ def _refused(refused: list[RefusedRequest]) -> Iterator[StoryEntry]:
 
 
 def _noticed(trace: list[TraceEntry]) -> Iterator[StoryEntry]:
-    """For each kind, collect who noticed whom until nobody has noticed anything for a while."""
+    """For each kind, collect who noticed whom until nobody has noticed anything for a while, or the next fault.
+
+    A line has the time of its first entry, so an entry that follows another fault would be told before its cause.
+    """
     for kind, verbs in NOTICED.items():
         seen: dict[str, list[str]] = {}
         first_ms = last_ms = 0.0
-        entries = [entry for entry in trace if entry.event.startswith(kind)]
-        for entry in entries:
-            if seen and entry.at_ms - last_ms > TOGETHER_MS:
+        for entry in trace:
+            if seen and (_is_fault(entry) or entry.at_ms - last_ms > TOGETHER_MS):
                 yield from _groups(first_ms, kind, verbs, seen)
                 seen = {}
-            first_ms, last_ms = (first_ms if seen else entry.at_ms), entry.at_ms
-            seen.setdefault(entry.node, []).append(entry.event.split()[1])
+            if entry.event.startswith(kind):
+                first_ms, last_ms = (first_ms if seen else entry.at_ms), entry.at_ms
+                seen.setdefault(entry.node, []).append(entry.event.split()[1])
         yield from _groups(first_ms, kind, verbs, seen)
 
 
@@ -105,8 +112,8 @@ def _groups(at_ms: float, kind: str, verbs: tuple[str, str], seen: dict[str, lis
         yield StoryEntry(round(at_ms), kind, f"{listed(nodes)} {verbs[len(nodes) > 1]} {peers_text}")
 
 
-def _workers(frames: list[tuple[int, LabFrame]]) -> Iterator[StoryEntry]:
-    """Compare the frames before and after each time in which workers start or end."""
+def _workers(frames: list[tuple[int, LabFrame]], faults_ms: list[float]) -> Iterator[StoryEntry]:
+    """Compare the frames before and after each time in which workers start or end. A fault ends such a time."""
     if not frames:
         return
     before = after = frames[0][1]
@@ -114,7 +121,7 @@ def _workers(frames: list[tuple[int, LabFrame]]) -> Iterator[StoryEntry]:
     for at_ms, frame in frames:
         if frame.workers == after.workers:
             continue
-        if at_ms - last_ms > WORKERS_TOGETHER_MS:
+        if at_ms - last_ms > WORKERS_TOGETHER_MS or any(last_ms < each_ms <= at_ms for each_ms in faults_ms):
             yield from _changes(first_ms, before, after)
             before, first_ms = after, at_ms
         after, last_ms = frame, at_ms

@@ -1,6 +1,7 @@
 """Monitoring: what a node tells operators about itself. The commands and the dashboard present it.
 
     inspect.py               the inspector, which describes a node's processes, registries and connections
+    inspector_start.py       starts the inspector at its first question
     supervision_tree.py      the supervision trees of a node
     node_overview.py         an overview of a node and its peers
     recent_events.py         the recent events of a node

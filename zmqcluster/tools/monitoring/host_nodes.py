@@ -45,6 +45,7 @@ class HostRow:
     peers: int | None = None
     workers: int | None = None
     has_cookie: bool = True
+    cluster: str | None = None
 
     def with_answer(self, overview: Overview | None, unconnected_count: int = 0) -> HostRow:
         """Return this row with the node's own overview; None: the node did not answer."""
@@ -89,6 +90,7 @@ def _row_of(entry: NodeEntry, run_dirs: Sequence[Path]) -> HostRow:
     if state == "up" and (read_loop_lag_ms(run_dirs, entry.name) or 0) > STALLED_MS_MIN:
         state = "stalled"
     figures = status.age_s if status else None, resident_bytes(entry.pid)
+    has_cookie = requires_cookie(run_dirs, entry.name)
     return HostRow(
-        entry.name, entry.pid, state, *figures, entry.endpoints, has_cookie=requires_cookie(run_dirs, entry.name)
+        entry.name, entry.pid, state, *figures, entry.endpoints, has_cookie=has_cookie, cluster=entry.cluster
     )

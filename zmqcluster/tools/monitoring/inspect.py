@@ -39,15 +39,15 @@ from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, STALLS
 from zmqcluster.runtime.current_node import node as own_node
-from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import lost_broadcasts, overload_counts
-from zmqcluster.runtime.process import monitor, receive, spawn, trap_exits
+from zmqcluster.runtime.process import monitor, receive, send, spawn
+from zmqcluster.support.constants import INSPECTOR_NAME
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.child_search import ChildPlace, find_children
 from zmqcluster.tools.monitoring.connection_diagnosis import Diagnosis, diagnose
 from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview, unreached_nodes
-from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, RecentEvents
+from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, record_events
 from zmqcluster.tools.monitoring.server_faults import REPORTED_MAX, fault_fields
 from zmqcluster.tools.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
 from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
@@ -88,7 +88,7 @@ __all__ = [
     "tree",
 ]
 
-NAME = "zmqcluster.inspector"
+NAME = INSPECTOR_NAME
 LIMITS_S = (*CALL_DURATIONS_S, math.inf)
 QUEUES_REPORTED, METHODS_REPORTED, EVENTS_REPORTED = 5, 50, 100
 CHUNK = 500  # processes that the inspector reads in one turn of the event loop: a millisecond or two
@@ -413,12 +413,7 @@ class Inspector(SystemServer):
     """
 
     def init(self) -> None:
-        trap_exits(True)  # so that ``terminate`` runs
-        scheduler = current_scheduler()
-        events = RecentEvents(scheduler.node, shows_values=own_node().inspect_values)
-        self._events: RecentEvents = scheduler.node_local.setdefault(RECENT_EVENTS, events)
-        self._events.attach()
-        shutdown_plan(scheduler).after_leaving.append(self._events.detach)  # a stop may skip ``terminate``
+        self._events = record_events()
 
     def terminate(self, reason: Any) -> None:
         if is_expected(reason):  # after a crash, the next inspector takes them over
@@ -543,6 +538,7 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
         fields["counts_delayed"] = True  # without it, the commands of 0.9 send another request
         fields["store_use"] = queue_readings.store_use(own_node())
+        fields["store_file"] = queue_readings.store_file(own_node())
         fields["enqueued"] = queue_readings.enqueued_topics(own_node())
         fields["consumers"] = queue_readings.consumer_reports(own_node())
         fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())
@@ -572,15 +568,19 @@ async def serve() -> None:
     ``services``.
     """
     await Inspector.start(name=NAME)
-    spawn(_restart_inspector)
+    spawn(keep_inspector)
 
 
-async def _restart_inspector() -> None:
-    """Restart the inspector after each crash, so that one bad request does not hide the node from all readers."""
+async def keep_inspector() -> None:
+    """Restart the inspector after each crash, so that one bad request does not hide the node from all readers.
+
+    The process may have had the inspector's name before, so it forwards all other messages: see inspector_start.py.
+    """
     while True:
         monitor(NAME)
-        down = await receive(Down)
-        if is_expected(down.reason):
+        while not isinstance(received := await receive(), Down):
+            send(NAME, received)
+        if is_expected(received.reason):
             return
         await Inspector.start(name=NAME)
 

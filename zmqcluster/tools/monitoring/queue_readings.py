@@ -10,6 +10,7 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 from math import inf
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from zmqcluster.core import STATE_WRITER, hash64
@@ -17,6 +18,7 @@ from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.secret_text import masked_text
+from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, brief, scopes_of
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import directories
@@ -31,6 +33,7 @@ __all__ = [
     "may_have_queues",
     "members_of",
     "queue_readings",
+    "store_file",
     "store_use",
     "surveys_any_kind",
 ]
@@ -53,6 +56,12 @@ def may_have_queues(node: Node) -> bool:
 def store_use(node: Node) -> tuple[int, bool]:
     """Return a hash of the address of its store, and whether it has used stored queues. It opens no connection."""
     return hash64(repr(node.store)), NODE_QUEUES in node.scheduler.node_local
+
+
+def store_file(node: Node) -> str | None:
+    """Return the path of its store, if that is a file. The address of a database may need a password to be of use."""
+    path = getattr(node.store, "path", None)
+    return encodable(str(path)) if isinstance(path, Path) else None
 
 
 def surveys_any_kind(node: Node) -> bool:

@@ -21,6 +21,8 @@ from zmqcluster.core import current_scheduler, message
 from zmqcluster.exits import Crashed
 from zmqcluster.network.node_identity import is_command_name
 from zmqcluster.network.protocol.session import nodedown_reasons
+from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_local import NodeKey
@@ -28,7 +30,7 @@ from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.server_faults import CRASH_HISTORY, CrashHistory
 from zmqcluster.tools.monitoring.worker_counts import directories
 
-__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents"]
+__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents", "record_events"]
 
 EVENTS_MAX = 500
 ABOUT_CHARS_MAX, TEXT_CHARS_MAX, DETAIL_CHARS_MAX = 200, 1_000, 4_000
@@ -190,6 +192,16 @@ FORMATS = {
     ),
 }
 LEFT = EventFormat("good", _peer, lambda _: "left")
+
+
+def record_events() -> RecentEvents:
+    """Record the events of the current node until it stops. Those that it has recorded before are kept."""
+    scheduler = current_scheduler()
+    new = RecentEvents(scheduler.node, shows_values=own_node().inspect_values)
+    events = scheduler.node_local.setdefault(RECENT_EVENTS, new)
+    events.attach()
+    shutdown_plan(scheduler).after_leaving.append(events.detach)  # a stop may skip the inspector's ``terminate``
+    return events
 
 
 class RecentEvents:

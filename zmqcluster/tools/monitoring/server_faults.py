@@ -15,7 +15,6 @@ from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from zmqcluster.cluster.replica import running_replica
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import Scheduler
 from zmqcluster.exits import Crashed, Superseded
@@ -134,6 +133,8 @@ def recent_crashes(scheduler: Scheduler) -> list[ServerCrashes]:
 def down_children(scheduler: Scheduler) -> Iterator[DownChild]:
     """Yield those of the whole cluster, as far as this node's supervisors know them."""
     for scope, _ in SUPERVISORS.items(scheduler.node_local):
+        from zmqcluster.cluster.replica import running_replica  # slow to import, unless the program has a supervisor
+
         replica: Any = running_replica(scheduler, SUPERVISORS.prefix + scope)
         for record in () if replica is None else replica.down_children():
             yield DownChild(scope, record.id, record.state, record.owner.node)

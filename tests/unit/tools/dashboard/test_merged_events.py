@@ -59,6 +59,16 @@ def test_nodes_that_start_together_are_one_event() -> None:
     assert together.text == "are up\nn0, n1, n2, n3, n4, n5"
 
 
+def test_crashes_are_counted_by_their_class_on_all_nodes() -> None:
+    events = MergedEvents()
+    for node, reason in (("a", "KeyError: 1"), ("a", "ValueError: x"), ("b", "KeyError: 2"), ("a", "KeyError: 3")):
+        events.add(node, Event(1, 1_000, "gen_server.terminated", "bad", "Pricer", f"crashed: {reason}"))
+    assert [(each.text, each.times) for each in events.newest()] == [
+        ("crashed: KeyError: 1", 3),
+        ("crashed: ValueError: x", 1),
+    ]
+
+
 def test_nodes_that_hang_together_are_one_event_with_their_stacks() -> None:
     events = MergedEvents()
     for name in "ab":

@@ -40,6 +40,21 @@ def test_a_hidden_node_finds_all_through_the_nodes_of_the_last_time(hidden: Node
     assert watch.targets == [A, B]
 
 
+def test_the_last_view_is_not_repeated_while_polls_fail(hidden, cluster, monkeypatch, caplog) -> None:
+    watch = ClusterWatch(hidden, [A])
+
+    async def read() -> list[View]:
+        views = []
+        async for view in watch.views(10.0):
+            views.append(view)
+            monkeypatch.setattr(watch.open_work, "add", lambda _: 1 / 0)
+        return views
+
+    assert len(cluster.run(read())) == 1
+    assert "could not poll the cluster" in caplog.text
+    caplog.clear()
+
+
 def test_a_hidden_node_that_has_lost_all_nodes_connects_again(hidden: Node, cluster: MemoryCluster) -> None:
     watch = ClusterWatch(hidden, [A])
 

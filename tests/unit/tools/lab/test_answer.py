@@ -101,6 +101,20 @@ def test_pytest_files_repeat_the_runs_and_pass(answers: dict[str, dict[str, Any]
     assert "3 passed" in ended.stdout, ended.stdout
 
 
+def test_no_effect_is_told_before_the_fault_that_causes_it() -> None:
+    kills = [{"at_ms": 500 + 100 * index, "do": "crash", "node": node} for index, node in enumerate("abc")]
+    script = {"program": "available", "seed": 17, "until_ms": 1_500, "actions": kills}
+    story = answered(PROGRAMS["available"].path, script, 5)["story"]
+    assert [text.partition(",")[0] if kind == "fault" else text for _, kind, text in story if kind != "workers"] == [
+        "a is killed",
+        "b, c, d and e lose a",
+        "b is killed",
+        "c, d and e lose b",
+        "c is killed",
+        "d and e lose c",
+    ]
+
+
 def test_output_and_errors_of_a_program_are_in_the_story(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "lab_program.py").write_text(
         "import zmqcluster as zc\n\nasync def main():\n    print('ready')\n    raise LookupError('no such table')\n"

@@ -1,12 +1,13 @@
-// The dashboard: draws each View that the server sends. A hidden page closes its stream, so no node is polled.
+// The dashboard: draws each View that the server sends. It changes the page in place, and never pauses.
 
-import { byId, element } from "./shared/element.js"
+import { byId, element, update } from "./shared/element.js"
 import { Picture } from "./shared/picture.js"
 import { showBus } from "./bus.js"
 import { showFound, showNode } from "./details.js"
 import { showJobs } from "./jobs.js"
 import { labelLink, setKinds } from "./links.js"
-import { duration, rate, sentence, status } from "./parts.js"
+import { follow } from "./live.js"
+import { age, duration, rate, sentence, status } from "./parts.js"
 import { shardsText, table, trend } from "./table.js"
 import { showWorker } from "./worker.js"
 import { Workers } from "./workers.js"
@@ -14,7 +15,6 @@ import { Workers } from "./workers.js"
 const NODES_DRAWN_MAX = 9 // above this, only the table is shown
 const NAMED_MAX = 4 // nodes named as reporters of an event
 const TEXT_MAX = 200 // characters of a collapsed event
-const LATE_MS = 5000 // without a View for this long, the server counts as unreachable
 const OF_WORKERS = ["gen_server.terminated", "job.failed"] // events that may be about a worker
 // The columns of the two tables of work, each with its level and the statuses that it adds up.
 const REPAIRS = { failed: ["bad", "failed"], held: ["bad", "held", "held mail"], parked: ["bad", "parked"], overdue: ["look", "overdue", "overdue mail"] }
@@ -25,47 +25,31 @@ const URGENCY = { down: 0, up: 2 } // other states are between them
 const picture = new Picture(byId("picture"), { onNode: name => showNode(nameOf.get(name) ?? name) })
 const workers = new Workers()
 const nameOf = new Map() // full names of the nodes, by short name
-const open = new Set() // events that the user has expanded
-let stream = null
-let lastView = performance.now()
 
-// The server ends each stream after a while, and the browser reconnects automatically.
-function follow() {
-  stream?.close()
-  stream = document.hidden ? null : new EventSource("live")
-  if (stream) stream.onmessage = message => receive(JSON.parse(message.data))
-}
-
-function receive(view) {
-  lastView = performance.now()
-  byId("page").classList.remove("old")
-  if (getSelection().isCollapsed) keepFocus(() => show(view)) // else the user is about to copy a text
-}
-
-function checkLate() {
-  if (document.hidden || performance.now() - lastView < LATE_MS) return
-  if (!byId("page").classList.contains("old")) byId("sentences").replaceChildren(element("li", { class: "bad" }, element("span", {},
-    element("b", {}, "The dashboard server is unreachable."), " The data below is stale. If the server was restarted, open the URL that it printed.")))
+function showLate(age_ms) {
   byId("page").classList.add("old")
-  follow()
+  const what = age_ms === null ? "There are no figures yet." : `The figures below are old: the last update was ${age(age_ms)} ago.`
+  update(byId("sentences"), sentence({ level: "bad", what, link: "",
+    more: "Waiting for the dashboard's server, which may be frozen or unreachable. If it was restarted, open the URL that it printed." }))
 }
 
-// Drawing replaces all elements, including the one that has the keyboard focus.
-function keepFocus(draw) {
-  const key = document.activeElement?.dataset.key
-  draw()
-  if (key) [...document.querySelectorAll("[data-key]")].find(each => each.dataset.key === key)?.focus({ preventScroll: true })
+// An element loses the focus when it moves, as when the rows of a table change their order.
+function showLive(view) {
+  const focused = document.activeElement
+  byId("page").classList.remove("old")
+  show(view)
+  if (document.activeElement !== focused) focused.focus({ preventScroll: true })
 }
 
 function show(view) {
   setKinds(view.kinds)
   document.title = view.cluster ? `${view.cluster} · dashboard` : "zmqcluster"
-  for (const each of document.querySelectorAll(".cluster")) each.textContent = `Cluster ${view.cluster}`
+  for (const each of document.querySelectorAll(".cluster")) update(each, `Cluster ${view.cluster}`)
   nameOf.clear()
   for (const node of [...view.nodes, ...view.clients]) nameOf.set(node.name, node.full_name)
-  byId("sentences").replaceChildren(...view.sentences.map(sentence))
+  update(byId("sentences"), ...view.sentences.map(sentence))
   byId("search").hidden = !view.has_workers
-  byId("nodes-title").textContent = view.has_workers ? "Where do the workers run?" : "Which programs run?"
+  update(byId("nodes-title"), view.has_workers ? "Where do the workers run?" : "Which programs run?")
   showPicture(view)
   showBus(view)
   if (view.has_workers) showNodes(view.nodes, view.kinds)
@@ -74,7 +58,7 @@ function show(view) {
   showKinds(view.kinds.filter(each => !each.kind.startsWith(LIMIT)))
   showLimits(view.work.filter(each => each.kind.startsWith(LIMIT)))
   showWork(view.work)
-  showQueues(view.queues)
+  showQueues(view.queues, [...view.nodes, ...view.clients])
   showCalls(view.calls)
   showStores(view.stores)
   showEvents(view)
@@ -97,7 +81,7 @@ function showNodes(all, kinds) {
   const shardsOf = node => kinds.some(kind => node.name in kind.shards) ? sum(kinds.map(kind => kind.shards[node.name] ?? 0)) : "–"
   table(byId("nodes"), ["node", "state", ...(hasShards ? ["#shards"] : []), "#workers", "last two minutes", "-processes", "-seen by"], nodes.map(node => [
     ...nameAndState(node),
-    ...(hasShards ? [shardsOf(node)] : []), node.workers ?? unknown(node), trend(node.workers_then, node.states_then), node.processes ?? unknown(node), `${node.seen_by} of ${node.others}`,
+    ...(hasShards ? [shardsOf(node)] : []), node.workers == null ? unknown(node) : reported(node.workers, node), trend(node.workers_then, node.states_then), node.processes == null ? unknown(node) : reported(node.processes, node), `${node.seen_by} of ${node.others}`,
   ]), "No node responds.")
 }
 
@@ -113,10 +97,14 @@ const nameAndState = node => [
   element("span", { class: node.state === "up" ? "good" : node.state === "down" ? "bad" : "look" }, node.state),
 ]
 
+// A node that does not answer keeps the counts of its last report.
+const reported = (count, node) => node?.age_s ? element("span", { class: "faint" }, `${count.toLocaleString("en")} (${age(1000 * node.age_s)} ago)`) : count
+
 function showClients(clients) {
   byId("clients").hidden = !clients.length
-  byId("clients").replaceChildren(`Web processes and other clients (${clients.length}):`, ...clients.slice(0, NODES_DRAWN_MAX).flatMap(client =>
-    [" ", element("button", { "data-key": client.full_name, onclick: () => showNode(client.full_name) }, client.name)]), clients.length > NODES_DRAWN_MAX ? " …" : "")
+  update(byId("clients"), `Web processes and other clients (${clients.length}):`, ...byUrgency(clients).slice(0, NODES_DRAWN_MAX).flatMap(client =>
+    [" ", element("button", { "data-key": client.full_name, onclick: () => showNode(client.full_name) }, client.name),
+      client.state === "up" ? "" : ` (${client.state})`]), clients.length > NODES_DRAWN_MAX ? " …" : "")
 }
 
 const unknown = node => node.state === "down" ? "–" : "?"
@@ -168,9 +156,9 @@ function shardsCell({ in_use, configured }) {
 const sum = numbers => numbers.reduce((one, other) => one + other, 0)
 const range = numbers => [...new Set([Math.min(...numbers), Math.max(...numbers)])].map(each => each.toLocaleString("en")).join(" – ")
 
-function showQueues(queues) {
+function showQueues(queues, nodes) {
   table(byId("queues"), ["process", "node", "#queued", "-", "#growth/s"], queues.slice(0, 8).map(queue =>
-    [labelLink(queue.process), queue.node, queue.queued, trend(queue.queued_then), `${queue.growth < 0 ? "−" : "+"}${Math.abs(Math.round(queue.growth))}`]), "No queued messages.")
+    [labelLink(queue.process), queue.node, reported(queue.queued, nodes.find(node => node.name === queue.node)), trend(queue.queued_then), `${queue.growth < 0 ? "−" : "+"}${Math.abs(Math.round(queue.growth))}`]), "No queued messages.")
 }
 
 function showCalls(calls) {
@@ -183,7 +171,7 @@ function showCalls(calls) {
 
 function showStores(stores) {
   byId("store").hidden = !stores.length
-  byId("store-name").textContent = [...new Set(stores.map(each => each.store))].join(", ")
+  update(byId("store-name"), [...new Set(stores.map(each => each.store))].join(", "))
   const worst = [...stores].sort((one, other) => other.backlog - one.backlog || other.median_s - one.median_s).slice(0, NODES_DRAWN_MAX)
   table(byId("stores"), ["node", "-changes/s", "#commit p50", "-slowest", "#backlog"], stores.filter(each => worst.includes(each)).map(each => [
     each.node, rate(each.changes_per_s), seconds(each.median_s), seconds(each.slowest_s),
@@ -194,14 +182,13 @@ function showStores(stores) {
 const seconds = time => time == null ? "–" : time < 1 ? `${rate(1000 * time)} ms` : `${time.toFixed(1)} s`
 
 function showEvents({ events, clock_ms, names }) {
-  byId("events").replaceChildren(...events.map(event => {
+  update(byId("events"), ...events.map(event => {
     const key = `${event.clock_ms} ${event.about}`, [first, ...rest] = event.text.split("\n")
     const brief = first.length > TEXT_MAX ? `${first.slice(0, TEXT_MAX)} …` : first
     const detail = event.detail || (brief === first ? rest : [first, ...rest]).join("\n"), times = event.times > 1 ? ` (${event.times} times)` : ""
     const line = [element("b", { class: event.level }, OF_WORKERS.includes(event.kind) ? labelLink(event.about) : event.about), ` ${brief}${times} `, element("small", {}, `reported by ${event.by.length > NAMED_MAX ? `${event.by.length} nodes` : event.by.map(node => names[node] ?? node).join(", ")}`)]
-    return element("li", {}, element("time", {}, ago(clock_ms - event.clock_ms)), element("div", {}, ...(detail
-      ? [element("details", { open: open.has(key), ontoggle: toggled => toggled.target.open ? open.add(key) : open.delete(key) },
-        element("summary", { "data-key": key }, ...line), element("pre", {}, detail))]
+    return element("li", { "data-key": key }, element("time", {}, ago(clock_ms - event.clock_ms)), element("div", {}, ...(detail
+      ? [element("details", {}, element("summary", {}, ...line), element("pre", {}, detail))]
       : line)))
   }), ...(events.length ? [] : [element("li", { class: "faint" }, "No events yet.")]))
 }
@@ -213,16 +200,10 @@ byId("search").addEventListener("submit", event => {
   const text = new FormData(event.target).get("text").trim()
   if (text) showFound(text)
 })
-document.addEventListener("visibilitychange", () => {
-  lastView = performance.now()
-  follow()
-})
 addEventListener("hashchange", showWorker)
 addEventListener("hashchange", showJobs)
-addEventListener("hashchange", () => getSelection().removeAllRanges()) // a copied command would pause the drawing
 byId("reload-work").addEventListener("click", showJobs)
 byId("refresh").addEventListener("click", showWorker)
 showWorker()
 showJobs()
-setInterval(checkLate, LATE_MS)
-follow()
+follow(showLive, showLate)

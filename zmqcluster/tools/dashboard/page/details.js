@@ -17,7 +17,7 @@ export const showNode = name => showAnswer(name, `node?name=${encodeURIComponent
   const kinds = element("table")
   table(kinds, ["kind", "#awake", "#shards here", "-in use", "-configured", "-max_awake", "#evicted"], found.kinds.map(each =>
     [each.kind, each.awake, each.shards, shardsText(each.in_use), shardsText(each.configured), each.max_awake ?? "–", each.evicted]), "")
-  return [element("p", { class: "faint" }, `OS process ${found.os_pid}, ${found.dropped_messages} dropped messages${errors}`),
+  return [element("p", { class: "faint" }, `OS process ${found.os_pid}, ${found.dropped_messages} dropped messages${errors}. Read at ${new Date().toLocaleTimeString()}`),
     ...(found.kinds.length ? [element("h3", {}, "Workers"), element("div", { class: "scroll" }, kinds)] : []),
     ...(found.overload.length ? [element("h3", {}, "Overload since startup"), element("div", { class: "scroll" }, overload)] : []),
     element("h3", {}, "Supervision"), element("ul", { class: "tree" }, ...found.trees.map(each => branch(each))),

@@ -5,7 +5,7 @@
 //
 // A program that sends and receives stands on both sides. A line is wider if it carries more, and dotted if it is idle.
 
-import { element } from "./shared/element.js"
+import { element, update } from "./shared/element.js"
 import { amount } from "./parts.js"
 
 const FLOW_HEIGHT = 50, PROGRAM_HEIGHT = 30 // of a box and the gap below it, in pixels
@@ -16,24 +16,28 @@ const LINE_MIN = 1.5, LINE_MAX = 9
 
 let chosen = null // the key of the box that is pointed at: only its lines are in full colour
 
-export function drawFlows(target, flows, { hasScopes, nameOf, onProgram }) {
+export function drawFlows(target, flows, options) {
+  const { hasScopes, nameOf, onProgram } = options
   const columns = target.clientWidth < NARROW ? NARROW_COLUMNS : COLUMNS
   const sides = ["senders", "receivers"].map(side => [side, [...new Set(flows.flatMap(flow => Object.keys(flow[side])))].sort()])
   const height = Math.max(flows.length * FLOW_HEIGHT, ...sides.map(([, names]) => names.length * PROGRAM_HEIGHT))
   const middle = flow => (flows.indexOf(flow) + 0.5) * height / flows.length
   const lines = [], boxes = []
 
-  function addBox(made, key, column, y) {
+  function addBox(name, attributes, children, key, column, y) {
+    const made = element(name, { ...attributes, "data-key": key, onpointerenter: () => choose(key), onkeyup: () => choose(key),
+      onkeydown: () => choose(null) }, ...children) // after a key, the focus may be about to leave
     const [left, right] = columns[column]
     Object.assign(made.style, { left: `${left}%`, width: `${right - left}%`, top: `${y}px` })
-    made.dataset.key = key
-    made.onpointerenter = made.onkeyup = () => choose(key)
-    made.onkeydown = () => choose(null) // the focus may be about to leave
     boxes.push(made)
   }
 
   function choose(key) {
     chosen = key
+    drawFlows(target, flows, options)
+  }
+
+  function dimAllBut(key) {
     const own = new Set(lines.filter(line => line.program === key || line.flow === key).map(line => line.flow))
     const side = lines.find(line => line.program === key)?.side
     const lit = lines.filter(line => own.has(line.flow) && (line.side !== side || line.program === key))
@@ -44,9 +48,9 @@ export function drawFlows(target, flows, { hasScopes, nameOf, onProgram }) {
 
   for (const flow of flows) {
     const title = `${flow.kind} ${flow.name} in ${flow.scope}: ${amount(flow)}`
-    addBox(element("div", { class: `flow ${flow.kind} ${flow.troubled.length ? "look" : "good"}`, title, tabindex: 0 },
+    addBox("div", { class: `flow ${flow.kind} ${flow.troubled.length ? "look" : "good"}`, title, tabindex: 0 }, [
       element("b", {}, ...ends(flow.name), flow.others > 0 && element("small", {}, ` +${flow.others.toLocaleString("en")} more`)),
-      element("small", {}, amount(flow), hasScopes ? ` · ${flow.scope}` : flow.kind === "service" && " · service")), keyOf(flow), "flows", middle(flow))
+      element("small", {}, amount(flow), hasScopes ? ` · ${flow.scope}` : flow.kind === "service" && " · service")], keyOf(flow), "flows", middle(flow))
   }
   for (const [side, names] of sides) {
     const flowsOf = name => flows.filter(flow => Object.hasOwn(flow[side], name))
@@ -54,7 +58,7 @@ export function drawFlows(target, flows, { hasScopes, nameOf, onProgram }) {
     for (const { name, y } of spread(names.map(name => ({ name, y: mean(flowsOf(name).map(middle)) })), height)) {
       const program = `${side} ${name}`, bend = (from + to) / 2
       const isTroubled = flow => flow.troubled.includes(name)
-      addBox(element("button", { class: `program ${side} ${flowsOf(name).some(isTroubled) ? "look" : ""}`, title: nameOf(name), onclick: () => onProgram(name) }, ...ends(nameOf(name))), program, side, y)
+      addBox("button", { class: `program ${side} ${flowsOf(name).some(isTroubled) ? "look" : ""}`, title: nameOf(name), onclick: () => onProgram(name) }, ends(nameOf(name)), program, side, y)
       for (const flow of flowsOf(name)) {
         const share = { per_s: flow[side][name], bytes_per_s: flow.per_s && flow.bytes_per_s * flow[side][name] / flow.per_s }
         const path = element("path", { class: `${isTroubled(flow) ? "look" : "good"} ${share.per_s || flow.running ? "" : "idle"}`, "stroke-width": widthOf(share),
@@ -63,9 +67,10 @@ export function drawFlows(target, flows, { hasScopes, nameOf, onProgram }) {
       }
     }
   }
-  target.replaceChildren(element("svg", { viewBox: `0 0 100 ${height}`, height, preserveAspectRatio: "none" }, ...lines.map(line => line.path)), ...boxes)
-  target.firstChild.onpointerenter = target.onpointerleave = () => choose(null)
-  choose(chosen)
+  dimAllBut(chosen)
+  target.onpointerleave = () => choose(null)
+  update(target, element("svg", { viewBox: `0 0 100 ${height}`, height, preserveAspectRatio: "none", onpointerenter: () => choose(null) },
+    ...lines.map(line => line.path)), ...boxes)
 }
 
 // Moves the boxes apart until none overlap. Each run of touching boxes is centred on the places that they want.

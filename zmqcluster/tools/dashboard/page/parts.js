@@ -42,10 +42,8 @@ const next = (time, verb) => time.endsWith(" ago") ? `next attempt was due ${tim
 
 const repairs = list => list?.length > 0 && element("details", { class: "repairs" }, element("summary", { class: "note" }, [...new Set(list.map(([label]) => label))].join(", ")), commands(list))
 
-export const commands = list => element("div", { class: "commands" }, ...list.flatMap(([label, text]) => {
-  const code = element("code", {}, text)
-  return [element("button", { onclick: () => copy(code) }, `Copy: ${label}`), code]
-}))
+export const commands = list => element("div", { class: "commands" }, ...list.flatMap(([label, text]) => command(`Copy: ${label}`, text)))
+const command = (label, text) => [element("button", { onclick: event => copy(event.target.nextSibling) }, label), element("code", {}, text)]
 
 // navigator.clipboard would need HTTPS.
 function copy(code) {
@@ -66,9 +64,12 @@ export function amount({ per_s, bytes_per_s, running }) {
   if (!per_s) return running ? `${running.toLocaleString("en")} running` : "idle"
   return `${rate(per_s)}/s${bytes_per_s ? ` · ${size(Math.round(bytes_per_s))}/s` : ""}`
 }
-export const sentence = ({ level, what, more, link }) =>
-  element("li", { class: level }, element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link, "data-key": what }, "Show them")))
+export const sentence = ({ level, what, more, link, command: text }) => element("li", { class: level, "data-key": what.replace(/[\d,]+/g, "") },
+  element("span", {}, element("b", {}, what), ` ${more}`, link && " ", link && element("a", { href: link }, "Show them")),
+  text ? element("span", { class: "commands" }, ...command("Copy", text)) : null)
 export const time = (ms, now_ms) => Math.abs(ms - now_ms) < 1000 ? "now" : ms < now_ms ? `${duration(now_ms - ms)} ago` : `in ${duration(ms - now_ms)}`
+
+export const age = ms => duration(1000 * Math.round(ms / 1000))
 
 export function duration(ms) {
   const [unit, each] = [["days", 86_400_000], ["h", 3_600_000], ["min", 60_000], ["s", 1000]].find(([, each]) => ms >= 2 * each) ?? ["s", 1000]

@@ -1,20 +1,20 @@
 // Tables of the dashboard, and their sparklines.
 
-import { element } from "./shared/element.js"
+import { element, update } from "./shared/element.js"
 
 const WIDTH = 150, HEIGHT = 24, BAR = 3
 
 // The prefix # marks the header of a numeric column, and - that of one that small screens hide. An empty table shows `none`.
 export function table(target, heads, rows, none) {
   if (!rows.length) {
-    target.replaceChildren(element("caption", { class: "faint" }, none))
+    update(target, element("caption", { class: "faint" }, none))
     return
   }
   const kind = index => ({ "#": "number", "-": "number less" })[heads[index][0]] ?? (index === 0 ? "name" : null)
   const cell = (name, value, index) => element(name, { class: kind(index) }, typeof value === "number" ? value.toLocaleString("en") : value)
-  target.replaceChildren(
+  update(target,
     element("thead", {}, element("tr", {}, ...heads.map((head, index) => cell("th", head.replace(/^[#-]/, ""), index)))),
-    element("tbody", {}, ...rows.map(row => element("tr", {}, ...row.map((value, index) => cell("td", value, index))))))
+    element("tbody", {}, ...rows.map(row => element("tr", { "data-key": `row ${row[0].textContent ?? row[0]}` }, ...row.map((value, index) => cell("td", value, index))))))
 }
 
 export const shardsText = count => count ? count.toLocaleString("en") : "none"

@@ -30,15 +30,19 @@ export async function askForCut(names) {
   return done ? [one, other] : null
 }
 
-// Open the menu, at a node if there is one; return the value of the button that closes it.
+// Open the menu, at a node if there is one; return the value of the button that closes it, or "".
 function ask(title, content, disc) {
   const menu = byId("menu")
-  menu.replaceChildren(element("form", { method: "dialog" }, element("h2", {}, title), content))
+  menu.replaceChildren(element("form", { method: "dialog" }, element("h2", {}, title), content,
+    element("button", { class: "cancel", value: "" }, "Cancel")))
   menu.returnValue = ""
+  menu.onpointerdown = event => isOutside(event, menu.getBoundingClientRect()) && menu.close("")
   menu.showModal()
   placeAt(menu, disc)
   return new Promise(resolve => menu.addEventListener("close", () => resolve(menu.returnValue), { once: true }))
 }
+
+const isOutside = ({ clientX: x, clientY: y }, box) => x < box.left || x > box.right || y < box.top || y > box.bottom
 
 function placeAt(menu, disc) {
   menu.style.margin = disc ? "0" : ""

@@ -69,6 +69,8 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
 
     for name, store in stores.items():
         snapshot.consumers[name] = [ConsumerReport(*each) for each in store.get("consumers", ())]
+        if store.get("store_file"):
+            snapshot.store_files[name] = store["store_file"]
         topics = store.get("enqueued")
         if topics is not None:
             snapshot.enqueued[name] = set(topics)

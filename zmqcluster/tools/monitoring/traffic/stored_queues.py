@@ -79,11 +79,21 @@ class ConsumerReport:
 
 @dataclass(frozen=True, slots=True)
 class StoredQueueRow:
-    """``members`` are the nodes that have any."""
+    """One queue.
+
+    Attributes:
+        members: The nodes that have any.
+        store: The identity of its store.
+        store_file: The path of that store, if it is known to be a SQLite file.
+        age_s: The age of its counts.
+    """
 
     queue: CountedQueue
     members: list[str]
     delayed: int = 0
+    store: str = ""
+    store_file: str | None = None
+    age_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +111,7 @@ def queue_overview(
     reports: Mapping[str, QueueReport],
     consumers: dict[str, list[ConsumerReport]],
     delayed: Mapping[str, list[tuple[str, str, int]]],
+    store_files: Mapping[str, str],
 ) -> QueueOverview:
     """All arguments are by node. Queues with failed messages come first, and then those without a member."""
     members: dict[tuple[str, str, str], list[str]] = {}
@@ -108,13 +119,18 @@ def queue_overview(
         for scope, name in report.members:
             members.setdefault((report.store, scope, name), []).append(node)
     stores: dict[str, StoreCounts] = {}
+    ages_s: dict[str, float] = {}
+    files: dict[str, str] = {}
     delayed_counts: dict[tuple[str, str, str], int] = {}
     for node, report in sorted(reports.items(), key=lambda each: -each[1].age_s):  # the newest count comes last
         if (counts := report.counts) is not None:
             stores[counts.store] = counts
+            ages_s[counts.store] = report.age_s
+            if node in store_files:
+                files[counts.store] = store_files[node]
             delayed_counts |= {(counts.store, scope, name): count for scope, name, count in delayed.get(node, ())}
     rows = [
-        StoredQueueRow(queue, members.get(key, []), delayed_counts.get(key, 0))
+        StoredQueueRow(queue, members.get(key, []), delayed_counts.get(key, 0), store, files.get(store), ages_s[store])
         for store, counts in sorted(stores.items())
         for queue in counts.queues
         for key in [(store, queue.scope, queue.name)]

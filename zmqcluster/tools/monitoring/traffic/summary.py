@@ -262,7 +262,8 @@ class Rows:
             if topic.gone:
                 topic.successor = self._successor(topic)
         _match(topics, self._subscriptions)
-        stored_queues = queue_overview(self._snapshot.queues, self._snapshot.consumers, self._snapshot.delayed)
+        snapshot = self._snapshot
+        stored_queues = queue_overview(snapshot.queues, snapshot.consumers, snapshot.delayed, snapshot.store_files)
         _match_stored_queues(topics, stored_queues.rows)
         _find_bypassers(topics, self._snapshot.enqueued)
         for scope_and_name, service in self._services.items():

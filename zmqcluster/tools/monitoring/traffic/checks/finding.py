@@ -52,7 +52,10 @@ Kind = Literal[
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """``name`` is a topic, a pattern or a service, and ``nodes`` are where to look. ``text`` contains users' text."""
+    """``name`` is a topic, a pattern or a service, and ``nodes`` are where to look. ``text`` contains users' text.
+
+    A ``command`` follows the text, and is quoted for a shell.
+    """
 
     # ``topics --json`` prints the fields in this order.
     kind: Kind
@@ -61,6 +64,11 @@ class Finding:
     name: str | None = field(default=None, kw_only=True)
     nodes: tuple[str, ...] = field(kw_only=True)
     text: str
+    command: str = field(default="", kw_only=True)
+
+    def with_command(self) -> str:
+        """Return the text for a terminal."""
+        return f"{self.text}: {self.command}" if self.command else self.text
 
 
 def names_of(summary: Summary, nodes: Iterable[str]) -> str:

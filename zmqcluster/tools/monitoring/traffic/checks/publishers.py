@@ -13,6 +13,7 @@ __all__ = ["dead_publishers", "silent_publishers", "waiting_publishers"]
 
 REGULAR_COUNT = 3  # a publisher of fewer messages was probably meant to end
 REGULAR_S = 0.5  # and so was one of a single burst
+ORDINARY_SUBSCRIPTION = "room in the subscription of"  # as the nodes of all releases say it
 
 
 def dead_publishers(summary: Summary) -> Iterator[Finding]:
@@ -45,6 +46,8 @@ def waiting_publishers(summary: Summary) -> Iterator[Finding]:
                 f"{summary.programs[node]} has waited {duration(waited_s)} to publish {topic!r} in {scope!r}: "
                 f"it needs {awaited}"
             )
+            if awaited.startswith(ORDINARY_SUBSCRIPTION):
+                text += ". If that subscriber may skip messages, subscribe with latest=True"
             is_problem = not has_subscribers
             yield Finding("waiting_publisher", text, is_problem=is_problem, scope=scope, name=topic, nodes=(node,))
 

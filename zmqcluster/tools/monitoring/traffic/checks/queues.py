@@ -30,9 +30,16 @@ def failed_messages(summary: Summary) -> Iterator[Finding]:
             text += f" ({queue.error})"
         if queue.is_ordered:
             text += ". It is ordered, so it has stopped"
-        text += f". `{own_command('queues')}` shows, retries and drops failed messages"
+        if row.store_file is None:
+            text += ". To see, retry or drop failed messages, run this with the settings of your programs or --store"
+            command = own_command("queues")
+        else:
+            text += ". To see, retry or drop failed messages, run"
+            command = own_command("queues", "--store", row.store_file)
         nodes = tuple(row.members)
-        yield Finding("failed_messages", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=nodes)
+        yield Finding(
+            "failed_messages", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=nodes, command=command
+        )
 
 
 def failing_consumers(summary: Summary) -> Iterator[Finding]:
@@ -53,11 +60,11 @@ def backlogs_without_members(summary: Summary) -> Iterator[Finding]:
     for row in overview.rows:
         queue = row.queue
         backlog = queue.waiting + queue.running  # a member that was killed leaves its messages running
-        if backlog and not row.members and (queue.scope, queue.name) not in consumed:
-            text = (
-                f"no program consumes the stored queue {queue.name!r} in {queue.scope!r}{caveat(summary, queue.scope)}"
-                f". It has {_messages(backlog)}, and the oldest has waited for {duration(queue.oldest_s)}"
-            )
+        if (backlog or queue.failed) and not row.members and (queue.scope, queue.name) not in consumed:
+            text = f"no program consumes the stored queue {queue.name!r} in {queue.scope!r}"
+            text += caveat(summary, queue.scope)
+            if backlog:
+                text += f". It has {_messages(backlog)}, and the oldest has waited for {duration(queue.oldest_s)}"
             yield Finding("no_member", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=())
 
 
@@ -78,7 +85,7 @@ def bypassed_queues(summary: Summary) -> Iterator[Finding]:
         if topic.bypassers:
             text = (
                 f"the stored queue {min(topic.stored_queues)!r} does not get {topic.name!r} in {topic.scope!r} from "
-                f"{names_of(summary, topic.bypassers)}, because `publish` stores nothing. Was `enqueue` meant?"
+                f"{names_of(summary, topic.bypassers)}, because publish() stores nothing. Was enqueue() meant?"
             )
             is_lost = not (topic.subscribers or topic.is_retained)
             nodes = tuple(topic.bypassers)

@@ -1,0 +1,100 @@
+"""Programs that start, end, freeze or are killed, and the stored queues that they leave behind."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.tools.dashboard.test_cluster_history import NAMES, add, report, summary
+from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
+from zmqcluster.tools.dashboard.view import GONE_MS
+from zmqcluster.tools.monitoring.recent_events import Event
+from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
+
+A, B = NAMES[:2]
+STEADY = "steady-client-1-000000@h"
+WORK = [f"work-client-{pid}-000000@h" for pid in range(10, 15)]
+
+
+def poll(history, clock_ms, starts_ms, *, frozen=(), killed=(), events=None):
+    """The programs of ``starts_ms`` answer. None has a peer."""
+    history.add_host({*starts_ms, *frozen}, set(killed))
+    reports = {
+        name: replace(report(name, [], 0, events=(events or {}).get(name, ()), incarnation=ms << 8), children={})
+        for name, ms in starts_ms.items()
+    }
+    history.add(clock_ms, {name: at(clock_ms, each) for name, each in reports.items()}, dict.fromkeys(reports, "up"))
+
+
+def at(clock_ms, answer):
+    return replace(answer, overview=replace(answer.overview, clock_ms=clock_ms))
+
+
+def lost(history):
+    return [each.full_name for each in history.view().clients if each.state == "down"]
+
+
+def test_each_new_program_takes_the_place_of_one_lost_program_with_its_name():
+    history = ClusterHistory()
+    poll(history, 10_000, dict.fromkeys([STEADY, *WORK[:3]], 1))
+    poll(history, 11_000, {STEADY: 1, WORK[2]: 1}, killed=WORK[:2])
+    assert lost(history) == WORK[:2]
+    poll(history, 12_000, {STEADY: 1, WORK[2]: 1, WORK[3]: 11_500, "other-client-9-000000@h": 11_500})
+    assert len(lost(history)) == 1
+    poll(history, 13_000, {STEADY: 1, WORK[2]: 1, WORK[3]: 11_500, WORK[4]: 12_500})
+    assert summary(history) == ["All is well: 4 programs run."]
+
+
+def test_a_loss_is_remembered_over_a_pause_and_one_during_the_pause_is_found():
+    history = ClusterHistory()
+    poll(history, 10_000, dict.fromkeys([STEADY, *WORK[:3]], 1))
+    poll(history, 11_000, dict.fromkeys([STEADY, *WORK[1:3]], 1), killed=WORK[:1])
+    history = history.resumed()
+    poll(history, 60_000, {STEADY: 1}, killed=WORK[1:2])  # the third has ended, and has removed its entry
+    assert lost(history) == WORK[:2]
+    poll(history, 12_000 + GONE_MS, {STEADY: 1})
+    assert lost(history) == []
+
+
+def test_a_frozen_program_is_never_forgotten_and_its_counts_have_their_age():
+    history = ClusterHistory()
+    poll(history, 10_000, {STEADY: 1, WORK[0]: 1})
+    poll(history, 10_000 + 2 * GONE_MS, {STEADY: 1}, frozen=WORK[:1])
+    assert summary(history) == ["work is silent: frozen, busy, or without an inspector."]
+    assert [each.age_s for each in history.view().clients] == [0, 2 * GONE_MS / 1000]
+
+
+def test_a_restart_is_one_start_although_the_new_program_meets_all_others():
+    history = ClusterHistory()
+    poll(history, 50_000, dict.fromkeys(WORK, 1))
+    met = [Event(number, 60_100, "node.up", "good", name, "is up") for number, name in enumerate(WORK, 1)]
+    poll(history, 61_000, {STEADY: 60_000, **dict.fromkeys(WORK, 1)}, events={STEADY: met})
+    assert [(each.about, each.text) for each in history.view().events] == [("steady", "is up")]
+
+
+def test_a_node_that_is_back_after_a_partition_is_up_again():
+    history = ClusterHistory()
+    cut = Event(1, 50_000, "node.down", "bad", B, "went down: its heartbeats stopped")
+    healed = Event(2, 60_000, "node.up", "good", B, "is up")
+    add(history, 61_000, {A: report(A, [B], events=[cut, healed]), B: report(B, [A])})
+    assert history.view().events[0].text == "is up"
+
+
+@pytest.mark.parametrize(("waiting", "failed"), [(0, 0), (3, 0), (0, 2)])
+def test_a_queue_that_nobody_counts_is_kept_for_a_while_and_its_dead_letters_until_the_next_count(waiting, failed):
+    def counted(failed_count):
+        queue = CountedQueue("shop", "mail", ("mail",), False, waiting, 0, failed_count, 1.0, "")
+        return Snapshot({}, {}, queues={WORK[0]: QueueReport(StoreCounts("s", (queue,), 0, ()), 0.0, "", "s", members)})
+
+    def show(clock_ms, names, snapshot):
+        poll(history, clock_ms, dict.fromkeys(names, 1))
+        history.add_traffic(snapshot)
+        rows = [(each.programs, each.counted_ms) for each in history.view().bus.stored_queues]
+        return rows, any("no program consumes the stored queue 'mail'" in each for each in summary(history))
+
+    history, members = ClusterHistory(), (("shop", "mail"),)
+    assert show(10_000, [STEADY, WORK[0]], counted(failed)) == ([(1, None)], False)
+    history = history.resumed()
+    assert show(11_000, [], Snapshot({}, {})) == ([(0, 10_000)], bool(waiting or failed))
+    assert show(11_000 + GONE_MS, [STEADY], Snapshot({}, {})) == (([(0, 10_000)], True) if failed else ([], False))
+    assert show(12_000 + GONE_MS, [STEADY, WORK[0]], counted(0)) == ([(1, None)], False)

@@ -1,0 +1,14 @@
+"""The launcher, which supervises OS processes for ``up``, ``node --processes`` and ``node --reload``.
+
+A *program* is one supervised command, together with the processes that it starts. A *stage* is a list of programs that
+are stopped together, such as the copies of one entry of a Procfile.
+
+    protocol.py       the rules: when a program is restarted, and in which order the programs stop
+    launcher.py       applies the rules to real processes, signals and timers
+    process_group.py  starts and signals the processes of one program
+    guardian.py       ends the programs if the launcher is killed
+    source_files.py   notices that a Python file has changed
+    procfile.py       reads a Procfile
+    shell.py          turns a command of a Procfile into the arguments of a shell
+    output.py         prints the lines of all programs, each with its program's name
+"""

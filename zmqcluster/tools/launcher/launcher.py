@@ -1,0 +1,144 @@
+"""The launcher's event loop: it tells ``Supervision`` of exits, signals and time, and performs the effects."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+
+from zmqcluster.program.settings import find_settings
+from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
+from zmqcluster.tools.launcher.guardian import Guardian
+from zmqcluster.tools.launcher.process_group import STOP_SIGNALS, ProcessGroup, ProgramSpec
+from zmqcluster.tools.launcher.protocol import (
+    KillProgram,
+    LaunchEffect,
+    LaunchPolicy,
+    ProgramNote,
+    StartProgram,
+    Supervision,
+    TerminateProgram,
+)
+from zmqcluster.tools.launcher.source_files import changed_files
+
+__all__ = ["Launcher", "stop_time_ms"]
+
+EXIT_S = 5.0  # for the interpreter to exit, after a program has used all of its ``shutdown_s``
+STOP_S_MAX = 7 * 86_400.0  # in place of an infinite ``shutdown_s``
+LEFTOVER_POLL_MS = 100  # no signal tells of the end of a grandchild
+CANNOT_EXECUTE = 126  # as in a shell
+
+
+def stop_time_ms() -> int:
+    """Return how long a program may take to stop. Raises ConfigError if the settings are invalid."""
+    setting = find_settings().get("shutdown_s")
+    shutdown_s: float = setting.value if setting else SHUTDOWN_S
+    return round(1000 * min(shutdown_s + EXIT_S, STOP_S_MAX))
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // 1_000_000
+
+
+class Launcher:
+    """Supervises the programs of ``stages``, and passes each line for the user to ``report``."""
+
+    def __init__(
+        self,
+        stages: Sequence[Sequence[ProgramSpec]],
+        policy: LaunchPolicy,
+        guardian: Guardian,
+        report: Callable[[ProgramNote], None],
+    ) -> None:
+        self.supervision = Supervision([[spec.name for spec in stage] for stage in stages], policy)
+        self.was_signalled = False
+        self._specs = {spec.name: spec for stage in stages for spec in stage}
+        self._reloads = policy.reloads
+        self._guardian = guardian
+        self._report = report
+        self._running: dict[str, ProcessGroup] = {}
+        self._exited: dict[str, ProcessGroup] = {}  # their main process has exited, and others may be left
+        self._woken = asyncio.Event()
+
+    async def run(self) -> None:
+        """Return when all programs have ended. Run it in the main thread, in an event loop of its own."""
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGCHLD, self._woken.set)
+        for number in STOP_SIGNALS:
+            is_nohup = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN
+            if not is_nohup:
+                loop.add_signal_handler(number, self._on_signal, number)
+        async with asyncio.TaskGroup() as tasks:
+            watcher = tasks.create_task(self._watch(changed_files())) if self._reloads else None
+            self._perform(self.supervision.on_start(_now_ms()))
+            while not self.supervision.is_over:
+                await self._sleep()
+                self._collect_exits()
+                self._perform(self.supervision.on_tick(_now_ms()))
+            if watcher is not None:
+                watcher.cancel()
+
+    def stop(self) -> None:
+        """Begin the ordered stop."""
+        self._perform(self.supervision.on_stop(_now_ms()))
+
+    def _on_signal(self, number: int) -> None:
+        self.was_signalled = True
+        if number == signal.SIGHUP:  # a terminal that closes may send it twice
+            self.stop()
+        else:
+            self._perform(self.supervision.on_signal(number, _now_ms()))
+
+    async def _watch(self, changes: AsyncIterator[str]) -> None:
+        async for path in changes:
+            self._perform(self.supervision.on_change(path, _now_ms()))
+
+    async def _sleep(self) -> None:
+        due_ms = _now_ms() + LEFTOVER_POLL_MS if self._exited else self.supervision.deadline_ms()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if due_ms is None else (due_ms - _now_ms()) / 1000):
+                await self._woken.wait()
+        self._woken.clear()
+
+    def _collect_exits(self) -> None:
+        for name, group in list(self._running.items()):
+            if (code := group.poll()) is not None:
+                self._exited[name] = self._running.pop(name)
+                self._perform(self.supervision.on_exit(name, code, _now_ms()))
+        for name, group in list(self._exited.items()):
+            if group.is_gone():
+                del self._exited[name]
+                self._guardian.forget(name)
+                self._perform(self.supervision.on_gone(name, _now_ms()))
+
+    def _perform(self, effects: Sequence[LaunchEffect]) -> None:
+        unstarted = []
+        for effect in effects:
+            match effect:
+                case StartProgram(name):
+                    if not self._start(name):
+                        unstarted.append(name)
+                case TerminateProgram(name):
+                    (self._running.get(name) or self._exited[name]).terminate()
+                case KillProgram(name):
+                    (self._running.get(name) or self._exited[name]).kill()
+                case ProgramNote():
+                    self._report(effect)
+        for name in unstarted:
+            self.supervision.on_exit(name, CANNOT_EXECUTE, _now_ms())  # it has no process to terminate
+        for name in unstarted:
+            self._perform(self.supervision.on_gone(name, _now_ms()))
+        if effects or self.supervision.is_over:
+            self._woken.set()  # the next deadline may have changed
+
+    def _start(self, name: str) -> bool:
+        try:
+            group = self._running[name] = ProcessGroup(self._specs[name], self._guardian)
+        except OSError as error:
+            self._guardian.forget(name)
+            self._report(ProgramNote(name, f"cannot be started: {error}", is_failure=True))
+            return False
+        self._report(ProgramNote(name, f"started with pid {group.pid}"))
+        return True

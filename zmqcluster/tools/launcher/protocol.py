@@ -1,0 +1,271 @@
+"""Supervision of OS processes: restarts, backoff and the ordered stop. A protocol core.
+
+    BACKOFF ──its delay is over──> RUNNING ──its main process exits──> EXITED ──no process is left──> ENDED
+       ^                                                                  │
+       └───────────────────────── it has failed ──────────────────────────┘
+
+A stop takes one stage at a time, from the first, and waits until the stage has ended. The later stages are still
+restarted meanwhile, because the earlier ones may need them to finish their work. A reload is such a stop, followed by
+a new start of all programs.
+
+An exit code is negative if a signal has ended the process, as in ``subprocess``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from signal import SIGINT, SIGTERM
+
+__all__ = [
+    "KillProgram",
+    "LaunchEffect",
+    "LaunchPolicy",
+    "ProgramNote",
+    "StartProgram",
+    "Supervision",
+    "TerminateProgram",
+]
+
+BACKOFF_MS_MIN, BACKOFF_MS_MAX = 200, 5_000
+STEADY_MS = 10_000  # a program that fails sooner has failed at its start
+SLOW_STOP_MS = 3_000  # after this time, the user is told which program holds up the stop
+LEFTOVER_MS = 5_000  # for the processes that a program leaves behind when it exits by itself
+ECHO_MS = 50  # wrappers such as ``timeout`` send one signal twice: to their child, and to its process group
+TERMINATED_CODES = (0, -SIGTERM, 128 + SIGTERM)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LaunchPolicy:
+    """What differs between the commands that use the launcher."""
+
+    stop_ms: int  # a program is killed if it is still running this long after SIGTERM
+    done_code: int = 0  # the exit code of a program that has finished its work
+    fatal_code: int | None = None  # the exit code of a program that can never start
+    failures_max: int | None = None  # this many failed starts in a row stop all programs
+    until: frozenset[str] = frozenset()  # these programs are never restarted, and their end stops the others
+    reloads: bool = False  # a program that cannot start waits for ``on_change``
+
+
+@dataclass(frozen=True, slots=True)
+class StartProgram:
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class TerminateProgram:
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class KillProgram:
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class ProgramNote:
+    """A line for the user. The text continues the program's name, or is about all programs if the name is None."""
+
+    name: str | None
+    text: str
+    is_failure: bool = False
+    is_end: bool = False  # it belongs after the program's last output
+
+
+LaunchEffect = StartProgram | TerminateProgram | KillProgram | ProgramNote
+
+
+class _Status(Enum):
+    BACKOFF = auto()
+    RUNNING = auto()
+    EXITED = auto()
+    ENDED = auto()
+
+
+@dataclass(slots=True)
+class _Supervised:
+    name: str
+    status: _Status = _Status.ENDED
+    started_ms: int = 0
+    lived_ms: int = 0
+    code: int = 0
+    failures_count: int = 0  # failed starts in a row
+    is_stopping: bool = False  # the stop has reached its stage
+    restart_ms: int | None = None
+    slow_ms: int | None = None
+    kill_ms: int | None = None
+
+
+class Supervision:
+    """The state of all programs. Each ``on_`` method returns the effects that the launcher must perform."""
+
+    def __init__(self, stages: Sequence[Sequence[str]], policy: LaunchPolicy) -> None:
+        self._policy = policy
+        self._stages = [[_Supervised(name) for name in stage] for stage in stages]
+        self._programs = {program.name: program for stage in self._stages for program in stage}
+        self._is_stopping = False
+        self._is_reloading = False
+        self._signals_ms: dict[int, int] = {}  # when each signal first came
+        self._unfinished = set(policy.until)
+        self.failed: dict[str, None] = {}  # the programs that have failed or been killed since the last reload
+        self.final_codes: list[int] = []  # of the failures that no restart has followed
+
+    @property
+    def is_over(self) -> bool:
+        return self._have_all_ended() and (self._is_stopping or not self._policy.reloads)
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether a program of ``until`` has not ended by itself."""
+        return bool(self._unfinished)
+
+    def deadline_ms(self) -> int | None:
+        """Return when ``on_tick`` is next due."""
+        times_ms = (due for each in self._programs.values() for due in (each.restart_ms, each.slow_ms, each.kill_ms))
+        return min((due for due in times_ms if due is not None), default=None)
+
+    def on_start(self, now_ms: int) -> list[LaunchEffect]:
+        self.failed.clear()
+        self.final_codes.clear()
+        for program in self._programs.values():
+            program.failures_count = 0
+        return [self._start(program, now_ms) for program in self._programs.values()]
+
+    def on_tick(self, now_ms: int) -> list[LaunchEffect]:
+        effects: list[LaunchEffect] = []
+        for program in self._programs.values():
+            if program.restart_ms is not None and program.restart_ms <= now_ms:
+                effects.append(self._start(program, now_ms))
+            elif program.kill_ms is not None and program.kill_ms <= now_ms:
+                effects += self._kill(program)
+            elif program.kill_ms is not None and program.slow_ms is not None and program.slow_ms <= now_ms:
+                program.slow_ms = None
+                text = f"is still stopping, and will be killed in {(program.kill_ms - now_ms) / 1000:.0f} s"
+                effects.append(ProgramNote(program.name, text))
+        return effects
+
+    def on_exit(self, name: str, code: int, now_ms: int) -> list[LaunchEffect]:
+        """The main process of a program has exited. ``on_gone`` follows when its other processes have ended too."""
+        program = self._programs[name]
+        program.status = _Status.EXITED
+        program.code = code
+        program.lived_ms = now_ms - program.started_ms
+        if not program.is_stopping:
+            program.kill_ms = now_ms + LEFTOVER_MS
+        return [TerminateProgram(name)]
+
+    def on_gone(self, name: str, now_ms: int) -> list[LaunchEffect]:
+        program = self._programs[name]
+        self._end(program)
+        if program.is_stopping and program.code in (*TERMINATED_CODES, self._policy.done_code):
+            effects: list[LaunchEffect] = [ProgramNote(name, "has stopped", is_end=True)]
+        elif program.code == self._policy.done_code:
+            effects = [ProgramNote(name, "has finished", is_end=True)]
+        else:
+            effects = self._on_failure(program, now_ms)
+        if name in self._unfinished and not program.is_stopping:
+            self._unfinished.remove(name)
+            self._is_stopping = self._is_stopping or not self._unfinished
+        return effects + self._continue_stop(now_ms)
+
+    def on_stop(self, now_ms: int) -> list[LaunchEffect]:
+        self._is_stopping = True
+        return self._continue_stop(now_ms)
+
+    def on_signal(self, number: int, now_ms: int) -> list[LaunchEffect]:
+        """A signal begins the stop, and the same signal again kills all programs."""
+        if number not in self._signals_ms:
+            self._signals_ms[number] = now_ms
+            key = "Ctrl-C" if number == SIGINT else "SIGTERM"
+            return [ProgramNote(None, f"stopping; a second {key} kills the programs"), *self.on_stop(now_ms)]
+        if now_ms - self._signals_ms[number] < ECHO_MS:
+            return []
+        effects: list[LaunchEffect] = []
+        for program in self._programs.values():
+            program.is_stopping = True
+            if program.status is _Status.BACKOFF:
+                self._end(program)
+            elif program.status is not _Status.ENDED:
+                effects += self._kill(program)
+        return effects
+
+    def on_change(self, path: str, now_ms: int) -> list[LaunchEffect]:
+        """A source file has changed."""
+        if self._is_stopping or self._is_reloading:
+            return []
+        self._is_reloading = True
+        return [ProgramNote(None, f"{path} has changed; restarting"), *self._continue_stop(now_ms)]
+
+    def _on_failure(self, program: _Supervised, now_ms: int) -> list[LaunchEffect]:
+        policy, name = self._policy, program.name
+        self.failed[name] = None
+        is_at_start = program.lived_ms < STEADY_MS
+        program.failures_count = program.failures_count + 1 if is_at_start else 0
+        is_fatal = program.code == policy.fatal_code
+        is_hopeless = program.failures_count == policy.failures_max
+        is_broken = is_at_start and program.code > 0  # a signal says nothing about the source files
+
+        if program.is_stopping or name in policy.until or (is_fatal and not policy.reloads):
+            self.final_codes.append(program.code)
+            outcome = ""
+        elif policy.reloads and (is_fatal or is_hopeless or is_broken):
+            outcome = "; it restarts when a file changes"
+        elif is_hopeless:
+            self.final_codes.append(program.code)
+            self._is_stopping = True
+            outcome = f"; it has failed {program.failures_count} times in a row, so all programs are stopped"
+        else:
+            delay_ms = min(BACKOFF_MS_MIN * 2 ** max(0, program.failures_count - 1), BACKOFF_MS_MAX)
+            program.status = _Status.BACKOFF
+            program.restart_ms = now_ms + delay_ms
+            outcome = f"; restarting in {delay_ms / 1000:.1f} s"
+        cause = f"exited with code {program.code}" if program.code >= 0 else f"was killed by signal {-program.code}"
+        return [ProgramNote(name, cause + outcome, is_failure=True, is_end=True)]
+
+    def _continue_stop(self, now_ms: int) -> list[LaunchEffect]:
+        """Stop the first stage that has not ended. If none is left, finish the reload."""
+        if not (self._is_stopping or self._is_reloading):
+            return []
+        for stage in self._stages:
+            effects = [effect for program in stage for effect in self._stop(program, now_ms)]
+            if any(program.status is not _Status.ENDED for program in stage):
+                return effects
+        self._is_reloading = False
+        return [] if self._is_stopping else self.on_start(now_ms)
+
+    def _start(self, program: _Supervised, now_ms: int) -> LaunchEffect:
+        program.status = _Status.RUNNING
+        program.started_ms = now_ms
+        program.restart_ms = None
+        program.is_stopping = False
+        return StartProgram(program.name)
+
+    def _stop(self, program: _Supervised, now_ms: int) -> list[LaunchEffect]:
+        if program.is_stopping:
+            return []
+        program.is_stopping = True
+        if program.status is _Status.BACKOFF:
+            self._end(program)
+        if program.status is not _Status.RUNNING:
+            return []
+        program.slow_ms = now_ms + SLOW_STOP_MS
+        program.kill_ms = now_ms + self._policy.stop_ms
+        return [TerminateProgram(program.name)]
+
+    def _kill(self, program: _Supervised) -> list[LaunchEffect]:
+        program.slow_ms = None
+        program.kill_ms = None
+        self.failed[program.name] = None
+        is_running = program.status is _Status.RUNNING
+        text = "has not stopped; sending SIGKILL" if is_running else "has left processes behind; sending SIGKILL"
+        return [ProgramNote(program.name, text, is_failure=True), KillProgram(program.name)]
+
+    def _end(self, program: _Supervised) -> None:
+        program.status = _Status.ENDED
+        program.restart_ms = None
+        program.slow_ms = None
+        program.kill_ms = None
+
+    def _have_all_ended(self) -> bool:
+        return all(program.status is _Status.ENDED for program in self._programs.values())
