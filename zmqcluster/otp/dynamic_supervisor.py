@@ -110,6 +110,7 @@ class DynamicSupervisor(SystemServer):
         self._starting: dict[Pid, StartingChild] = {}
         self._waiting: dict[Pid, StartingChild] = {}  # by previous_pid: they have no process until the next attempt
         self._backoffs: dict[Pid, LastBackoff] = {}  # for running children that were restarted after a backoff
+        self._first_pids: dict[Pid, Pid] = {}  # for restarted children, by their pid or previous_pid
         self._specs_without_arguments: dict[tuple[Any, ...], ChildSpec] = {}
         trap_exits(True)
 
@@ -173,6 +174,7 @@ class DynamicSupervisor(SystemServer):
         """
         if not isinstance(pid, Pid):
             raise Refusal(ConfigError(f"a dynamic supervisor knows its children by their pids, not by {pid!r}"))
+        self._first_pids.pop(pid, None)
         if (spec := self._running.pop(pid, None)) is not None:
             self._backoffs.pop(pid, None)
             report_stop(spec, pid, await stop_child(pid, _shutdown_s(spec), leaves_exit=True))
@@ -280,7 +282,7 @@ class DynamicSupervisor(SystemServer):
         match message:
             case Started(pid) if pid in self._starting:
                 entry = self._starting.pop(pid)
-                self._set_running(entry.spec, pid, entry.delay_s)
+                self._set_running(entry.spec, pid, entry.previous_pid, entry.delay_s)
                 entry.finish(pid)
                 return None if entry.exited is None else self.handle_info(entry.exited)
             case NotStarted(pid, reason) if pid in self._starting:
@@ -307,6 +309,7 @@ class DynamicSupervisor(SystemServer):
             self._waiting[entry.previous_pid] = entry
             type(self).at(current_pid())._retry(entry.previous_pid)
             return
+        self._forget_restarts(entry)
         match reason:
             case restart_policy.IGNORED:
                 entry.finish(None)
@@ -321,6 +324,7 @@ class DynamicSupervisor(SystemServer):
             report_error("child_terminated", ChildEntry(spec, pid), pid, reason)
         last = self._backoffs.pop(pid, None)
         if not is_restarted(spec.restart, reason):
+            self._first_pids.pop(pid, None)
             return None
         if last is None or self._backoff is None or self._backoff.is_over(now_s() - last.started_s):
             return self._restart(spec, pid, None, reason)
@@ -348,14 +352,31 @@ class DynamicSupervisor(SystemServer):
     def _start_again(self, spec: ChildSpec, previous_pid: Pid, delay_s: float | None) -> None:
         pid, has_started = self._start_nowait(spec)
         if has_started:
-            self._set_running(spec, pid, delay_s)
+            self._set_running(spec, pid, previous_pid, delay_s)
         else:
             self._starting[pid] = StartingChild(spec, pid, restarting=True, previous_pid=previous_pid, delay_s=delay_s)
 
-    def _set_running(self, spec: ChildSpec, pid: Pid, delay_s: float | None) -> None:
+    def _set_running(self, spec: ChildSpec, pid: Pid, previous_pid: Pid | None, delay_s: float | None) -> None:
         self._running[pid] = spec
+        if previous_pid is not None:
+            self._first_pids[pid] = self._first_pids.pop(previous_pid, previous_pid)
         if delay_s is not None:
             self._backoffs[pid] = LastBackoff(delay_s, now_s())
+
+    def _forget_restarts(self, entry: StartingChild) -> None:
+        if entry.previous_pid is not None:
+            self._first_pids.pop(entry.previous_pid, None)
+
+    def _first_pid_of(self, pid: Pid) -> Pid:
+        """Return the pid of a child's first instance, by which the Bus tells children of one class apart."""
+        entry = self._starting.get(pid)
+        known_pid = pid if entry is None or entry.previous_pid is None else entry.previous_pid
+        return self._first_pids.get(known_pid, known_pid)
+
+    def _restart_type_of(self, pid: Pid) -> str | None:
+        """Return None unless the child has started, and this supervisor is not stopping it."""
+        spec = self._running.get(pid)
+        return None if spec is None else spec.restart
 
     async def terminate(self, reason: Any) -> None:
         """Stop all children at the same time."""
@@ -374,6 +395,7 @@ class DynamicSupervisor(SystemServer):
                 specs[pid] = spec = self._running.pop(pid) if entry is None else entry.spec
                 times_s[pid] = _shutdown_s(spec)
             if entry is not None:
+                self._forget_restarts(entry)
                 entry.finish(StartFailed(entry.spec.server.__name__, Shutdown()))
             if number % STEP_CHILDREN_MAX == 0:
                 await asyncio.sleep(0)

@@ -290,12 +290,17 @@ class GenServer(Starter):
     def _handles_job_ends(cls) -> bool:
         return isinstance(getattr(cls, "handle_job_ended", None), FunctionType)
 
+    @classmethod
+    def _overrides_terminate(cls) -> bool:
+        return cls.terminate is not GenServer.terminate
+
     @callback
     def terminate(self, reason: Any) -> Any:
         """Override this method to clean up before the server exits.
 
-        It is called after ``Stop`` or a crash. When the server's parent exits, it is called only if the server traps
-        exits.
+        It is called after ``Stop``, after a crash, and when the server's supervisor or its node stops it gracefully. It
+        is not called if ``init`` has not returned, if the server is killed, or if the crash of a linked process ends
+        the server.
 
         Args:
             reason: The exit reason, such as ``Normal()`` or ``Crashed(...)``.

@@ -129,7 +129,7 @@ class Supervisor(SystemServer):
         )
         _check_choices(self._strategy, self._auto_shutdown)
         check_backoff(self._backoff)
-        self._is_stopping_group = False  # for a restart. The Bus reads it, to report what the siblings miss
+        self._expects_restart = False  # of the children that it is stopping. The Bus then keeps their messages
         self._children = ChildTable()
         for spec in child_specs(self.children if children is None else children):
             self._children.add(self._checked(spec))
@@ -140,6 +140,7 @@ class Supervisor(SystemServer):
                 await self._start(entry)
             except StartFailed as failed:
                 report_error("start_error", entry, None, failed.reason)
+                self._expects_restart = True
                 await self._stop_children()
                 return Stop(Shutdown(("failed_to_start_child", entry.spec.id, failed.reason)))
         return None
@@ -290,6 +291,7 @@ class Supervisor(SystemServer):
 
     async def terminate(self, reason: Any) -> None:
         """Stop the children in reverse order."""
+        self._expects_restart |= not is_expected(reason)
         await self._stop_children()
 
     async def _child_exited(self, entry: ChildEntry, reason: Any) -> Stop | None:
@@ -313,24 +315,18 @@ class Supervisor(SystemServer):
         return self._auto_shutdown == "any_significant" or (self._auto_shutdown == "all_significant" and not others)
 
     async def _restart(self, entry: ChildEntry, reason: Any = None) -> Stop | None:
+        self._expects_restart = True  # by its own supervisor, if this one gives up
         if not self._intensity.add_restart(reason):
             report_error("shutdown", entry, None, "reached_max_restart_intensity")
             await self._stop_children()
             return Stop(GAVE_UP)
-        self._is_stopping_group = True
         await self._stop_group(entry)
-        self._is_stopping_group = False
+        self._expects_restart = False
         if self._backoff is None:
             await self._start_group(entry)
         else:
             entry.start_backoff(self._backoff.after_s(entry.delay_s), entry.spec.id)
         return None
-
-    def _restarted_with(self, pid: Pid) -> list[Pid]:
-        """Return the running children that are restarted if the child ``pid`` crashes."""
-        entry = self._children.find_pid(pid)
-        group = [] if entry is None else self._children.restart_group(entry, self._strategy)
-        return [member.pid for member in group if member.pid is not None]
 
     async def _stop_group(self, entry: ChildEntry) -> None:
         for member in reversed(self._children.restart_group(entry, self._strategy)):
@@ -365,6 +361,11 @@ class Supervisor(SystemServer):
         """Return the id of a child, also during its ``init``."""
         entry = self._children.find_pid(pid)
         return self._starting_id if entry is None else entry.spec.id
+
+    def _restart_type_of(self, pid: Pid) -> str | None:
+        """Return None unless the child has started, and this supervisor is not stopping it."""
+        entry = self._children.find_pid(pid)
+        return None if entry is None else entry.spec.restart
 
     def _entry(self, id: str) -> ChildEntry:
         entry = self._children.find(id) if isinstance(id, str) else None

@@ -112,7 +112,7 @@ def test_ensure_after_connecting_to_a_distant_region_starts_no_second_process(se
         simulation.start(first, main)
         simulation.run_ms(100)
         simulation.spawn(first, ensure_counted)
-        simulation.run_ms(500)
+        simulation.run_ms(2_000)  # it waits until the closed port of the other node has answered
         assert started == IDS
         simulation.start(second, ensure_at_nodeup)
         simulation.run_ms(60_000)

@@ -13,6 +13,8 @@ from tests.support.running import arriving
 class Child(zc.GenServer):
     """Its arguments define the results of its inits, and how it ends. The first is the supervisor's extra argument."""
 
+    stops_itself = False
+
     def init(self, observer: zc.Pid, id: str, inits: list[str], stops: str, starts: list[None]) -> Any:
         self.observer, self.id, self.stops = observer, id, stops
         starts.append(None)
@@ -27,9 +29,12 @@ class Child(zc.GenServer):
         return zc.Stop(reason_of(outcome))
 
     def handle_cast(self, request: Any) -> zc.Stop:
+        self.stops_itself = True
         return zc.Stop(request)
 
     async def terminate(self, reason: Any) -> None:
+        if self.stops == "at_once" and not self.stops_itself:
+            return  # on purpose, and unlike OTP, a graceful stop also calls this method without trap_exits
         if self.stops == "slowly":
             await asyncio.sleep(0.06)
         zc.send(self.observer, ("ends", self.id, reason_text(reason)))

@@ -80,6 +80,8 @@ async def replay_servers(scenario: list[Step]) -> list[str]:
         events = [
             f"exit {reason_text(each.reason)}" if isinstance(each, zc.Exit) else each for each in await arriving(0)
         ]
+        if not traps and step == ["signal", "shutdown"] and outcome == "ok":
+            events.remove("terminate shutdown")  # on purpose, and unlike OTP, that needs no trap_exits
         lines.append(f"{outcome} {{{', '.join(events)}}}")
     return lines
 

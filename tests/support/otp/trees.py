@@ -34,6 +34,8 @@ class World:
 class Worker(zc.GenServer):
     """Its node defines the results of its inits, and how it ends."""
 
+    stops_itself = False
+
     def init(self, world: World, node: Node) -> zc.Ignore | zc.Stop | None:
         self.world, self.node = world, node
         count = world.starts[node["id"]] = world.starts.get(node["id"], 0) + 1
@@ -46,9 +48,12 @@ class Worker(zc.GenServer):
         return None if outcome == "ok" else zc.Stop(reason_of(outcome))
 
     def handle_cast(self, request: Any) -> zc.Stop:
+        self.stops_itself = True
         return zc.Stop(request)
 
     async def terminate(self, reason: Any) -> None:
+        if self.node["stops"] == "at_once" and not self.stops_itself:
+            return  # on purpose, and unlike OTP, a graceful stop also calls this method without trap_exits
         if self.node["stops"] == "slowly":
             await asyncio.sleep(0.06)
         self.world.report(f"{self.node['id']} ends {reason_text(reason)}")

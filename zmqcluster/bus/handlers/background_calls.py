@@ -17,6 +17,7 @@ from zmqcluster.bus.handlers.callbacks import BusCallback, Running
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
+from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.runtime.thread_stack import user_line
 
 __all__ = ["BackgroundCalls", "WaitingWork"]
@@ -34,7 +35,11 @@ class BackgroundCalls(ABC):
         name: for the log, as in "the handler of 'orders'".
         loop: where an async function runs; by default the node's.
         stop_s: the time that it gets at ``stop``.
-        server: the server that has registered its own method, if any. A shutdown drains such a handler later.
+        server: the server that owns it, if any. A shutdown drains such a handler later.
+
+    Attributes:
+        may_move: whether that server is a child of a cluster supervisor, or runs below one.
+        instance_number: rises when it pauses. The ``Handler`` of an earlier instance of its server cannot stop it.
     """
 
     MAY_OUTLAST = False  # whether it may keep taking work while the servers of its node stop
@@ -52,6 +57,8 @@ class BackgroundCalls(ABC):
         self.name = name
         self.server = server
         self.is_of_server = server is not None
+        self.may_move = server is not None and server_drains().may_move(server)
+        self.instance_number = 0
         self._scheduler = current_scheduler()
         self._callback = BusCallback(f"Bus({scope!r}): {name}", portal, loop)
         self._stop_s = stop_s
@@ -120,9 +127,9 @@ class BackgroundCalls(ABC):
         """In any thread: return whether the caller is its function, which cannot wait for its own end."""
         return self._callback.is_calling()
 
-    def add_targets(self, checks: list[Callable[[], bool]]) -> None:
+    def set_targets(self, checks: list[Callable[[], bool]]) -> None:
         """Each check tells whether the caller is a server whose method this handler calls."""
-        self._targets += checks
+        self._targets = checks
 
     def needs_caller(self) -> bool:
         """In any thread: return whether the caller is the handler or its server, which cannot wait for the stop."""
@@ -131,6 +138,10 @@ class BackgroundCalls(ABC):
     def is_caller_target(self) -> bool:
         return any(check() for check in self._targets)
 
+    def ends_with_caller(self) -> bool:
+        """In any thread: return whether the caller is its exiting server, whose next instance may continue it."""
+        return False
+
     def on_bus_closing(self) -> None:
         self._is_bus_closing = True
 
@@ -138,9 +149,22 @@ class BackgroundCalls(ABC):
         """Return whether the messages that it does not take are kept in a store, or go to another node."""
         return False
 
-    def stop_with_server(self) -> None:
-        """Its server has exited."""
-        self.stop_calling()
+    def pause(self) -> bool:
+        """Its server takes no further message. Return whether it waits for the next instance, instead of stopping."""
+        return False
+
+    @property
+    def has_stopped_calling(self) -> bool:
+        """Whether the running call is the last one for its function."""
+        return False
+
+    def was_waiting_at_last_crash(self) -> bool:
+        """Call this once for each message that crashes its server: return whether it preceded the previous crash."""
+        return False
+
+    def on_interrupted(self) -> None:
+        """Its server has exited during a call, and the message was not the cause."""
+        return
 
     @property
     def is_stopping(self) -> bool:

@@ -4,9 +4,10 @@ The restarted server subscribes again, and gets a retained or past message again
 that has crashed four instances is skipped. One crash is not enough, because its cause may be transient, and
 the server may need that retained value as its settings. A success after two crashes clears the count.
 
-A server may also cause a new bad message at each start, because its ``init`` publishes or asks for one. That looks the
-same as a flood of bad messages, which must not end the program. So after a *streak* of crashes that follow each other
-at once, each instance pauses before its first message. Its messages wait in the backlog, and it answers its calls.
+A server may also cause a new bad message at each start, because its ``init`` publishes or asks for one. So after a
+*streak* of crashes that follow each other at once, each instance pauses before its first message. Its messages wait in
+the backlog, and it answers its calls. A message that was waiting at the previous crash ends the streak, so a flood of
+bad messages is handled at full speed.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ CRASHES_MAX = 4  # as many instances as the default restart limit allows
 MESSAGES_MAX = 10_000  # for each node. A message that was forgotten gets its three crashes again
 STREAK_MAX = 20  # crashes, before the pauses begin
 STREAK_GAP_S = 0.025  # between two crashes of a streak, without the pause
-PAUSE_S = 0.1  # short, because the next crash loses the unread messages
+PAUSE_S = 0.1
 
 MessageKey = tuple[str, int | None, str]
 
@@ -83,6 +84,9 @@ class BadMessages:
         """Return how long an instance that subscribes now waits before its first message."""
         streak = self._streaks.get(identity)
         return streak.pause_s if streak is not None and streak.continues_at(self._clock()) else 0.0
+
+    def end_streak(self, identity: Hashable) -> None:
+        self._streaks.pop(identity, None)
 
     def on_success(self, identity: Hashable, message: Message[Any]) -> None:
         if (identity, key := key_of(message)) in self._crashes:

@@ -11,27 +11,27 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from types import MethodType
 from typing import Any, TypeVar
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.handlers.bad_messages import bad_messages
-from zmqcluster.bus.handlers.missed_publications import warn_at_move, warn_at_restart
 from zmqcluster.bus.handlers.ownership import (
-    InitRegistration,
+    Lineage,
     Registration,
     drain_at_shutdown,
+    end_with_process,
     end_with_server,
-    restart_identity,
+    lineage_of,
     start_worker_again,
     warn_once,
-    watch_registration_of_task,
 )
 from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, ServerFailure
 from zmqcluster.bus.handlers.server_method import CALL_ERRORS, ServerMethod, is_server_state, server_method_of
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
-from zmqcluster.core import CallMethod, CastMethod, current_scheduler, is_in_init
+from zmqcluster.core import CallMethod, CastMethod, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, ServerExited, UsageError
 from zmqcluster.exits import Crashed
@@ -47,7 +47,8 @@ log = logging.getLogger("zmqcluster.bus")
 R = TypeVar("R", bound=Registration)
 Start = Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, R]]
 
-RETRY_S_MIN = 0.002  # between two calls to a server that is not running. The pause doubles
+QUICK_RETRIES_COUNT = 8  # without a pause, because a supervisor restarts a server within a few turns of the loop
+RETRY_S_MIN = 0.002  # between two further calls to a server that is not running. The pause doubles
 RETRY_S_MAX = 0.5
 
 # For each use of a method: the decorators that it may have, and its parameters.
@@ -78,7 +79,11 @@ class HandlerBinding:
 
     Attributes:
         method: The server's method, or None for any other handler.
-        identity: For a method of ``self``, a value that is the same for the restarted server. It is set at the start.
+        process: That of the server whose ``init`` makes the registration, itself or in a task.
+        server: From the start on: the server that owns the registration, if it runs on the node of the Bus.
+        lineage: From the start on: that of ``server``.
+        identity: From the start on: for a method of ``self``, a value that is the same for the restarted server.
+        is_kept: From the start on: whether the next instance of ``server`` continues the subscription.
     Raises:
         ConfigError: The handler is a server's method that does not suit ``verb``.
     """
@@ -88,35 +93,24 @@ class HandlerBinding:
         self._function = function
         self._methods: list[ServerMethod] = []
         self.method = self._add_method(verb, function)
+        self.server: Pid | None = None
+        self.lineage: Lineage | None = None
         self.identity: Hashable | None = None
+        self.is_kept = False
         self._calls: BackgroundCalls | None = None
         self._serial = 0  # see bad_messages.py
         self._has_repeated_crashes = False
-        self._server: Pid | None = None  # which registers its own method, on the node of the Bus
         self._warnings = RateLimit()
         self._pid: Pid | None = None
         self._caller_loop: asyncio.AbstractEventLoop | None = None  # if the caller has a node
         with suppress(UsageError):  # the caller has no node, or is no process
             self._caller_loop = current_scheduler().loop
             self._pid = current_pid()
+        self._origin = current_origin()
+        self.process = None if self._origin is None else self._origin.process
         inner = _without_partials(function)
-        bound_to = inner.__self__ if isinstance(inner, MethodType) else None
-        own_name = str(getattr(inner, "__qualname__", type(inner).__qualname__))
-        self._name = self.method.name if self.method else own_name
-        self._is_undecorated = is_server_state(bound_to)
-        self._bound_to = bound_to
-        # The process of the server whose ``init`` is the caller.
-        self._starting = asyncio.current_task() if self._pid is not None and is_in_init() else None
-        self._of_init = None
-        outlasts_server = self.method is None or self.method.owner is None
-        if self._pid is not None and self._starting is not None and outlasts_server:
-            self._of_init = InitRegistration(self._pid, self._starting, self._name, bound_to)
-        self._origin = current_origin() if outlasts_server and self._of_init is None else None
-
-    @property
-    def server(self) -> Pid | None:
-        """From the start on: the server that registers its own method, if any."""
-        return self._server
+        self.name = self.method.name if self.method else str(getattr(inner, "__qualname__", type(inner).__qualname__))
+        self._is_undecorated = isinstance(inner, MethodType) and is_server_state(inner.__self__)
 
     def _add_method(self, use: str, function: Callable[..., Any]) -> ServerMethod | None:
         inner = _without_partials(function)
@@ -142,8 +136,7 @@ class HandlerBinding:
         method = self.method
         if method is None or not getattr(method.dest, "is_cluster_wide", False):
             return
-        is_own_init = self._pid is not None and self._starting is not None and method.is_process(self._pid)
-        if not is_own_init:
+        if self._origin is None or not method.is_process(self._origin.pid):
             names = {"name": method.name, "method": method.name.rpartition(".")[2], "server": method.dest.key}
             raise ConfigError(COPY_FOR_EACH_NODE.format(topic=topic, **names))
 
@@ -170,46 +163,49 @@ class HandlerBinding:
         for method in self._methods:
             is_for_messages = method is self.method and self._verb != "watch_programs"
             method.attach(scheduler, self._pid, is_for_messages=is_for_messages)
-        if self.method is not None and self.method.owner is not None:
-            self._server = self.method.dest
-            self._serial = bad_messages().next_serial()
-            self.identity = (restart_identity(self.method.dest), self._name)
-            self._has_repeated_crashes = bad_messages().has_repeated_crashes(self.identity)
-        elif self._is_undecorated and self._pid is not None and scheduler.server_of(self._pid) is self._bound_to:
-            self._server = self._pid
+        is_own_method = self.method is not None and self.method.owner is not None
+        if self._origin is not None and self._origin.pid.node == scheduler.node:
+            self.server = self._origin.pid
+            self.is_kept = all(each.owner is None or each.dest == self.server for each in self._methods)
+        if self.method is not None and is_own_method:
+            self.server = self.method.dest
+        if self.server is not None and self._verb in ("on", "consume"):
+            self.lineage = lineage_of(self.server)
+            if is_own_method:
+                self._serial = bad_messages().next_serial()
+                self.identity = (self.lineage.path, self.name)
+
+    def check_repeated_crashes(self) -> bool:
+        """Before its first message: return whether a message has crashed its server more than once."""
+        self._has_repeated_crashes = bad_messages().has_repeated_crashes(self.identity)
+        return self._has_repeated_crashes
 
     def _check_not_stopping(self, attachment: BusAttachment) -> None:
         """A server may be started or restarted during a shutdown, and its ``init`` must not fail for that reason."""
-        is_allowed = self._verb == "serve" or self._starting is not None or self._server is not None
+        is_allowed = self._verb == "serve" or self._origin is not None or self.server is not None
         if attachment.endpoint.is_node_draining and not is_allowed:
             raise UsageError(STOPPING.format(attachment.scope))
 
-    def _on_started(self, registration: Registration, attachment: BusAttachment) -> None:
-        if isinstance(registration, BackgroundCalls):
-            self._calls = registration
-            registration.add_targets([method.is_running_process for method in self._methods])
-        for method in self._methods:
-            if method.owner is not None:
-                end_with_server(method.dest, registration, attachment.portal)
-        if self._server is not None:
-            drain_at_shutdown(self._server, registration, attachment.portal, attachment.endpoint.stop_s)
-            if self._starting is not None and self._server == self._pid:
-                start_worker_again(self._server, self._starting, after_crash=self.method is not None)
-        if self._is_undecorated:
-            warn_once(UNDECORATED, self._name)
-        if self._of_init is not None:
-            self._of_init.on_started(registration, attachment.portal, (attachment.scope, self._verb))
-        if self._origin is not None:
-            subject = (attachment.scope, self._verb)
-            watch_registration_of_task(self._origin, self._name, registration, attachment.portal, subject)
+    def on_created(self, calls: BackgroundCalls) -> None:
+        """Call this before the first call of the function, which may precede the end of the start."""
+        self._calls = calls
 
-    def warn_of_pauses(self, topic: str) -> None:
-        """For a subscription that has started, and that would miss publications while its server moves or restarts."""
-        if self._starting is None or self._server is None or self._server != self._pid:
-            return
-        warn_at_move(self._starting, self._name, topic)
-        if self.method is not None:  # an undecorated method keeps running after a crash
-            warn_at_restart(self._server, self._starting, self._name, topic)
+    def _on_started(self, registration: Registration, attachment: BusAttachment) -> None:
+        portal = attachment.portal
+        if isinstance(registration, BackgroundCalls):
+            registration.set_targets([method.is_running_process for method in self._methods])
+        owners = {method.dest: None for method in self._methods if method.owner is not None}
+        if self._origin is not None and self._origin.pid.node == current_scheduler().node:
+            owners[self._origin.pid] = None
+            start_worker_again(*self._origin)
+        elif self._origin is not None:
+            end_with_process(self._origin.process, registration, portal)
+        for owner in owners:
+            end_with_server(owner, registration, portal)
+        if self.server is not None:
+            drain_at_shutdown(self.server, registration, portal, attachment.endpoint.stop_s)
+        if self._is_undecorated:
+            warn_once(UNDECORATED, self.name)
 
     # --- the function that stands for the handler
 
@@ -243,8 +239,7 @@ class HandlerBinding:
     def _notifier(self, method: ServerMethod) -> Callable[..., Any]:
         async def notify(*arguments: object, sent: Awaitable[Any] | None = None) -> None:
             """``sent`` is the first call, if a chain has made that already: see native/bus/call_chain.pxi."""
-            pause_s = RETRY_S_MIN
-            while True:
+            for retries_count in count():
                 try:
                     if sent is None:
                         sent = method.send_notice(arguments)
@@ -255,30 +250,39 @@ class HandlerBinding:
                 except CALL_ERRORS as error:
                     problem = method.explained(error, sent)
                 sent = None
-                self._note_crash(method, arguments[0], problem.__cause__)
+                doublings_count = min(retries_count - QUICK_RETRIES_COUNT, 16)
+                pause_s = 0.0 if doublings_count < 0 else min(RETRY_S_MIN * 2**doublings_count, RETRY_S_MAX)
+                if self._has_owner_exited(method, arguments[0], problem):
+                    return
                 if not self._should_retry(method, problem, is_lasting=pause_s == RETRY_S_MAX):
                     return
                 await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, RETRY_S_MAX)
 
         return _named(notify, method)
 
-    def _note_crash(self, method: ServerMethod, message: object, error: BaseException | None) -> None:
-        reason = error.reason if isinstance(error, ServerExited) else None
-        has_crashed = isinstance(reason, Crashed) and reason.bus_handler == method.name  # and not a linked server
-        if has_crashed and self.identity is not None and type(message) is Message:
+    def _has_owner_exited(self, method: ServerMethod, message: object, problem: Exception) -> bool:
+        """Note an exit during the call of a method of ``self``. A crash has its own report."""
+        cause = problem.__cause__
+        if method.owner is None or not (isinstance(problem, ServerFailure) and isinstance(cause, ServerExited)):
+            return False
+        assert self._calls is not None
+        if not (isinstance(cause.reason, Crashed) and cause.reason.bus_handler == method.name):  # as of a linked server
+            if type(message) is Message:
+                self._calls.on_interrupted()
+        elif self.identity is not None and type(message) is Message:
+            if self._calls.was_waiting_at_last_crash():
+                bad_messages().end_streak(self.identity)
             bad_messages().on_crash(self.identity, self._serial, message)
+        return True
 
     def _should_retry(self, method: ServerMethod, problem: Exception, *, is_lasting: bool) -> bool:
         """Decide what follows a failed call of ``on`` or ``watch_programs``. Raises a problem that is to be logged."""
-        is_owned = method.owner is not None
-        if is_owned and isinstance(problem, ServerFailure) and isinstance(problem.__cause__, ServerExited):
-            return False  # the registration ends, and a crash has its own report
         if not isinstance(problem, HandlerNotStarted):
             raise problem
-        if self._calls is not None and self._calls.is_ending:
-            dropped_count = self._calls.give_up()
-            if dropped_count and not is_owned:
+        calls = self._calls
+        assert calls is not None
+        if calls.has_stopped_calling or (calls.is_ending and is_lasting):
+            if (dropped_count := calls.give_up()) and method.owner is None:
                 log.warning(DROPPED, dropped_count, problem)
             return False
         if (is_lasting or method.has_wrong_node) and self._warnings.allows(WAITING, _now_ms()):

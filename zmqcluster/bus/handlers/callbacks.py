@@ -19,6 +19,7 @@ from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseCallback, current_scheduler
 from zmqcluster.errors import NoConnectionError
+from zmqcluster.support.abandoned import report_abandoned
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
 
@@ -106,6 +107,7 @@ class BusCallback(BaseCallback):
         self.failed_count += 1
         if isinstance(error, NoConnectionError) and error in self._portal.outbox.closing_errors:
             log.warning(GIVES_UP, self.name, self._give_up(), error)
+            report_abandoned()
             return
         places = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
         if not self._failures.allows((type(error).__qualname__, *places[-1:])):

@@ -6,7 +6,7 @@ and stop when none of them has anything left to do.
 At the shutdown of a node, the handlers that servers have registered for themselves keep working while the functions
 finish. They then stop with the functions, because they may need those functions, later servers, or the resources of
 ``main``. The exception is a server that moves to another node and shares its work with nobody, because its next
-instance would have missed messages. Its handler only catches up, and continues until the turn of its server: see
+instance gets only a limited replay. Its handler only catches up, and continues until the turn of its server: see
 runtime/lifecycle/server_drains.py. Such a handler may pass its results on with ``wait=True``, so the other handlers
 keep taking those messages of their own node. They take no others, because the cleanup of ``main`` may be closing
 the resources that they use.
@@ -31,7 +31,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.server.late_failures import LATE_SUBSCRIPTIONS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
-from zmqcluster.runtime.lifecycle.server_drains import server_drains
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
 
@@ -134,8 +133,9 @@ class Handlers:
         scheduler = current_scheduler()
         owned = [each for each in self._running if each.server == server]
         for each in owned:
-            each.stop_calling()
-            scheduler.loop.call_soon(each.abandon, context=scheduler.context.copy())
+            if not each.pause():
+                each.stop_calling()
+                scheduler.loop.call_soon(each.abandon, context=scheduler.context.copy())
         return bool(owned)
 
     async def _finish_chains(
@@ -171,7 +171,7 @@ class Handlers:
 
 
 def _lasts_until_its_turn(calls: BackgroundCalls) -> bool:
-    return calls.server is not None and server_drains().may_move(calls.server) and not calls.shares_work()
+    return calls.may_move and not calls.shares_work()
 
 
 def _all_hold(checks: list[Callable[[], bool]]) -> bool:
@@ -182,9 +182,12 @@ class BaseHandler:
     def __init__(self, portal: Portal, calls: BackgroundCalls) -> None:
         self._portal = portal
         self._calls = calls
+        self._instance_number = calls.instance_number
 
     def _start_stopping(self, may_wait: bool) -> Future[None] | None:
         """Return what the caller has to wait for."""
+        if self._instance_number != self._calls.instance_number or self._calls.ends_with_caller():
+            return None
         if may_wait:
             return self._portal.clean_up(self._calls.stop)
         self._calls.stop_calling()

@@ -9,24 +9,21 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
-from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.bad_messages import CRASHES_MAX, bad_messages, key_of
 from zmqcluster.bus.handlers.binding import HandlerBinding
-from zmqcluster.bus.handlers.missed_publications import log_unread
 from zmqcluster.bus.handlers.ownership import warn_once
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.subscriptions.backlog import READ_BACKLOGS
+from zmqcluster.bus.subscriptions.backlog import READ_BACKLOGS, Backlog
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState
-from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Gap, Reader, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.fairness import wait_until
@@ -34,9 +31,12 @@ from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
 from zmqcluster.runtime.subscribers import lagged_of
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
+from zmqcluster.support.abandoned import report_abandoned
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
+from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
+from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["prepare_handler"]
+__all__ = ["UNREAD", "MessageHandler"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -51,30 +51,9 @@ TOO_LATE = (
     "have closed its resources. A server whose results it must still get has to publish them with wait=True"
 )
 NO_READER = "%s has ended, because its event loop has: it gets no further messages"
+UNREAD = "%s has ended with its server, and its unread publications are lost: %d"
 
-
-def prepare_handler(
-    scope: str, topic: object, binding: HandlerBinding, kind: Any, options: SubscriptionOptions
-) -> Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, MessageHandler]]:
-    """Check the arguments of ``bus.on``, in its caller. The result starts the handler, on the node's loop."""
-    function = binding.for_notices()
-    if (on_lagged := options.get("on_lagged")) is not None:
-        options = {**options, "on_lagged": binding.for_gaps(on_lagged)}
-    plan = SubscriptionPlan(scope, topic, kind, **options)
-    check_callback(function, "on", ("message",))
-    if plan.queue is None:
-        binding.check_single_delivery(plan.topic)
-    origin = origin_of(scope, "on", (plan.filters, plan.queue), function, warns_of_doubt=True)
-
-    async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
-        handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
-        handler = MessageHandler(attachment, plan, function, loop, binding)
-        await handlers.start(handler, origin)
-        if plan.queue is None and not options.get("past_s"):
-            binding.warn_of_pauses(plan.topic)
-        return handler
-
-    return binding.starting(start)
+UNREAD_LOG: NodeKey[FailureLimit] = NodeKey("bus.unread_log")
 
 
 class MessageHandler(BackgroundCalls):
@@ -96,41 +75,48 @@ class MessageHandler(BackgroundCalls):
         name = f"the handler of {plan.topic!r}"
         stop_s = attachment.endpoint.stop_s
         super().__init__(attachment.scope, name, attachment.portal, loop, stop_s, server=binding.server)
-        method = binding.method
         self._attachment = attachment
         self._subscriptions = attachment.endpoint.subscriptions
-        self._plan = plan
         self._topics = tuple(each.text for each in plan.filters)
+        self._backlog = self._read_backlog = plan.new_backlog(self._callback)
+        self._callback.runner.set_variable(READ_BACKLOGS, (self._backlog.reference,))
+        self._callback.call_at_giving_up(self._stop_for_missing_subscriber)
+        self._reader: Reader | None = None
+        self._reading: Future[None] | None = None
+        self._is_reader_ended = False
+        self._is_last_call = False
+        self._is_cut_off = False
+        if binding.server is not None:
+            self._backlog.track_positions()
+        self._use(plan, function, binding)
+
+    def _use(self, plan: SubscriptionPlan, function: Callable[[Message[Any]], Any], binding: HandlerBinding) -> None:
+        """Call this function from now on."""
+        method = binding.method
+        binding.on_created(self)
+        self._plan = plan
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)
         self._is_of_worker = method is not None and method.is_worker
         is_chained = method is not None and not method.is_worker and self._callback.runner.is_on_node_loop
         self._send = method.send_notice if method is not None and is_chained else None
-        self._backlog = plan.new_backlog(self._callback)
-        self._callback.runner.set_variable(READ_BACKLOGS, (self._backlog.reference,))
-        self._callback.call_at_giving_up(self._stop_for_missing_subscriber)
-        self._reader: Reader | None = None
-        self._reading: Future[None] | None = None
-        self._is_cut_off = False
-        self._unread_count: int | None = None  # when it has stopped calling
-        self._skipped = bad_messages().skipped_by(binding.identity)
-        self._pause_s = bad_messages().pause_s(binding.identity)
+        known = bad_messages()
+        self._skipped = known.skipped_by(binding.identity)
+        self._pause_s = known.pause_s(binding.identity)
         self._unreported = self._skipped.copy()
-        if bad_messages().has_repeated_crashes(binding.identity):
+        if binding.check_repeated_crashes():
             self._function = partial(self._call_unless_skipped, function)
             self._send = None
 
     async def begin(self) -> None:
+        self._count_failures()
+        self._start_reading(self._backlog)
+        await self._subscriptions.subscribe(self._backlog)
+
+    def _count_failures(self) -> None:
         totals = totals_of(self._scheduler, OF_HANDLERS)
         totals.add(self._counts, *self._backlog.labels)
         self.call_when_stopped(lambda _: totals.end(self._counts))
-        runner = self._callback.runner
-        if self._is_async or self._scheduler.virtual:
-            self._reading = runner.start_task(self._read())
-        else:
-            self._reading = runner.threads.submit(call_or_end_child, self._read_in_thread)
-        self._reading.add_done_callback(lambda _: self._attachment.portal.call_soon(self._on_reading_ended))
-        await self._subscriptions.subscribe(self._backlog)
 
     def _counts(self) -> dict[str, int]:
         return {"failed": self._callback.failed_count}
@@ -143,11 +129,46 @@ class MessageHandler(BackgroundCalls):
 
     # --- reading
 
+    def _start_reading(self, backlog: Backlog) -> None:
+        self._reader = None
+        self._read_backlog = backlog
+        self._is_reader_ended = False
+        runner = self._callback.runner
+        if self._is_async or self._scheduler.virtual:
+            self._reading = runner.start_task(self._read())
+        else:
+            self._reading = runner.threads.submit(call_or_end_child, self._read_in_thread)
+        self._reading.add_done_callback(partial(self._attachment.portal.call_soon, self._on_reading_done))
+
+    def _on_reading_done(self, reading: Future[None]) -> None:
+        if reading is self._reading:
+            self._on_reading_ended()
+
+    def _abandon_call(self) -> None:
+        """After ``_end_reader``: cancel the running call, or leave it behind in its thread."""
+        call = self._callback.running
+        if call is not None and isinstance(call.runner, asyncio.Task):
+            call.runner.get_loop().call_soon_threadsafe(call.runner.cancel)
+        elif isinstance(self._reader, ThreadReader):
+            self._callback.runner.replace_threads()
+            self._reading = Future()
+            self._reading.set_result(None)
+            self._on_reading_ended()
+
+    def _end_reader(self) -> None:
+        """In any thread."""
+        self._is_reader_ended = True
+        if (reader := self._reader) is not None:
+            reader.end()
+        self._read_backlog.wake()
+
     def _new_reader(self, reader_class: Callable[..., Any], call: Callable[..., object]) -> Any:
         on_lagged = None if self._plan.on_lagged is None else partial(call, self._plan.on_lagged)
-        block = SubscriptionBlock(self._attachment, self._backlog, on_lagged)
-        self._reader = reader_class(block, self._plan.decoder, Message)
-        return self._reader
+        block = SubscriptionBlock(self._attachment, self._read_backlog, on_lagged)
+        reader = self._reader = reader_class(block, self._plan.decoder, Message)
+        if self._is_reader_ended or self._is_last_call:
+            reader.end()
+        return reader
 
     def _call_traced(self, message: Message[Any]) -> object:
         """If the program traces, the function runs in a span that continues the trace of its message."""
@@ -274,27 +295,43 @@ class MessageHandler(BackgroundCalls):
         return has_handled
 
     def stop_calling(self) -> None:
-        if self._unread_count is None:
-            self._unread_count = len(self._backlog)
-        if self._reader is not None:
-            self._reader.end()
+        self._is_last_call = True
+        self._end_reader()
         self._backlog.close()
+
+    @property
+    def has_stopped_calling(self) -> bool:
+        return self._is_reader_ended
 
     def _stop_for_missing_subscriber(self) -> int:
         """Its Bus is closing, and nobody takes its results. Each further call would fail in the same way."""
         self.stop_calling()
         return len(self._backlog)
 
-    def stop_with_server(self) -> None:
-        self.stop_calling()
-        if self._plan.queue is None and not self._is_cut_off:  # a queue group reports what it cannot hand over
-            self.call_when_stopped(lambda _: log_unread(self._callback.name, self._unread_count or 0))
+    def pause(self) -> bool:
+        """It was not registered in ``init``, so no instance continues it."""
+        if self._plan.queue is None and not self._is_last_call:  # a queue group reports what it cannot hand over
+            self.call_when_stopped(lambda _: self._log_lost_with_server())
+        return False
+
+    def _log_lost_with_server(self) -> None:
+        if len(self._backlog) and not self._is_cut_off:
+            self._log_unread(UNREAD, len(self._backlog))
+
+    def _log_unread(self, text: str, unread_count: int) -> None:
+        node_local = self._scheduler.node_local
+        if UNREAD_LOG not in node_local:
+            noun = "releases of handlers"
+            node_local[UNREAD_LOG] = FailureLimit("exits of servers", REPEATS_MAX, self._scheduler.loop, noun)
+        if node_local[UNREAD_LOG].allows((text, self._callback.name)):
+            log.warning(text, self._callback.name, unread_count)
+        if unread_count:
+            report_abandoned()
 
     def give_up(self) -> int:
+        lost_count = 0 if self._is_reader_ended else super().give_up()
         if self._reader is not None:
             self._reader.put_back()
-        lost_count = super().give_up()
-        self._unread_count = (self._unread_count or 0) + 1
         return lost_count if self._plan.queue is None else 0  # a queue group reports what it cannot hand over
 
     async def _drain(self, limit_s: float) -> None:
@@ -316,6 +353,7 @@ class MessageHandler(BackgroundCalls):
         self._is_cut_off = True
         if self._callback.running is not None or len(self._backlog):
             log.warning(CUT_OFF, self._callback.name, len(self._backlog))
+            report_abandoned()
         if not self._attachment.has_ended:
             self._subscriptions.unsubscribe_nowait(self._backlog, AckState.FAILED)
         if not self._callback.loop.is_closed():

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.binding import HandlerBinding
+from zmqcluster.bus.handlers.handler import Handlers
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.peer_wait import wait_for_peers
 from zmqcluster.bus.reruns import origin_of
@@ -42,8 +43,9 @@ def prepare_watch(
     origin = origin_of(scope, "watch_programs", None, function, warns_of_doubt=True)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> ProgramWatch:
-        handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
+        handlers = attachment.endpoint.start_handlers(Handlers, attachment.outbox.flush)
         watch = ProgramWatch(attachment, function, loop, binding.server)
+        binding.on_created(watch)
         await handlers.start(watch, origin)
         return watch
 
@@ -134,6 +136,10 @@ class ProgramWatch(BackgroundCalls):
 
     def stop_calling(self) -> None:
         self._may_call = False
+
+    @property
+    def has_stopped_calling(self) -> bool:
+        return not self._may_call
 
     async def _drain(self, limit_s: float) -> None:
         self._inquiries.unfollow(self._question, self._on_change)

@@ -38,7 +38,8 @@ class HandlerRunner:
         scheduler = current_scheduler()
         self.loop = loop or scheduler.loop
         self.is_on_node_loop = self.loop is scheduler.loop
-        self.threads = DaemonThreads(threads_count, thread_name)
+        self._new_threads = partial(DaemonThreads, threads_count, thread_name)
+        self.threads = self._new_threads()
         self.context = scheduler.context.copy()
         self.clock = scheduler.loop.time if scheduler.virtual else time.monotonic
         self._node_local = scheduler.node_local
@@ -68,6 +69,11 @@ class HandlerRunner:
     def start_task(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """In any thread: run ``coroutine`` in a new task on ``loop``."""
         return self.task_context().run(asyncio.run_coroutine_threadsafe, coroutine, self.loop)
+
+    def replace_threads(self) -> None:
+        """Run later work in new threads, because the present ones may never return."""
+        self.threads.shutdown()
+        self.threads = self._new_threads()
 
     def close(self) -> None:
         """Let the threads end after their work."""

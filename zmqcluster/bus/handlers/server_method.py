@@ -17,6 +17,7 @@ import inspect
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
+from functools import lru_cache
 from math import inf
 from typing import Any, cast
 
@@ -49,6 +50,7 @@ from zmqcluster.errors import (
     NotSaved,
     Overloaded,
     ServerExited,
+    StartFailed,
     UsageError,
 )
 from zmqcluster.exits import Crashed, NameConflict, Shutdown, is_expected
@@ -70,6 +72,7 @@ CALL_ERRORS = (ClusterError, CallNotSent)
 NOT_SENT = (NoProcessError, NoConnectionError, LinkBusy, MailboxFull, Overloaded, UsageError)
 NOT_TAKEN = (LinkBusy, MailboxFull, NotSaved)
 STOPS = [Shutdown(), Shutdown("terminated"), Shutdown("node stopped"), *MOVES]  # by a supervisor, or by its node
+CACHED_METHODS_MAX = 256
 WITHDRAWAL_S_MAX = 2.0  # for the answer of the server's node
 
 OWN_NODE = (
@@ -88,7 +91,7 @@ def server_method_of(function: Any) -> ServerMethod | None:
     if type(function) is BoundCall:
         target = MethodTarget("call", function.server_class, function.name, function)
     elif type(function) is BoundCast and function.server_class is not None:
-        as_call: CallMethod[..., Any] = CallMethod(getattr(function.server_class, function.name).function)
+        as_call = _as_call(getattr(function.server_class, function.name))
         target = MethodTarget("cast", function.server_class, function.name, as_call.bind(function.dest))
     elif hasattr(type(function), "_bus_target"):
         target = cast(Any, function)._bus_target()
@@ -117,7 +120,7 @@ class ServerMethod:
         self.has_wrong_node = False
         self.send_notice: Callable[[tuple[Any, ...]], Awaitable[Any]] = self._send_packed
         self._bound = bound
-        self._function = declared.function
+        self._declared = declared
         self.raises = getattr(declared, "raises", ())
         self._durable = target.server_class._durable
         self._call = target.call
@@ -169,27 +172,16 @@ class ServerMethod:
         problem = f"{self.name} cannot be a handler, because its server does not run on the node of this Bus"
         raise ConfigError(f"{problem}. {OWN_NODE.format(scheduler.node)}" if _is_of_bus(scheduler) else problem)
 
-    def signature(self) -> inspect.Signature:
-        """Return the method's signature without ``self``."""
-        whole = signature(self._function)
-        parameters = list(whole.parameters.values())
-        has_self = bool(parameters) and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL
-        return whole.replace(parameters=parameters[has_self:])
-
     def accepts(self, arguments_count: int) -> bool:
-        try:
-            signature(self._function, follow_wrapped=False).bind(None, *range(arguments_count))
-        except TypeError:
-            return False
-        return True
+        return _accepts(self._declared, arguments_count)
 
     def lend_annotations(self, function: Any) -> None:
         """Let a service decode the arguments of ``function`` as those of the method."""
-        lent = self.signature()
+        lent = _signature_without_self(self._declared)
         if self.is_worker and self.kind == "call":  # 0.7 passed these arguments on unchecked, as a direct call does
             lent = lent.replace(parameters=[each.replace(annotation=each.empty) for each in lent.parameters.values()])
         function.__signature__ = lent
-        function.__wrapped__ = self._function
+        function.__wrapped__ = self._declared.function
 
     def is_running_process(self) -> bool:
         """In any thread: return whether the caller is the server, which must not wait for its own mailbox."""
@@ -305,7 +297,7 @@ class ServerMethod:
             explained = HandlerNotStarted(f"{self.name} could not be called: {cause}{self._advice(cause)}")
         elif isinstance(error, ServerExited) and not is_expected(error.reason):
             is_worker = self.is_worker or (self._durable is not None and self._durable.has_workers())
-            text = f"the server has crashed during {self.name}: {error}. {USE_RAISES}"
+            text = f"the server has crashed during {self.name}: {error} {USE_RAISES}"
             explained = ServerFailure(text, 0.0 if is_worker or is_crash_by_message(error.reason) else CRASH_PAUSE_S)
         elif isinstance(error, ServerExited | NoConnectionError | CallTimeout):
             explained = ServerFailure(f"{self.name} has not replied: {error}")
@@ -324,7 +316,8 @@ class ServerMethod:
             return type(sent) is Call and error.dest in (self.dest, sent.destination())
         if isinstance(error, NoSuchMethod):  # during a deploy, the server's node may still run another version
             return error.method in (self._call.name, self._hidden_name, self._direct_name)
-        return isinstance(error, NOT_TAKEN) and not isinstance(error, self.raises)
+        has_init_failed = isinstance(error, StartFailed) and self.owner is not None  # after it had registered
+        return (has_init_failed or isinstance(error, NOT_TAKEN)) and not isinstance(error, self.raises)
 
     def _advice(self, cause: object) -> str:
         scheduler = current_scheduler()
@@ -333,6 +326,32 @@ class ServerMethod:
         if isinstance(cause, NoSuchMethod):
             return ". The server's program must have this method"
         return ""
+
+
+# Each restart of a server registers the same methods again. The key of these caches is the method's descriptor, because
+# the function may be a decorator's object that cannot be hashed.
+
+
+@lru_cache(CACHED_METHODS_MAX)
+def _as_call(declared: Any) -> CallMethod[..., Any]:
+    return CallMethod(declared.function)
+
+
+@lru_cache(CACHED_METHODS_MAX)
+def _signature_without_self(declared: Any) -> inspect.Signature:
+    whole = signature(declared.function)
+    parameters = list(whole.parameters.values())
+    has_self = bool(parameters) and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL
+    return whole.replace(parameters=parameters[has_self:])
+
+
+@lru_cache(CACHED_METHODS_MAX)
+def _accepts(declared: Any, arguments_count: int) -> bool:
+    try:
+        signature(declared.function, follow_wrapped=False).bind(None, *range(arguments_count))
+    except TypeError:
+        return False
+    return True
 
 
 def _is_stop(error: Exception) -> bool:

@@ -13,9 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
 from zmqcluster.core import Delivery, Gap, Route, Scheduler, Sink, Tallies
 from zmqcluster.errors import DecodeError, FrameTooLarge, LinkBusy
@@ -30,6 +29,9 @@ from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
 from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
+
+if TYPE_CHECKING:
+    from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 
 __all__ = ["KIND", "Topics", "topics_of"]
 

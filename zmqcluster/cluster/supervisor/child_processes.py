@@ -5,7 +5,7 @@
                                              ├─> Started(pid)              its init has returned
                                              └─> NotStarted(pid, reason)   its init raised, or its name is taken
     stop(run)  ──> exit signal ── shutdown_ms ──> Kill
-                   a durable child drains its mailbox first: see DRAIN_SHARES
+                   a child that is durable or has a terminate drains its mailbox first: see DRAIN_SHARES
     stop_when_idle(run) ──> see departures.py ──> exit signal, and Departing(run): call stop()
     Exit(pid, reason), NotStarted ──> ended(pid) returns the run
 
@@ -45,17 +45,16 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.otp.supervision.start_child import start_child_nowait
+from zmqcluster.runtime.lifecycle.graceful_stop import DRAIN_SHARES
 from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.process import cancel_timer, exit, send
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import ScopedKeys
 
-__all__ = ["DELAY_STOP_S", "DRAIN_SHARES", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
+__all__ = ["DELAY_STOP_S", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
 
 PROCESSES: ScopedKeys[ChildProcesses] = ScopedKeys("zmqcluster.processes:")  # by the scope of their supervisor
 
-# How a busy durable child's shutdown time is divided: draining its mailbox, the handler then running, and cleanup.
-DRAIN_SHARES = (0.5, 0.4, 0.1)
 DELAY_STOP_S = 0.1  # interval between two checks of a child that may finish its handler after that time
 
 
@@ -98,7 +97,7 @@ class ChildProcesses:
         self._pids: dict[int, Pid] = {}  # by run
         self._started: dict[Pid, StartProcess] = {}
         self._timers: dict[int, Ref] = {}  # shutdown timers, by run
-        self._draining: dict[int, int] = {}  # the durable ones among them: the index of their share of the time
+        self._draining: dict[int, int] = {}  # those of them that drain: the index of their share of the time
         self._loading = LoadingChildren()
         self._registries: dict[str, RegistryServer] = {}  # by scope, those with new names of children
 
@@ -218,7 +217,7 @@ class ChildProcesses:
         add_item(self._timers, run, timer, SHUTDOWN_TIMERS)
 
     def on_timeout(self, run: int) -> None:
-        """Kill a child whose shutdown time is over, or begin the next share of the time of a durable one."""
+        """Kill a child whose shutdown time is over, or begin the next share of the time of one that drains."""
         pid, share = self._pids.get(run), self._draining.get(run, len(DRAIN_SHARES)) + 1
         if pid is None:
             return
@@ -242,6 +241,11 @@ class ChildProcesses:
         """Return the run whose process is ``pid``; None if it is not a child."""
         child = self._started.get(pid)
         return None if child is None else child.run
+
+    def restart_type_of(self, pid: Pid) -> str | None:
+        """Return None unless ``pid`` is a child that has not been told to stop."""
+        child = self._started.get(pid)
+        return None if child is None or child.run in self._timers else child.spec.restart
 
     def id_of(self, pid: Pid) -> str | None:
         """Return the id of the child whose process is ``pid``."""

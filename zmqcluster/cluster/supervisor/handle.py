@@ -26,9 +26,10 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar, 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import SUPERVISORS, replica_name
+from zmqcluster.cluster.supervisor.joining import MailboxBarrier, wait_until_joined
 from zmqcluster.cluster.supervisor.make_spec import checked_id, make_spec
 from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX
-from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
+from zmqcluster.cluster.supervisor.protocol.child_record import WAITING, ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostProfile
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, Uniform
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
@@ -46,7 +47,6 @@ from zmqcluster.cluster.supervisor.server import (
     PREFIX,
     Ensure,
     HostOptions,
-    MailboxBarrier,
     SupervisorServer,
     Terminate,
 )
@@ -71,7 +71,7 @@ from zmqcluster.otp.child_spec import ChildSpec, Restart
 from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.current_node import connect
 from zmqcluster.runtime.current_node import node as current_node
-from zmqcluster.runtime.fairness import let_others_run
+from zmqcluster.runtime.fairness import let_others_run, wait_until
 from zmqcluster.runtime.process import Via, is_alive, monitor, receive, spawn
 
 __all__ = ["ChildState", "ClusterSupervisor", "start_each"]
@@ -246,6 +246,9 @@ class ClusterSupervisor:
         loss of any one node, and its name resolves on this node, unless the child has been lost or terminated
         meanwhile.
 
+        If this node's replica has just started, the call first waits until the replica has heard from the nodes that
+        discovery lists, because one of them may run the child. ``timeout_s`` begins after that wait.
+
         Args:
             child_id: Identifies the child within this supervisor.
             server: The ``GenServer`` class. Every node that may run the child must have imported it.
@@ -286,6 +289,9 @@ class ClusterSupervisor:
             pid = supervisor.requests.ensured_pid(child_id)
         if pid is None or _alive(pid) is None:
             spec = make_spec(child_id, server, args, kwargs, name, restart, shutdown_s, max_restarts, max_seconds)
+            if supervisor.members.is_joining:
+                await wait_until_joined(self.scope)
+                supervisor = self._with_quorum()
             pid = await self._start(supervisor, child_id, spec, server.__name__, timeout_s)
         if name is None or isinstance(name, str):
             return server.at(pid)
@@ -338,6 +344,7 @@ class ClusterSupervisor:
                 running the child.
         """
         child_id = checked_id(child_id)
+        await wait_until_joined(self.scope)
         self._with_quorum()
         _, answer = await self._request(lambda hops: Terminate(child_id), timeout_s)
         if self._supervisor().requests.ensured_pid(child_id) is not None:
@@ -415,7 +422,8 @@ class ClusterSupervisor:
             raise
         match answer:
             case RestartLimitReached():
-                raise RestartsExceeded(child_id, answer.max_restarts, answer.max_restarts_ms / 1000)
+                error = RestartsExceeded(child_id, answer.max_restarts, answer.max_restarts_ms / 1000)
+                raise await _with_reason(error, supervisor)
             case FirstStartFailed() if (limit := _limit_of(answer.reason)) is not None:
                 raise MaxChildren(limit)
             case FirstStartFailed():
@@ -509,6 +517,16 @@ class ClusterSupervisor:
             self._with_quorum()
             answer, left_s = None, deadline_s - scheduler.loop.time()
         raise CallTimeout(self, timeout_s)
+
+
+async def _with_reason(error: RestartsExceeded, supervisor: ReplicatedSupervisor) -> RestartsExceeded:
+    """Add why the child is down. Its node reports that to all members just after its reply to the caller."""
+    requests, child_id = supervisor.requests, error.child
+    limit_s = current_node().timing.round_trip_ms / 1000
+    await wait_until(lambda: bool(requests.problem_of(child_id)) or requests.has_ended(child_id), limit_s)
+    if reason := requests.problem_of(child_id):
+        error.with_details(reason=reason, cannot_start=supervisor.table.children[child_id].state == WAITING)
+    return error
 
 
 def _limit_of(reason: Any) -> int | None:

@@ -27,6 +27,7 @@ from zmqcluster.cluster.supervisor.child_processes import (
     ShutdownTimeout,
     SpawnFailed,
 )
+from zmqcluster.cluster.supervisor.joining import MailboxBarrier, begin_join
 from zmqcluster.cluster.supervisor.loading_children import StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, WAITING, ChildRecord, is_spec
@@ -77,6 +78,7 @@ from zmqcluster.native.message_types import register_signal
 from zmqcluster.network.protocol.core_driver import Tick
 from zmqcluster.network.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.network.protocol.node_events import Gossip
+from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.network.protocol.transfer_pacer import is_transferring, start_transfer
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.supervision.start_child import NotStarted, Started
@@ -89,7 +91,6 @@ __all__ = [
     "PREFIX",
     "Ensure",
     "HostOptions",
-    "MailboxBarrier",
     "RetryFailed",
     "SupervisorServer",
     "Terminate",
@@ -112,10 +113,6 @@ class Terminate:
     """Request to stop the child permanently."""
 
     id: str
-
-
-class MailboxBarrier(LocalMessage):
-    """Request to reply when the messages before this one are handled."""
 
 
 class Leave(LocalMessage):
@@ -209,6 +206,7 @@ class SupervisorServer(Replica):
         self.run_core(name, self._supervisor)
         if before is not None:
             self._supervisor.recover(before, self.now_ms())
+        begin_join(scope, self._supervisor.members)
 
     @property
     def children_count(self) -> int:
@@ -242,6 +240,9 @@ class SupervisorServer(Replica):
     def child_id_of(self, pid: Pid) -> str | None:
         """Return the id of the child with this process; None if it has none here."""
         return self._processes.id_of(pid)
+
+    def _restart_type_of(self, pid: Pid) -> str | None:
+        return self._processes.restart_type_of(pid)
 
     @property
     def restarts_count(self) -> int:
@@ -378,7 +379,7 @@ class SupervisorServer(Replica):
                     if started is not None and (effects := self._supervisor.on_started(run, started, self.now_ms())):
                         self.perform(effects)
             case Exit(pid, reason):
-                self._on_ended(self._processes.ended(pid), reason)
+                self._on_exit(pid, reason)
             case NotStarted(pid, reason):
                 self._on_ended(*self._processes.not_started(pid, reason))
             case SpawnFailed(run, reason):
@@ -458,6 +459,11 @@ class SupervisorServer(Replica):
         run = self._processes.run_of(pid)
         if run is not None:
             self.perform(self._supervisor.on_started(run, pid, self.now_ms()))
+
+    def _on_exit(self, pid: Pid, reason: Any) -> None:
+        if is_crash_by_message(reason):  # if the message was waiting at the end of init, Started is still to come
+            self._on_started(pid)
+        self._on_ended(self._processes.ended(pid), reason)
 
     def _on_ended(self, run: int | None, reason: Any) -> None:
         if run is not None:

@@ -129,6 +129,8 @@ cdef class Behaviour:
     ``on_parent_exit(server, reason)``, and ``on_exception(server, message, error)`` when a handler raised. An
     ``isolated`` server has context variables of its own. ``bound`` and ``policy`` are those of its mailbox.
     ``on_exit`` and the names of ``read_only`` calls are for servers whose state is saved, see durable_server.pxi.
+    ``on_stop(server, reason, was_interrupted)`` and ``may_finish(pid, reason, is_linked)`` are for servers that
+    override ``terminate``, see terminate.pxi.
     """
     cdef readonly str name
     cdef dict calls
@@ -140,6 +142,8 @@ cdef class Behaviour:
     cdef object on_parent_exit
     cdef object on_exception
     cdef object on_exit
+    cdef object on_stop
+    cdef object may_finish
     cdef frozenset read_only
     cdef bint is_durable
     cdef bint isolated
@@ -148,7 +152,7 @@ cdef class Behaviour:
 
     def __init__(self, str name, dict calls, dict casts, *, handle_call, handle_cast, handle_info,
                  on_action, on_parent_exit, on_exception, on_exit=None, bint isolated=False, bound=None,
-                 str policy not None="drop_new", read_only=()):
+                 str policy not None="drop_new", read_only=(), on_stop=None, may_finish=None):
         self.name = name
         self.calls = calls
         self.casts = casts
@@ -159,6 +163,8 @@ cdef class Behaviour:
         self.on_parent_exit = on_parent_exit
         self.on_exception = on_exception
         self.on_exit = on_exit
+        self.on_stop = on_stop
+        self.may_finish = may_finish
         self.read_only = frozenset(read_only)
         self.is_durable = on_exit is not None
         self.isolated = isolated

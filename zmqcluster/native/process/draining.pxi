@@ -37,7 +37,10 @@ cdef int wake_draining(Process process) except -1:
 
 
 def hurry_drain(Pid pid not None):
-    """Let a draining server end after its running handler, unless plain casts wait: callers can retry the rest."""
+    """Let a draining server end after its running handler, unless plain casts wait: callers can retry the rest.
+
+    A server that is not durable ends now, because its ``terminate`` needs the remaining time.
+    """
     cdef Process process = require_scheduler("hurry_drain()").find_pid(pid)
     if is_draining(process):
         state_of(process.server).drain_count = 0
@@ -45,6 +48,8 @@ def hurry_drain(Pid pid not None):
         wake_draining(process)
     elif is_durable(process) and process.bits.traps_exits:
         move_exit(process, process.parent, count_until_last_cast(process))
+    elif is_finishing(process):
+        begin_exit(process, process.extras.stop_reason)
 
 
 def end_drain(Pid pid not None):
@@ -81,9 +86,10 @@ cdef int replace_mailbox(Process process, list messages) except -1:
 
 
 def is_draining_at(Pid pid not None):
-    """Whether a process of this node is a durable server that was told to end, and finishes its messages first."""
+    """Whether a process of this node is a server that was told to end, and finishes its messages first."""
     cdef Process process = require_scheduler("is_draining_at()").find_pid(pid)
-    return is_draining(process) or (is_durable(process) and process.bits.traps_exits and process.mailbox.used > 1)
+    return (is_draining(process) or is_finishing(process)
+            or (is_durable(process) and process.bits.traps_exits and process.mailbox.used > 1))
 
 
 cdef inline bint is_draining(Process process) except -1:

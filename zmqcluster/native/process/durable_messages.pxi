@@ -105,7 +105,8 @@ cdef object take_durable(Process process, object message):
             return cast_in(<Call>message)
         if (state.writer.is_late or state.writer.backlogs) and refuse_if_full(process, state, <Call>message):
             return NOTHING
-        if not state.is_exclusive and may_roll_back(process, state, <Call>message):
+        if may_roll_back(process, state, <Call>message) and (
+                not state.is_exclusive or has_shared_parts(process, state)):
             try:
                 prepare_rollback(process, state)
             except Exception as error:          # a task has left a state that cannot be saved

@@ -13,6 +13,13 @@
 # A server that may be stale waits there even without a change, so that the writer checks its revision before it
 # replies. That check is numbered like a change. See durable/commit/staleness.py for when this applies.
 
+cdef extern from *:
+    """
+    #define zc_is_unhashable(object) (Py_TYPE(object)->tp_hash == PyObject_HashNotImplemented)
+    """
+    bint zc_is_unhashable(PyObject* value)
+    int zc_visit_parts "zc_visit_referents"(object value, int (*visit)(PyObject*, void*) except -1, void* arg) except -1
+
 STATE_WRITER = "durable.state_writer"       # its key in ``node_local``
 
 
@@ -92,6 +99,65 @@ cdef bint has_exclusive_state(Process process, CommitTracker state) except -1:
     return True
 
 
+cdef struct PartSearch:
+    PyObject* found                             # a set of ids
+    int depth
+    bint has_found                              # within the object whose parts are being visited
+
+
+cdef enum:
+    PART_DEPTH_MAX = 256                        # twice the encoder's limit, because an instance may have a dict
+
+
+cpdef set shared_parts(object value):
+    """Return the ids of the mutable objects within ``value`` that have a second reference, and of their containers."""
+    cdef set found = set()
+    cdef PartSearch search = PartSearch(<PyObject*>found, 0, False)
+    search_parts(value, &search)
+    return found
+
+
+cdef int search_parts(object value, PartSearch* search) except -1:
+    if search.depth == PART_DEPTH_MAX or not PyObject_IS_GC(<PyObject*>value) or zc_is_code(value):
+        return 0
+    search.depth += 1
+    with cython.critical_section(value):
+        zc_visit_parts(value, visit_part, search)
+    search.depth -= 1
+    return 0
+
+
+cdef int visit_part(PyObject* part, void* argument) except -1:
+    """It runs no Python code, so the container cannot change. It visits a shared object once, so a cycle ends."""
+    cdef PartSearch* search = <PartSearch*>argument
+    cdef bint has_found = search.has_found
+    if not PyObject_IS_GC(part) and not zc_is_unhashable(part):
+        return 0
+    if Py_REFCNT(part) == 1:
+        search.has_found = False
+        search_parts(<object>part, search)
+        if search.has_found:
+            (<set>search.found).add(<size_t>part)
+        search.has_found = search.has_found or has_found
+    elif zc_is_unhashable(part):
+        if <size_t>part not in <set>search.found:
+            (<set>search.found).add(<size_t>part)
+            search_parts(<object>part, search)
+        search.has_found = True
+    return 0
+
+
+cdef bint has_shared_parts(Process process, CommitTracker state) except -1:
+    """Whether a task, a callback or another attribute has a mutable object that is nested within a field."""
+    cdef PyObject* value
+    attributes = state.hidden_attributes or process.server.__dict__
+    for name in <tuple>state.fields.names:
+        value = PyDict_GetItemWithError(<PyObject*>attributes, <PyObject*>name)
+        if value != NULL and PyObject_IS_GC(value) and shared_parts(<object>value):
+            return True
+    return False
+
+
 cdef inline bint may_roll_back(Process process, CommitTracker state, Call call) except -1:
     return state.fields.roll_back_refusals and not PySet_Contains(process.behaviour.read_only, call.method)
 
@@ -99,10 +165,11 @@ cdef inline bint may_roll_back(Process process, CommitTracker state, Call call) 
 cdef int prepare_rollback(Process process, CommitTracker state) except -1:
     """Before a call, settle what a task has changed since the last message, so that a refusal does not undo that.
 
-    This is a second encoding for the call, which a server avoids if its state was exclusive after its last message.
+    This is a second encoding for the call, which a server avoids if its state was exclusive after its last message,
+    and has no shared parts now.
     """
     state.settle(process.server, None, None)
-    state.is_exclusive = has_exclusive_state(process, state)
+    state.is_exclusive = has_exclusive_state(process, state) and not has_shared_parts(process, state)
     if not state.is_exclusive:
         state.on_shared_call(process.server)
     return 0

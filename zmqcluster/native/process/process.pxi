@@ -26,6 +26,9 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     HAS_STOPPER = 64                # its parent or its node told it to end, and kills it when the time is over
     LEASED = 256                    # it has asked for a strong name: see lease_guard.pxi
     DEPARTING = 512                 # extras.before_message is called before it takes a message: see draining.pxi
+    IN_INIT = 1024                  # this and the next: only for a server with ``terminate``, see terminate.pxi
+    TERMINATING = 2048              # it runs ``terminate`` after a Stop or a crash
+    OWES_TERMINATE = 16384          # it was stopped gracefully, and ``terminate`` has not begun
     HAS_WORKLOAD = 4096             # calls have to wait for it: see node_load.pxi
     NEEDS_ORIGINS = 8192            # it may drop a message that it has taken: see origins.pxi
 
@@ -94,6 +97,7 @@ cdef class ProcessExtras:
     cdef EndCallback end_callbacks  # a linked list
     cdef list callbacks             # those of a Task: (callback, context)
     cdef object ended_by            # the sender of its last exit signal
+    cdef object stop_reason         # while it handles its last messages: see terminate.pxi
     cdef list aliases
     cdef dict dictionary
     cdef uint32_t bound             # messages the mailbox holds at most

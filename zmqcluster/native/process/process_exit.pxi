@@ -31,6 +31,9 @@ cdef int run_exit(Process process) except -1:
             and type(process.outcome) is not Killed and not process.scheduler.closing):
         begin_cleanup(process)
         return 4
+    if must_terminate(process) and not process.flags & CLEANING_UP:
+        begin_terminate(process, False)
+        return 4
     if (is_durable(process) and not process.flags & CLEANING_UP
             and type(process.outcome) is not Killed and not process.scheduler.closing):
         begin_last_save(process)
@@ -47,10 +50,15 @@ cdef int begin_cleanup(Process process) except -1:
     cancel_wait(process)
     process.exiting = 0
     process.flags |= CLEANING_UP
-    if process.mailbox.used:
-        notify_all(process.scheduler, process, process.outcome, take_refused_calls(process), fail_caller)
+    refuse_queued_calls(process)
     process.pending_exception = ProcessExit(process.outcome)
     step(process)
+    return 0
+
+
+cdef int refuse_queued_calls(Process process) except -1:
+    if process.mailbox.used:
+        notify_all(process.scheduler, process, process.outcome, take_refused_calls(process), fail_caller)
     return 0
 
 
@@ -63,6 +71,8 @@ cdef int handle_cleanup_step(Process process, PySendResult status, object value)
     take_coroutine(process)
     if status == PYGEN_ERROR and not isinstance(value, (ProcessExit, CancelledError)):
         process.scheduler.call_hook("on_unwind_error", (process, value))
+    if must_terminate(process):
+        return begin_terminate(process, True)
     if is_durable(process) and waits_for_store(process):
         return 0
     if status == PYGEN_ERROR:

@@ -124,6 +124,8 @@ cdef inline int handle(Process process, object message) except -1:
     elif type(message) is Call:
         result = invoke_call(behaviour, process, <Call>message)
     elif is_parent_exit(process, message):
+        if process.flags & OWES_TERMINATE:
+            return begin_exit(process, (<Exit>message).reason)
         return run_slow_path(process, behaviour.on_parent_exit(process.server, (<Exit>message).reason), message)
     else:
         message = as_taken(message)
@@ -375,7 +377,7 @@ cdef int handle_exception(Process process, object message, object error) except 
     if process.phase == SLOW_PATH:                  # ends the server; no further callback runs
         reason = error.reason if type(error) is ProcessExit else process.scheduler.crash_reason(process, error)
         return begin_exit(process, reason)
-    if process.exiting:                             # after an exit signal terminate does not run
+    if process.exiting:                             # the exit signal decides whether terminate runs
         process.current_message = message
         return 0
     if type(error) is Refusal and type(message) is Call:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import lru_cache
 from inspect import ismemberdescriptor
 from typing import Any
 
 __all__ = ["attributes_of", "set_attributes"]
 
+CLASSES_MAX = 256
 # Slots of GenServer and StateMachine, which are not part of the state. Python mangles names that begin with ``__``.
 OWN_SLOTS = ("_dest", "_saved", *(f"_StateMachine__{name}" for name in ("event", "postponed", "queue", "timers")))
 
@@ -15,7 +17,7 @@ OWN_SLOTS = ("_dest", "_saved", *(f"_StateMachine__{name}" for name in ("event",
 def attributes_of(server: Any) -> dict[str, Any]:
     """The attributes that have a value, by name."""
     state = dict(vars(server))
-    for name, slot in _slots(server).items():
+    for name, slot in _slots(server.__class__).items():
         with suppress(AttributeError):  # the slot has no value
             state[name] = slot.__get__(server)
     return state
@@ -23,7 +25,7 @@ def attributes_of(server: Any) -> dict[str, Any]:
 
 def set_attributes(server: Any, state: dict[str, Any]) -> None:
     """Replace all attributes of ``server``."""
-    slots = _slots(server)
+    slots = _slots(server.__class__)
     vars(server).clear()
     vars(server).update((name, value) for name, value in state.items() if name not in slots)
     for name, slot in slots.items():
@@ -34,9 +36,10 @@ def set_attributes(server: Any, state: dict[str, Any]) -> None:
                 slot.__delete__(server)
 
 
-def _slots(server: Any) -> dict[str, Any]:
+@lru_cache(CLASSES_MAX)
+def _slots(server_class: Any) -> dict[str, Any]:
     """The descriptors of the attributes in ``__slots__``, by name."""
-    classes = reversed(type(server).__mro__)
+    classes = reversed(server_class.__mro__)
     return {
         name: each
         for cls in classes

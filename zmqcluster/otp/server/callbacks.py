@@ -5,6 +5,7 @@
             │                         └──> Stop, or BadReturn for one that has no meaning here ─┐
             ──raises────────> end_with_error ───────────────────────────────────────────────────┼──> terminate, report,
     parent's end ───────────> end_with_parent ──────────────────────────────────────────────────┘    reply, end
+    graceful stop ──────────> end_after_stop ──> terminate, report, last save
 
 Each path is a coroutine that the core steps as the server itself. Meanwhile the server takes no other message.
 Source: gen_server:loop/7.
@@ -14,7 +15,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from zmqcluster.core import (
@@ -29,11 +31,13 @@ from zmqcluster.core import (
     Reply,
     ServerAction,
     Stop,
+    begin_own_terminate,
     is_exiting,
     set_message_timeout,
 )
 from zmqcluster.errors import AlreadyReplied, ProcessExit
 from zmqcluster.exits import BadReturn
+from zmqcluster.ids import Pid
 from zmqcluster.native.brief_text import brief_call, outline
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
@@ -42,7 +46,10 @@ from zmqcluster.otp.server.late_failures import survives_late_failure
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.message_crashes import blamed_on_message
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM, limit_drain
 from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.support.constants import CLEANUP_S_MAX
 
 __all__ = ["apply_action", "bad_return", "behaviour_of", "end_with_error", "handle_exception"]
 
@@ -79,6 +86,8 @@ def behaviour_of(cls: type[Any]) -> Behaviour:
         policy=cls.mailbox_policy,
         on_exit=handlers.on_exit,
         read_only=read_only,
+        on_stop=partial(end_after_stop, handlers.on_exit) if cls._overrides_terminate() else None,
+        may_finish=may_finish,
     )
 
 
@@ -160,6 +169,34 @@ async def end_with_parent(server: Any, reason: Any) -> None:
     await _end(server, None, reason, None)
 
 
+def may_finish(pid: Pid, reason: Any, is_linked: bool) -> bool:
+    """Return whether a busy server that is stopped gracefully first handles the messages that it has accepted."""
+    if reason in (DUPLICATE, NO_QUORUM):
+        return False
+    if not is_linked:
+        return True
+    if not is_stopping():
+        return False  # the parent has exited, and may restart at once with a new server under the same name
+    limit_drain(pid, CLEANUP_S_MAX)
+    return True
+
+
+async def end_after_stop(
+    last_save: Callable[[Any, Any], Awaitable[None]] | None, server: Any, reason: Any, was_interrupted: bool
+) -> None:
+    """Call terminate during the cleanup of a server that was stopped gracefully. A failure is reported as a crash.
+
+    A durable server saves the changes of ``terminate``, unless an interrupted handler has left half of its own.
+    """
+    try:
+        await maybe_await(server.terminate(reason))
+    except Exception as error:
+        reason = reason_of(error)
+        report_crash(server, None, reason)
+    if last_save is not None and not was_interrupted:
+        await last_save(server, reason)
+
+
 async def handle_exception(server: Any, message: Any, error: BaseException) -> None:
     """The handler of ``message`` has raised an exception."""
     if not survives_late_failure(server, message, error):
@@ -177,6 +214,7 @@ async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> Non
     """Call terminate, report a crash, reply, and exit, in this order."""
     if server._durable is not None:
         reason = server._durable.begin_to_end(server, message, reason)
+    begin_own_terminate()
     try:
         terminating = server.terminate(reason)
         if terminating is not None:
@@ -191,6 +229,6 @@ async def _end(server: Any, message: Any, reason: Any, stop: Stop | None) -> Non
 
 
 def _raise_if_ending(error: BaseException) -> None:
-    """Re-raise ``error`` if the core is unwinding the server after an exit signal, when terminate is not called."""
+    """Re-raise ``error`` if the core is unwinding the server after an exit signal."""
     if is_exiting():
         raise error

@@ -28,6 +28,7 @@ __all__ = ["formatted_status", "report_crash"]
 
 _log = logging.getLogger("zmqcluster.gen_server")
 
+EVENT = "zmqcluster.gen_server.terminated"
 ANCESTORS_MAX = 32
 CAUSES: NodeKey[RateLimit] = NodeKey("otp.crash_causes")
 
@@ -48,6 +49,11 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     """
     if is_expected(reason):
         return
+    now_ms = int(core.current_scheduler().loop.time() * 1000)
+    is_by_message = is_crash_by_message(reason)
+    is_logged = may_log_crash(server, reason) if is_by_message else cause is None or _causes().allows(cause, now_ms)
+    if not (is_logged or telemetry._has_handlers(EVENT)):  # bad messages may crash it thousands of times a second
+        return
     pid = core.self()
     state = formatted_status(server)
     fields = {
@@ -64,24 +70,23 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     }
     child = f"child: {fields['child']!r}, " if fields["child"] else ""
     trace = getattr(reason, "trace", "")
-    if is_by_message := is_crash_by_message(reason):
+    if is_by_message:
         trace += USE_RAISES
     last_text = message_text(message) + _topic_text(message)
     state_text = value_text(state) if shows_values() else state_outline(server)
     logged = {**fields, "last_message": last_text, "state": state_text}  # a formatter may write all fields
-    now_ms = int(core.current_scheduler().loop.time() * 1000)
 
     def log() -> None:
         if not isinstance(reason, TimerFailed):  # the alarm or the letter has a line of its own
             _log.error(REPORT, {**logged, "child_text": child, "trace": trace}, extra={"zmqcluster": logged})
 
-    if may_log_crash(server, reason) if is_by_message else cause is None or _logged_causes().allows(cause, now_ms):
+    if is_logged:
         error = reason.exception if isinstance(reason, Crashed) else None
         report_server_crash(error, f"{fields['server']} terminates: {value_text(reason)}", log)
-    telemetry.emit("zmqcluster.gen_server.terminated", **fields)
+    telemetry.emit(EVENT, **fields)
 
 
-def _logged_causes() -> RateLimit:
+def _causes() -> RateLimit:
     return core.current_scheduler().node_local.setdefault(CAUSES, RateLimit())
 
 

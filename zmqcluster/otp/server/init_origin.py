@@ -1,17 +1,18 @@
 """``InitOrigin``: tells a task which server's ``init`` has started it, directly or through other tasks.
 
-A context variable carries the origin. Setting one slows down the start of every server, so a node does that only after
-a message has crashed one of its servers. Only the restarts after such crashes need origins: see message_crashes.py.
+A context variable carries the origin. Setting one slows down the start of every server, so a node does that only once
+it has a Bus, which ends the registrations of such a task with its server: see bus/handlers/ownership.py.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import current_scheduler, is_in_init
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.support.node_local import NodeKey
@@ -22,11 +23,10 @@ CALL_INIT: NodeKey[Callable[..., Any]] = NodeKey("otp.call_init")  # the core's 
 
 
 class InitOrigin(NamedTuple):
-    """``identity`` is the same for the restarted server."""
+    """A server, and the task that stands for its process."""
 
     pid: Pid
-    server_name: str
-    identity: tuple[Any, ...]
+    process: asyncio.Task[Any]
 
 
 _origin: ContextVar[InitOrigin | None] = ContextVar("zmqcluster.init_origin", default=None)
@@ -38,7 +38,13 @@ def record_origins() -> None:
 
 
 def current_origin() -> InitOrigin | None:
-    return _origin.get()
+    """Return the server whose ``init`` is the caller, or has started the calling task."""
+    return _running_server() if is_in_init() else _origin.get()
+
+
+def _running_server() -> InitOrigin | None:
+    process = asyncio.current_task()
+    return None if process is None else InitOrigin(current_pid(), process)
 
 
 def end_origin() -> None:
@@ -48,10 +54,8 @@ def end_origin() -> None:
 
 
 def _call_init(server: Any, arguments: tuple[Any, ...], keywords: dict[str, Any] | None) -> Any:
-    pid = current_pid()
-    store_key = None if server._durable is None else server._saved.store_key
-    names = tuple((current_scheduler().describe(pid) or {}).get("names", ()))
-    token = _origin.set(InitOrigin(pid, type(server).__qualname__, (type(server), store_key, names)))
+    """The children of a supervisor are no part of its ``init``."""
+    token = _origin.set(None if getattr(server, "is_supervisor", False) else _running_server())
     try:
         return server.init(*arguments, **(keywords or {}))
     finally:

@@ -31,7 +31,7 @@ LATE_SUBSCRIPTIONS: NodeKey[list[Callable[[Pid], bool]]] = NodeKey("otp.late_sub
 
 FAILED = (
     "%s.%s has failed on a message to %r late in a shutdown, perhaps because main has closed a resource. The server "
-    "keeps running until its turn to stop, but misses all further publications"
+    "keeps running until its turn to stop, and leaves all further publications to its next instance"
 )
 
 

@@ -29,6 +29,7 @@ from zmqcluster.core import (
     Stop,
     at_end,
     current_scheduler,
+    end_init,
     hibernate_after,
     is_exiting,
     run_init,
@@ -171,6 +172,7 @@ class ServerStart:
                 self.server._durable.begin(self.server)
             except Exception as error:
                 self._end_with_error(error)
+        end_init()
         if self.promise is not None:
             self.promise.reply(current_pid())
 

@@ -70,13 +70,21 @@ class Source:
         self._has_ended = False  # the generator has
         self._is_end_ready = False
 
+    @property
+    def is_reader_waiting(self) -> bool:
+        return self._request is not None
+
+    def room(self) -> tuple[int, int]:
+        """Return how many items and bytes the buffer takes before the generator has to wait."""
+        return BUFFERED_ITEMS_MAX - len(self._items), BUFFERED_BYTES_MAX - self._size_bytes
+
     async def run(self, items: AsyncGenerator[Any, None], stand_in: Pid) -> None:
         set_label(f"source of {self._name}")
         trap_exits()
         monitor(stand_in)
         try:
             reason = await self._serve(items)
-            self.was_reader_waiting = self._request is not None
+            self.was_reader_waiting = self.is_reader_waiting
             self._cut_off(self._name, reason)
             await self._stop_generator()
         finally:

@@ -17,6 +17,7 @@ from typing import Any
 from zmqcluster.core import Down, Exit, MessageAbout, current_scheduler
 from zmqcluster.exits import Kill, NoProcess, Shutdown
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.runtime.lifecycle.graceful_stop import leave_time_to_terminate
 from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.process import exit, monitor, receive, unlink
 
@@ -39,6 +40,7 @@ async def stop_child(pid: Pid, shutdown_s: Any, *, leaves_exit: bool = False) ->
     ref = monitor(pid)
     is_down = MessageAbout(Down, (ref,))
     exit(pid, KILL if shutdown_s == 0 else SHUTDOWN)
+    leave_time_to_terminate(pid, shutdown_s)
     try:
         down: Down = await receive(is_down, timeout_s=shutdown_s or None)
     except TimeoutError:
@@ -80,6 +82,7 @@ async def stop_children(shutdown_s: Mapping[Pid, float | None]) -> dict[Pid, Any
     for number, (pid, time_s) in enumerate(shutdown_s.items(), 1):
         monitored[monitor(pid)] = pid
         exit(pid, KILL if time_s == 0 else SHUTDOWN)
+        leave_time_to_terminate(pid, time_s)
         if time_s:
             by_limit.setdefault(time_s, []).append(pid)
         if number % STEP_CHILDREN_MAX == 0:

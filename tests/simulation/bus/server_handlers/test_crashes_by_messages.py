@@ -139,32 +139,32 @@ class Bystander(zc.GenServer):
         await Till.world.buses["b"].on("other", lambda message: None)
 
 
+class LinkedParent(Bystander):
+    async def init(self):
+        await super().init()
+        await Till.start_link()
+
+
+def subscriptions_count(world, topic):
+    return len(world.run("a", world.buses["a"].subscribers, topic))
+
+
 @pytest.mark.parametrize(
-    ("children", "strategy", "counts"),
+    ("children", "strategy"),
     [
-        ([TILL, Bystander], "one_for_one", False),
-        ([TILL, Bystander], "one_for_all", True),
-        ([TILL, (zc.Supervisor, [Bystander])], "rest_for_one", True),
-        ([Bystander, TILL], "rest_for_one", False),
+        ([TILL, Bystander], "one_for_all"),
+        ([TILL, (zc.Supervisor, [Bystander])], "rest_for_one"),
+        ([LinkedParent], "one_for_one"),
     ],
 )
-def test_crash_counts_if_the_restart_repeats_a_lasting_registration(world, children, strategy, counts):
+def test_restart_does_not_multiply_the_lambda_of_another_server(world, children, strategy):
     world.in_init = listening
     program = world.supervise("b", *children, strategy=strategy)
-    crash_by_messages(world)
-    assert is_running(world, program) != counts
-
-
-def test_crash_counts_if_a_linked_parent_has_a_lasting_registration(world):
-    class Parent(Bystander):
-        async def init(self):
-            await super().init()
-            await Till.start_link()
-
-    world.in_init = listening
-    program = world.supervise("b", Parent)
-    crash_by_messages(world)
-    assert not is_running(world, program)
+    world.publish(*["crash", "x"] * 8)
+    world.pass_s(2)
+    assert is_running(world, program)
+    assert world.values() == ["crash", "x"] * 8
+    assert subscriptions_count(world, "other") == 1
 
 
 class StartsTask(Till):
@@ -188,15 +188,14 @@ class AwaitsTask(StartsTask):
 
 
 @pytest.mark.parametrize("server", [StartsTask, AwaitsTask])
-def test_crash_counts_once_it_has_multiplied_the_registration_of_a_task(world, caplog, server):
+def test_restart_does_not_multiply_the_registration_of_a_task(world, server):
     program = world.supervise("b", server)
     crash_by_messages(world, 20)
-    assert not is_running(world, program)
-    assert len(world.servers) == 6
-    assert caplog.text.count(f"A task that the init of {server.__name__} starts has registered") == 1
+    assert is_running(world, program)
+    assert subscriptions_count(world, "other") == 1
 
 
-def test_task_that_stops_its_own_handler_lets_no_crash_count(world, caplog):
+def test_late_stop_by_an_earlier_instance_leaves_the_next_its_subscription(world):
     class Tidy(StartsTask):
         async def register(self, bus):
             await bus.on("t", self.note)
@@ -213,7 +212,7 @@ def test_task_that_stops_its_own_handler_lets_no_crash_count(world, caplog):
     program = world.supervise("b", Tidy)
     crash_by_messages(world, 20)
     assert is_running(world, program)
-    assert "has registered" not in caplog.text
+    assert subscriptions_count(world, "other") == 1
 
 
 def test_registration_for_a_message_lets_no_crash_count(world):
@@ -269,19 +268,18 @@ def test_message_that_crashes_a_sibling_becomes_a_dead_letter(world):
     assert world.store.tasks() == {"crash": "failed"}
 
 
-def test_crash_that_counts_pauses_its_queue(world):
-    """A program of 0.8 with a lambda in ``init`` has relied on that pause."""
-    async def register(till, bus):
-        await bus.on("other", lambda message: None)
-        await bus.consume("t", till.take, queue="q", retries=0)
+def test_flood_of_bad_messages_is_not_slowed_down(world):
+    world.register("self", listening)
+    world.publish(*["crash"] * 200, "x")
+    world.pass_s(0.05)
+    assert world.values() == ["crash"] * 200 + ["x"]
 
-    world.in_init = register
-    program = world.supervise("b", TILL)
-    world.run("a", world.buses["a"].enqueue_many, "t", ["crash"] * 8)
-    world.pass_s(5)
-    assert world.values() == ["crash"] * 3
-    world.pass_s(20)
-    assert is_running(world, program)
+
+def test_method_of_a_handle_does_not_pause_after_a_bad_message(world):
+    world.register("name", listening)
+    world.publish(*["crash"] * 200, "x")
+    world.pass_s(0.05)
+    assert world.values() == ["crash"] * 200 + ["x"]
 
 
 def test_consumer_that_fails_everything_is_noticed_across_restarts(world, caplog):
@@ -296,12 +294,9 @@ def test_log_is_bounded_and_counts_the_rest(world, caplog):
     world.register("self", listening)
     crash_by_messages(world, 50)
     world.pass_s(60)
-    assert sorted(each.levelname for each in caplog.records) == ["ERROR"] * 5 + ["WARNING"] * 3
+    assert sorted(each.levelname for each in caplog.records) == ["ERROR"] * 5 + ["WARNING"]
     assert "raises=" in caplog.messages[0]
-    assert caplog.messages[-2:] == [
-        "exits of servers: 49 more crashes that may have lost publications were not logged",
-        "Till: 45 more crashes by messages were not logged",
-    ]
+    assert caplog.messages[-1] == "Till: 45 more crashes by messages were not logged"
 
 
 @pytest.mark.parametrize("verb", ["serve", "consume"])
@@ -318,25 +313,10 @@ def test_log_of_failed_work_is_bounded_across_restarts(world, caplog, verb):
     assert len(caplog.records) == (8 if verb == "consume" else 5)
 
 
-def test_log_counts_the_unread_publications(world, caplog):
-    world.register("self", listening)
-    world.publish(1.0, "crash", "x", "y", "z")
-    world.pass_s(2)
-    assert "its unread publications are lost: 3" in caplog.text
+# --- unread publications
 
 
-def test_log_counts_a_publication_in_the_mailbox(world, caplog):
-    till = world.register("self", listening)
-    world.cluster.run_on("b", lambda: till.crash_after(1))
-    world.publish("x", "y")
-    world.pass_s(2)
-    assert "its unread publications are lost: 2" in caplog.text
-
-
-MISSES = "Till.note has ended with its server after a crash, and may miss the publications to 't'"
-
-
-def test_log_reports_publications_that_are_still_on_their_way(world, caplog):
+def test_next_instance_gets_a_replay_that_was_due(world):
     till = world.register("self", listening)
     world.cut()
     world.publish("x", "y")
@@ -344,13 +324,11 @@ def test_log_reports_publications_that_are_still_on_their_way(world, caplog):
     world.cluster.run_on("b", lambda: till.crash_after(0))
     world.pass_s(1)
     world.heal()
-    assert world.values() == []
-    assert "unread publications" not in caplog.text
-    assert caplog.text.count(MISSES) == 1
+    assert world.seen == [(1, "x"), (1, "y")]
 
 
 @pytest.mark.parametrize("is_nested", [False, True])
-def test_log_reports_the_pause_of_a_sibling(world, caplog, is_nested):
+def test_sibling_keeps_its_messages_and_gets_a_gap_for_the_interrupted_one(world, is_nested):
     class Desk(zc.Supervisor):
         children = (TILL,)
 
@@ -359,26 +337,131 @@ def test_log_reports_the_pause_of_a_sibling(world, caplog, is_nested):
         def crash(self):
             raise ZeroDivisionError
 
-    world.in_init = listening
+    world.in_init = lambda till, bus: bus.on("t", till.note, on_lagged=till.on_gap)
     children = [Desk if is_nested else TILL, zc.ChildSpec("sibling", Sibling, name="sibling")]
-    program = world.supervise("b", *children, strategy="one_for_all")
+    world.supervise("b", *children, strategy="one_for_all")
+    world.publish(100.0, "x", "y")
+    world.pass_s(1)
     world.cluster.run_on("b", lambda: Sibling.at("sibling").crash())
-    world.pass_s(100)
-    assert len(world.servers) == 2
-    assert caplog.text.count(MISSES) == 1
-
-    world.cluster.run_on("b", lambda: zc.exit(program, zc.Shutdown()))
-    world.pass_s(100)
-    assert caplog.text.count(MISSES) == 1
+    world.pass_s(10)
+    assert world.seen == [(0, 100.0), (1, "lost"), (1, "x"), (1, "y")]
 
 
-@pytest.mark.parametrize(("form", "options"), [("name", {}), ("self", {"past_s": 5}), ("self", {"queue": "q"})])
-def test_log_reports_no_pause_for_a_subscription_that_has_none(world, caplog, form, options):
-    till = world.register(form, lambda till, bus: bus.on("t", till.note, **options))
-    world.cluster.run_on("b", lambda: till.crash_after(0))
+def test_message_that_kills_every_instance_is_delivered_once(world):
+    class Doomed(Till):
+        @zc.cast
+        async def note(self, message):
+            await self.work(message.value)
+            if message.value == "kill":
+                zc.exit(zc.self(), zc.Kill())
+                await zc.forever()
+
+    world.in_init = listening
+    world.supervise("b", Doomed)
+    world.publish("kill", "x")
     world.pass_s(2)
-    assert len(world.servers) == 2
-    assert "miss the publications" not in caplog.text
+    assert world.seen == [(0, "kill"), (1, "x")]
+
+
+@pytest.mark.parametrize("shards", [None, 4])
+def test_worker_whose_init_fails_after_it_has_subscribed_loses_no_message(world, shards):
+    async def listen_and_fail_once(till, bus):
+        await listening(till, bus)
+        await asyncio.sleep(0.1)
+        assert len(world.servers) != 2
+
+    world.in_init = listen_and_fail_once
+    world.supervise("b", zc.Workers(DurableTill, shards=shards, start=["k"]))
+    world.pass_s(2)
+    world.publish("crash", "x", "y")
+    world.pass_s(10)
+    assert world.seen == [(0, "crash"), (2, "x"), (2, "y")]
+
+
+def test_latest_value_survives_a_crash(world):
+    till = world.register("self", lambda till, bus: bus.on("t.*", till.note, latest=True))
+    world.cluster.run_on("b", lambda: till.crash_after(1))
+    world.publish("first", topic="t.a", every_ms=100)
+    world.publish("old", "new", topic="t.b")
+    world.pass_s(2)
+    assert world.seen == [(1, "first"), (1, "new")]
+
+
+def test_final_stop_releases_the_backlog_at_once(world, caplog):
+    world.in_init = listening
+    world.supervise("b", zc.ChildSpec("till", Till, restart="transient", shutdown_s=0.1))
+    world.publish(5.0, "x", "y")
+    world.pass_s(1)
+    world.cluster.run_on("b", lambda: zc.exit(world.servers[0], zc.Shutdown()))
+    world.pass_s(0.5)
+    assert subscriptions_count(world, "t") == 0
+    assert "its unread publications are lost: 2" in caplog.text
+
+
+def test_method_that_was_registered_after_init_logs_its_unread_publications(world, caplog):
+    class Late(Till):
+        @zc.call
+        async def register(self):
+            await world.buses["b"].on("t", self.note)
+
+    till = world.run("b", Late.start)
+    world.run("b", till.register)
+    world.cluster.run_on("b", lambda: till.crash_after(1))
+    world.publish("x", "y")
+    world.pass_s(2)
+    assert "its unread publications are lost: 2" in caplog.text
+
+
+def test_backlog_is_released_if_no_instance_comes_and_a_late_one_gets_a_gap(world, caplog):
+    world.in_init = lambda till, bus: bus.on("t", till.note, on_lagged=till.on_gap)
+    world.supervise("b", TILL, backoff=zc.Backoff(first_s=70, max_s=70))
+    world.publish("crash", "x", "y")
+    world.pass_s(59)
+    assert subscriptions_count(world, "t") == 1
+    world.pass_s(6)
+    assert subscriptions_count(world, "t") == 0
+    assert "is released with 2 unread publications" in caplog.text
+    world.publish("z")
+    world.pass_s(6)
+    assert world.values() == ["crash", "lost", "z"]
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_backlog_is_bounded_while_its_server_is_down(world, wait):
+    async def publish():
+        for number in range(100):
+            await world.buses["a"].publish("t", number, wait=wait)
+            published.append(number)
+
+    published = []
+    world.in_init = lambda till, bus: bus.on("t", till.note, on_lagged=till.on_gap, backlog_max=10)
+    world.supervise("b", TILL, backoff=zc.Backoff(first_s=30, max_s=30))
+    world.publish("crash", every_ms=100)
+    world.cluster.spawn("a", publish)
+    world.pass_s(25)
+    assert len(published) == (10 if wait else 100)
+    world.pass_s(10)
+    assert world.values() == ["crash", *(range(100) if wait else ["slow", *range(90, 100)])]
+
+
+def test_server_that_is_stopped_while_it_subscribes_takes_no_message_with_it(world):
+    async def start_and_stop():
+        starting = asyncio.ensure_future(Till.start())
+        await asyncio.sleep(0.3)
+        zc.exit(world.servers[0], zc.Shutdown("redistributed"))
+        await asyncio.wait([starting])
+        assert isinstance(starting.exception(), zc.StartFailed)
+        await Till.start()
+
+    world.in_init = lambda till, bus: bus.on("t", till.note, queue="g", backlog_max=5)
+    world.run("c", world.buses["c"].publish, "other", None)
+    world.cluster.spawn("a", lambda: asyncio.gather(*[world.buses["a"].publish("t", n, wait=True) for n in range(20)]))
+    world.pass_s(1)
+    world.cluster.block("c")
+    world.run("b", start_and_stop)
+    world.cluster.resume("c")
+    world.pass_s(10)
+    assert sorted(world.values()) == list(range(20))
 
 
 # --- retained values
@@ -491,22 +574,3 @@ def test_workers_in_shards_follow_a_node_that_joins(world, method):
     world.publish("x", every_ms=100)
     assert len(world.servers) > 8
     assert world.values() == ["x"] * 8
-
-
-@pytest.mark.parametrize("shards", [None, 4])
-@pytest.mark.parametrize("options", [{}, {"past_s": 5}, {"queue": "q"}], ids=["plain", "past", "queue"])
-def test_move_reports_the_pause_in_a_subscription(world, caplog, shards, options):
-    workers = zc.Workers(DurableTill, shards=shards)
-    world.in_init = lambda till, bus: bus.on("t", till.note, **options)
-    program = world.supervise("b", workers)
-    world.run("b", workers.start_many, "klmnopqr")
-    world.cluster.run_on("b", lambda: workers["k"].crash_after(0))
-    world.pass_s(2)
-    assert "moves to another node" not in caplog.text
-    world.supervise("c", workers)
-    world.cluster.run_on("b", lambda: zc.exit(program, zc.Shutdown()))
-    world.pass_s(30)
-    assert world.servers[-1].node == world.name_of("c")
-    assert caplog.text.count("DurableTill.note moves to another node, and misses what is published to 't'") == (
-        0 if options else 1
-    )

@@ -19,9 +19,13 @@ class Ledger(zc.GenServer, durable="exactly_once.ledgers"):
 
     @zc.call(raises=KeyError)
     async def book(self, payment: zc.Message[str]):
-        self.total += 1
         if payment.value == "saved":
             await zc.saved()
+        self.total += 1
+        if payment.value == "saved late":
+            await zc.saved()
+        if payment.value.startswith("saved") and payment.tries == 1:
+            raise KeyError
         if payment.value == "refuse" and payment.tries == 1:
             raise KeyError
         if payment.value == "crash" and payment.tries == 1:
@@ -115,10 +119,19 @@ def test_key_is_stable_and_differs_for_every_other_message():
 @pytest.mark.parametrize("value", ["plain", "saved", "stop", "reply", "defer", "crash"])
 def test_method_may_do_what_any_call_does(world, value):
     world.supervise("b", ledgers)
-    consume(world, ledgers["main"].book, retries=int(value == "crash"))
+    consume(world, ledgers["main"].book, retries=int(value in ("crash", "saved")))
     world.enqueue(value)
     world.pass_s(5)
     assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({}, 1)
+
+
+def test_saved_cannot_commit_a_change_without_the_key_of_its_message(world, caplog):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].book, retries=1)
+    world.enqueue("saved late")
+    world.pass_s(5)
+    assert (list(world.store.tasks()), world.run("b", ledgers["main"].read)) == (["saved late"], 0)
+    assert "zc.after_commit" in caplog.text
 
 
 def test_read_only_method_and_explicit_key_keep_their_meaning(world):

@@ -18,6 +18,7 @@ from zmqcluster.testing.simulated_network import short_name
 KINDS = ["plain", "async", "self", "name", "singleton", "worker", "own worker", "own sharded worker"]
 MOVING = ["singleton", "own worker", "own sharded worker"]  # one instance in the cluster registers its own method
 OWNED = ["self", *MOVING]
+OF_SINGLETON = ["lambda in init", "undecorated", "task of init"]  # its init registers these with ``on``
 VERBS = ["on", "serve", "consume"]
 HANG_S = 10_000.0
 
@@ -34,8 +35,25 @@ class Work:
     table = None
 
     async def init(self):
-        if self.table.kind in OWNED:
-            await self.table.register(self.answer, self.take)
+        table = self.table
+        table.servers.append(zc.self())
+        await asyncio.sleep(table.init_s)
+        if table.kind in OWNED:
+            await table.register(self.answer, self.take)
+        elif table.kind == "lambda in init":
+            node = short_name(zc.node().name)
+            await table.register(None, lambda message: table.work_in_thread(message.value, node))
+        elif table.kind == "undecorated":
+            await table.register(None, self.take_outside)
+        elif table.kind == "task of init":
+            self.task = asyncio.create_task(table.register(None, self.take_outside))
+
+    async def take_outside(self, message):
+        await self.table.work(message.value)
+
+    @zc.cast
+    def crash(self):
+        raise ZeroDivisionError
 
     @zc.call
     async def take(self, message):
@@ -64,24 +82,26 @@ class Table:
         self.done = []
         self.node_of = {}
         self.gaps = []
+        self.servers = []
+        self.init_s = 0.0
         self.workers = zc.Workers(Durable, shards=4 if "sharded" in kind else None)
 
-    def begin(self, name):
+    def begin(self, name, node):
         self.begun[name] += 1
-        self.node_of[name] = short_name(zc.node().name) if self.kind != "plain" else None
+        self.node_of[name] = node
         if name.startswith("bad"):
             raise ZeroDivisionError(name)
 
     async def work(self, value):
         name, seconds = value
-        self.begin(name)
+        self.begin(name, short_name(zc.node().name))
         await asyncio.sleep(seconds)
         self.done.append(name)
         return name
 
-    def work_in_thread(self, value):
+    def work_in_thread(self, value, node=None):
         name, seconds = value
-        self.begin(name)
+        self.begin(name, node)
         assert not seconds
         self.done.append(name)
         return name
@@ -100,7 +120,7 @@ class Table:
         children = {
             "self": [Plain],
             "name": [zc.ChildSpec("plain", Plain, name="plain")],
-            "singleton": [hosts, zc.Singleton(hosts, "plain", Plain)],
+            **dict.fromkeys(["singleton", *OF_SINGLETON], (hosts, zc.Singleton(hosts, "plain", Plain))),
         }.get(self.kind, [self.workers] if "worker" in self.kind else [])
         await zc.Supervisor.start_link([bus, *children])
 
@@ -143,6 +163,19 @@ class Table:
         self.cluster.spawn("user", send)
         self.pass_s(0.1)
         return outcome
+
+    def feed(self, names, every_s, **options):
+        """Publish in the background."""
+
+        async def feed():
+            for name in names:
+                await bus.publish("t", (name, 0.0), **options)
+                await asyncio.sleep(every_s)
+
+        self.cluster.spawn("user", feed)
+
+    def crash_server(self):
+        self.cluster.run_on("user", lambda: Plain.at(self.servers[-1]).crash())
 
     def failures(self):
         """Return the number of failed attempts of each message that is still stored."""
@@ -329,3 +362,122 @@ def test_handler_follows_each_move(start, kind, verb):
     table.send("on a")
     assert table.done == ["on b", "on a"]
     assert table.node_of == {"on b": "b", "on a": "a"}
+
+
+# --- what a server's subscription keeps
+
+each_way = pytest.mark.parametrize(
+    ("options", "sending"),
+    [({}, {}), ({}, {"wait": True}), ({"queue": "g"}, {}), ({"queue": "g"}, {"wait": True})],
+    ids=["plain", "wait", "group", "group and wait"],
+)
+
+
+def numbered(count, bad_every=None):
+    return [f"bad {each}" if bad_every and each % bad_every == 1 else str(each) for each in range(count)]
+
+
+def good_ones(names):
+    return [each for each in names if not each.startswith("bad")]
+
+
+@pytest.mark.parametrize("kind", KINDS + OF_SINGLETON)
+@each_way
+def test_bad_messages_in_a_burst_lose_no_good_one(start, kind, options, sending):
+    table = start(kind, "on", **options)
+    names = numbered(60, bad_every=4)
+    table.feed(names, 0, **sending)
+    table.pass_s(10)
+    assert (table.done, table.gaps) == (good_ones(names), [])
+    assert set(table.begun.values()) == {1}
+
+
+@pytest.mark.parametrize("kind", OWNED + OF_SINGLETON)
+@each_way
+def test_slow_restart_loses_nothing(start, kind, options, sending):
+    table = start(kind, "on", **options)
+    table.init_s = 3
+    table.feed(numbered(100), 0.05, **sending)
+    table.pass_s(1.02)
+    table.crash_server()
+    table.pass_s(20)
+    assert (len(table.servers), table.done, table.gaps) == (2, numbered(100), [])
+
+
+@pytest.mark.parametrize("kind", MOVING + OF_SINGLETON)
+@each_way
+def test_moves_lose_nothing(start, kind, options, sending):
+    table = start(kind, "on", **options)
+    table.init_s = 0.5
+    names = numbered(500, bad_every=50)
+    table.feed(names, 0.04, **sending)
+    for stopped, started in ("ab", "ba"):
+        table.start(started)
+        table.cluster.stop(stopped)
+        table.pass_s(3)
+    table.pass_s(20)
+    assert (sorted(table.done, key=int) if options else table.done, table.gaps) == (good_ones(names), [])
+    assert set(table.begun.values()) == {1}
+    assert set(table.node_of.values()) == {"a", "b"}
+
+
+@pytest.mark.parametrize("kind", MOVING + OF_SINGLETON)
+def test_move_that_outlasts_the_replay_is_a_gap(start, kind):
+    table = start(kind, "on", replay_s=2)
+    table.start("b")
+    table.init_s = 4
+    table.feed(numbered(100), 0.1)
+    table.pass_s(1)
+    table.cluster.stop("a")
+    table.pass_s(20)
+    assert table.done == sorted(set(table.done), key=int)
+    assert [gap.count for gap in table.gaps] == [100 - len(table.done)]
+
+
+@pytest.mark.parametrize("kind", MOVING + OF_SINGLETON)
+@pytest.mark.parametrize("options", [{}, {"queue": "g"}], ids=["plain", "group"])
+def test_kill_is_a_gap_for_the_next_instance(start, kind, options):
+    table = start(kind, "on", **options)
+    table.start("b")
+    table.send("before")
+    table.cluster.crash("a")
+    table.pass_s(60)
+    if kind == "own sharded worker":
+        table.cluster.run_on("b", lambda: table.workers.start("k"))
+        table.pass_s(30)
+    table.send("after")
+    assert (table.done, len(table.gaps)) == (["before", "after"], 1)
+
+
+@pytest.mark.parametrize("kind", MOVING + OF_SINGLETON)
+@pytest.mark.parametrize("event", ["crash", "move"])
+@pytest.mark.parametrize("options", [{}, {"past_s": 600}], ids=["retained", "past"])
+def test_next_instance_begins_with_retained_values_and_its_past(start, kind, event, options):
+    table = start(kind, "on", **options)
+    table.start("b")
+    table.send("settings", retain=not options)
+    table.init_s = 1
+    table.crash_server() if event == "crash" else table.cluster.stop("a", wait=False)
+    table.pass_s(0.3)
+    table.send("meanwhile", retain=not options)
+    table.pass_s(20)
+    assert table.done == (["settings", "settings", "meanwhile"] if options else ["settings", "meanwhile"])
+    table.init_s = 0
+    table.done.clear()
+    table.crash_server()
+    table.pass_s(20)
+    assert (table.done, table.gaps) == (["settings", "meanwhile"] if options else ["meanwhile"], [])
+
+
+@pytest.mark.parametrize("kind", KINDS[1:])
+def test_sigterm_loses_no_good_message_behind_bad_ones(start, kind):
+    table = start(kind, "on")
+    table.start("b")
+    table.send("slow", 5.0)
+    names = [f"bad {number}" for number in range(10)] + numbered(100)
+    table.feed(names, 0)
+    table.pass_s(1)
+    table.cluster.stop("a")
+    table.pass_s(5)
+    copies_count = 2 if kind in ("async", "self", "name") else 1  # each node has subscribed
+    assert Counter(table.done) == dict.fromkeys(["slow", *numbered(100)], copies_count)

@@ -1,7 +1,8 @@
 """A server's decorated method as the handler of ``on``, ``serve``, ``consume`` and ``watch_programs``."""
 
 import asyncio
-from functools import partial
+from dataclasses import dataclass
+from functools import partial, update_wrapper
 
 import pytest
 
@@ -315,3 +316,36 @@ def test_declared_exception_of_a_stream_reaches_its_reader_and_not_the_log(world
 def test_served_method_of_a_worker_gets_its_arguments_unchecked_as_in_0_7(world):
     world.register("worker", lambda till, bus: bus.serve("s", till.describe))
     assert [world.request(each) for each in (2.5, "3", None)] == ["2.5", "'3'", "None"]
+
+
+def test_method_may_be_wrapped_in_an_object_that_cannot_be_hashed(world):
+    @dataclass
+    class Counted:
+        function: object
+        calls_count: int = 0
+
+        def __post_init__(self):
+            update_wrapper(self, self.function)
+
+        def __call__(self, *arguments):
+            self.calls_count += 1
+            return self.function(*arguments)
+
+    class Scale(zc.GenServer):
+        @zc.cast
+        @Counted
+        def load(self, message):
+            self.grams = message.value
+
+        @zc.call
+        @Counted
+        def weight(self):
+            return self.grams
+
+    scale = world.run("b", Scale.start)
+    world.run("b", world.buses["b"].on, "t", scale.load)
+    world.run("b", world.buses["b"].serve, "s", scale.weight)
+    world.pass_s(1)
+    world.publish(250)
+    world.pass_s(1)
+    assert world.request() == 250

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.server_world import TILL, Till, queue_for
+from tests.support.bus.server_world import TILL, Till
 
 
 def crash(world, till, after_s=0):
@@ -57,14 +57,14 @@ def test_requests_that_have_not_started_go_to_the_restarted_server(world, form):
     assert sorted(world.values()) == list(range(8))
 
 
-@pytest.mark.parametrize(("form", "kept"), [("self", []), ("name", [1, 2]), ("remote name", [1, 2])])
-def test_unread_publications_end_only_with_their_owner(world, form, kept):
+@pytest.mark.parametrize("form", ["self", "name", "remote name"])
+def test_unread_publications_outlast_a_crash(world, form):
     crash(world, world.register(form, lambda till, bus: bus.on("t", till.take)), after_s=1)
     world.pass_s(0.1)
     world.publish(1, 2)
     world.pass_s(2)
     world.publish(3, every_ms=100)
-    assert world.values() == [*kept, 3]
+    assert world.values() == [1, 2, 3]
 
 
 def test_queue_group_hands_over_all_unread_messages_including_that_in_the_mailbox(world):
@@ -78,15 +78,12 @@ def test_queue_group_hands_over_all_unread_messages_including_that_in_the_mailbo
 
 @pytest.mark.parametrize("method", ["answer", "work"])
 @pytest.mark.parametrize("reason", [zc.Normal(), zc.Shutdown("redistributed"), zc.Killed()], ids=repr)
-def test_only_an_undecorated_method_outlives_a_final_stop(world, method, reason):
+def test_no_registration_of_init_outlives_a_final_stop(world, method, reason):
     world.in_init = lambda till, bus: bus.serve("s", getattr(till, method))
     world.run("b", Till.start)
     exit_server(world, reason)
-    if method == "work" and reason != zc.Shutdown("redistributed"):
-        assert world.request("x") == 0
-    else:
-        with pytest.raises(zc.NoMember):
-            world.request("x")
+    with pytest.raises(zc.NoMember):
+        world.request("x")
 
 
 @pytest.mark.parametrize("method", ["answer", "work"])
@@ -102,20 +99,6 @@ def test_singleton_that_has_moved_gets_no_requests(world, method):
     assert [world.request(each) for each in range(6)] == [1] * 6
 
 
-def test_undecorated_method_that_only_the_first_init_registers_survives_a_crash(world, caplog):
-    """That is how a program for 0.7 avoids a second registration after a restart."""
-
-    async def register_once(till, bus):
-        if till.life == 0:
-            await bus.serve("s", till.work)
-
-    world.register("self", register_once)
-    exit_server(world, zc.Killed())
-    assert len(world.servers) == 2
-    assert world.request("x") == 0
-    assert caplog.text.count("work keeps running on the crashed instance") == 1
-
-
 def test_undecorated_method_that_was_registered_after_init_survives_a_crash(world):
     class Late(Till):
         @zc.call
@@ -127,18 +110,28 @@ def test_undecorated_method_that_was_registered_after_init_survives_a_crash(worl
     assert world.request("x") == 0
 
 
-def test_lambda_from_init_survives_a_crash_with_one_warning(world, caplog):
+def test_lambda_from_init_ends_with_a_server_of_another_node_than_the_bus(world):
+    async def register(till, _):
+        await world.buses["c"].on("t", lambda message, life=till.life: world.seen.append((life, message.value)))
+
+    world.register("self", register)
+    exit_server(world, zc.Killed())
+    world.publish("x", every_ms=1_000)
+    assert world.seen == [(1, "x")]
+
+
+def test_lambda_from_init_ends_with_its_server(world, caplog):
     world.register("self", lambda till, bus: bus.on("t", lambda message: till.work(message.value)))
     assert caplog.text == ""
     exit_server(world, zc.Killed())
     exit_server(world, zc.Killed())
     world.publish("x", every_ms=1_000)
-    assert sorted(world.seen) == [(0, "x"), (1, "x"), (2, "x")]
-    assert caplog.text.count("<lambda>, which its init has registered, keeps running") == 1
+    assert world.seen == [(2, "x")]
 
 
-def test_worker_stays_awake_while_it_owns_a_registration(world):
-    till = world.register("worker's self", lambda till, bus: bus.on("t", till.note))
+@pytest.mark.parametrize("method", ["note", "undecorated"])
+def test_worker_stays_awake_while_it_owns_a_registration(world, method):
+    till = world.register("worker's self", lambda till, bus: bus.on("t", getattr(till, method)))
     world.pass_s(70)
     assert is_alive(world, world.servers[0])
     world.run("b", till.stop_after, 0)
@@ -146,10 +139,9 @@ def test_worker_stays_awake_while_it_owns_a_registration(world):
     assert not is_alive(world, world.servers[0])
 
 
-@pytest.mark.parametrize(("form", "method", "life"), [("worker", "note", 1), ("worker's self", "undecorated", 0)])
-def test_other_registrations_outlast_the_sleep_of_a_worker(world, form, method, life):
-    world.register(form, lambda till, bus: bus.on("t", getattr(till, method), queue=queue_for(form)))
+def test_method_of_a_handle_outlasts_the_sleep_of_its_worker(world):
+    world.register("worker", lambda till, bus: bus.on("t", till.note, queue="g"))
     world.pass_s(70)
     assert not is_alive(world, world.servers[0])
     world.publish("x", every_ms=1_000)
-    assert world.seen == [(life, "x")]
+    assert world.seen == [(1, "x")]

@@ -151,7 +151,7 @@ def test_late_exception_ends_the_subscriptions_of_a_singleton_instead_of_the_ser
     shop.send("on", "later")
     shop.cluster.run_ms(20_000)
     assert events == [*([] if is_late else ["terminated by Crashed", "later"]), "terminated by Shutdown"]
-    assert caplog.text.count("misses all further publications") == is_late
+    assert caplog.text.count("leaves all further publications") == is_late
 
 
 @pytest.mark.parametrize("timeout_s", [None, 10.0])

@@ -70,6 +70,7 @@ class CallerRequests:
         self._reconciler = reconciler
         self._problems = problems
         self._decided: dict[str, str] = {}  # by child that is about to start, its host
+        self._first_starts: dict[str, str] = {}  # by child, the peer that has reported it in ``first_starts``
 
     @property
     def has_hosts(self) -> bool:
@@ -79,7 +80,21 @@ class CallerRequests:
     def forget_hosts(self) -> None:
         """Forget which children are about to start, and where. Call it at intervals: by then they have records."""
         self._decided.clear()
+        self._first_starts = {each: node for each, node in self._first_starts.items() if self._is_unknown(each, node)}
         self._selection.expected.clear()
+
+    def _is_unknown(self, child_id: str, node: str) -> bool:
+        return node in self._members.by_node and not self._members.exists(self._table.children.get(child_id))
+
+    def first_starts(self) -> list[str]:
+        """Return the children that are in their first ``init`` here. No other member has a record of them yet."""
+        runs = self._reconciler.runs.by_id.items()
+        starting = [child_id for child_id, run in runs if run.phase is RunPhase.STARTING]
+        return [each for each in starting if not self._members.exists(self._table.children.get(each))]
+
+    def on_first_starts(self, peer: str, child_ids: list[str]) -> None:
+        """Note the ``first_starts`` of a peer, so that callers ask that peer for these children."""
+        self._first_starts.update(dict.fromkeys(child_ids, peer))
 
     def ensure(
         self, child_id: str, spec: ReplicatedChildSpec, ref: Any, hops: int, now_ms: int, asker: object = None
@@ -156,7 +171,7 @@ class CallerRequests:
     def node_to_ask(self, child_id: str) -> str:
         """Return the node whose replica starts the child if it is new; else this one, which knows where it is."""
         is_known = child_id in self._table.children or child_id in self._reconciler.runs.by_id
-        if is_known or self._reconciler.is_leaving or self._members.awaits_records():
+        if is_known or child_id in self._first_starts or self._reconciler.is_leaving or self._members.awaits_records():
             return self._me.node
         return self._selection.chosen(child_id) or self._me.node
 
@@ -215,6 +230,9 @@ class CallerRequests:
         return Redirect(record.owner.node) if record.owner != self._me and hops < HOPS_MAX else RetryLater()
 
     def _place(self, child_id: str, spec: ReplicatedChildSpec, ref: Any, hops: int, now_ms: int) -> list[Effect]:
+        starter = self._first_starts.get(child_id)
+        if starter is not None and starter in self._members.accepting and hops < HOPS_MAX - 1:  # it may refer back
+            return [Respond(ref, Redirect(starter))]
         host = self._host_of(child_id, spec, hops)
         if host is None:
             return [Respond(ref, RetryLater())]  # no member can run it, or not yet

@@ -283,6 +283,8 @@ class ReplicatedSupervisor:
                 return [*self._reports.on_left(unaware), *self._on_members_changed(now_ms)]
             case ChildProblems(dict() as problems):
                 self._problems.update(problems)
+            case ("first starts", list() as child_ids):
+                self.requests.on_first_starts(peer, child_ids)
             case HostProfile(tuple(), int()):
                 self.selection.profiles[peer] = message
                 return [*self.restarts.on_joined(peer, now_ms), *self.flush()]
@@ -383,11 +385,12 @@ class ReplicatedSupervisor:
         return [*answer, *self._merge(peer, children, number > 0 and self.members.reaches_all(peer), now_ms)]
 
     def _introduce(self, peer: str) -> list[Effect]:
-        """Send a new member this node's profile, the failed children, and the rosters."""
+        """Send a new member this node's profile, the failed children, those without a record yet, and the rosters."""
         profile = self.selection.profiles[self.me.node]
         rosters = [] if self.quorum is None else self.quorum.greet(peer)
         problems = [Send(peer, ChildProblems(dict(self._problems)))] if self._problems else []
-        return [*([] if profile == DEFAULT_PROFILE else [Send(peer, profile)]), *problems, *rosters]
+        starts = [Send(peer, ("first starts", child_ids))] if (child_ids := self.requests.first_starts()) else []
+        return [*([] if profile == DEFAULT_PROFILE else [Send(peer, profile)]), *problems, *starts, *rosters]
 
     def _records_for(self, hello: SupervisorHello) -> Iterable[ChildRecord]:
         """Return what a new member lacks, and the latest end: lives that it begins are later, whatever its clock.

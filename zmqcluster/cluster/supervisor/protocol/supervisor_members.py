@@ -43,6 +43,7 @@ class SupervisorMembers:
         "accepting",
         "awaited",
         "by_node",
+        "is_joining",
         "is_minority",
         "me",
         "nodes",
@@ -63,6 +64,7 @@ class SupervisorMembers:
         self._expected: dict[str, int] = {}  # by connected node, until when its records are waited for
         self._receiving: dict[str, int] = {}  # by member that has not sent all records, the same; see ``on_records``
         self.awaited: dict[str, Pid] = {}  # lost while this node was paused
+        self.is_joining = False  # whether this replica has just started, and has yet to hear from its peers
         self.is_minority = False  # cut off with less than half of the members; reset a while after the heal
         self._nodes_count_max = 1  # since the last ``on_stable``
         self._has_joined = False
@@ -71,6 +73,9 @@ class SupervisorMembers:
         self._left: dict[Pid, None] = {}  # the earliest first
         self._met: dict[Pid, None] = {}  # the latest replicas that have joined, the earliest first
         self._reached: dict[str, None] | None = None  # the result of ``reached``, until something changes
+
+    def set_joining(self, is_joining: bool) -> None:
+        self.is_joining = is_joining
 
     def on_session(self, node: str, until_ms: int) -> None:
         """Record that ``node`` is connected, and wait for its records: until then, if it runs no replica."""
@@ -208,6 +213,8 @@ class SupervisorMembers:
             asker: the node that a request about a child came from. If it is sending us its table, it has looked there.
         """
         if self._receiving and asker not in self._receiving and max(self._receiving.values()) > now_ms:
+            return True
+        if self.is_joining and len(self.reached()) > len(self.by_node):
             return True
         if not self._expected:
             return bool(self.awaited)
