@@ -1,6 +1,10 @@
-"""A test without our fixtures cannot use the program's real store by accident."""
+"""A test without our fixtures, or the subprocess of any test, cannot use the program's real store by accident."""
 
 import pytest
+
+import zmqcluster as zc
+from zmqcluster.program.real_store import check_store_of_subprocess
+from zmqcluster.support.pytest_run import PytestRun, running_tests
 
 pytest_plugins = ["pytester"]
 
@@ -19,6 +23,8 @@ def enqueue():
 """
 CASES = """
 import asyncio
+import subprocess
+import sys
 import pytest
 import application
 import zmqcluster as zc
@@ -60,6 +66,17 @@ def test_temporary_file(tmp_path):
 
 def test_fixture(node):
     application.enqueue()
+
+def python(*arguments):
+    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True)
+
+@pytest.mark.parametrize("arguments", [["-c", "import application; application.run()"], ["-m", "zmqcluster", "queues"]])
+def test_subprocess(node, arguments):
+    assert "real store, 'shop.db'" in python(*arguments).stderr
+
+def test_subprocess_with_own_variable(monkeypatch):
+    monkeypatch.setenv("ZMQCLUSTER_STORE", "own.db")
+    assert python("-c", "import application; application.run()").returncode == 0
 """
 
 
@@ -71,5 +88,16 @@ def test_only_a_store_that_the_test_has_chosen_is_used(pytester, monkeypatch, tm
     else:
         pytester.makefile(".toml", zmqcluster='store = "shop.db"')
     pytester.makepyfile(application=APPLICATION, test_shop=CASES)
-    pytester.runpytest_subprocess("-p", "no:django").assert_outcomes(passed=9)
+    pytester.runpytest_subprocess("-p", "no:django").assert_outcomes(passed=12)
     assert not (pytester.path / "shop.db").exists()
+
+
+def test_subprocess_is_refused_the_url_of_the_shell_and_of_the_project(tmp_path, monkeypatch):
+    of_shell, of_file, of_test = (f"postgresql://app@/{name}?host=/nowhere" for name in ("shell", "file", "test"))
+    (tmp_path / "zmqcluster.toml").write_text(f'store = "{of_file}"', encoding="utf-8")
+    monkeypatch.chdir(tmp_path)
+    with running_tests(PytestRun(str(tmp_path), str(tmp_path.parent), None, of_shell)):
+        check_store_of_subprocess(of_test)
+        for url in (of_shell, of_file):
+            with pytest.raises(zc.UsageError, match="real store"):
+                check_store_of_subprocess(url)

@@ -32,6 +32,7 @@ from zmqcluster.django.records import ID
 from zmqcluster.errors import ClusterError, IndexNotReady
 from zmqcluster.runtime.current_node import node
 from zmqcluster.support.shown_text import printable, printable_lines
+from zmqcluster.tools.monitoring.masking import masked, masked_text
 
 __all__ = ["Task", "TaskAdmin"]
 
@@ -203,8 +204,8 @@ def _task_context(result_id: str) -> dict[str, Any]:
     return {
         "task": task,
         "arguments": _arguments_of(task),
-        "result": task.return_value and _shown(json.loads(task.return_value)),
-        "errors": [(name, printable_lines(traceback)) for name, traceback in task.errors],
+        "result": task.return_value and _shown(masked(json.loads(task.return_value))),
+        "errors": [(name, printable_lines(masked_text(traceback))) for name, traceback in task.errors],
         "times": {
             "Enqueued": task.enqueued_at,
             "Not before": task.run_after,
@@ -217,8 +218,8 @@ def _task_context(result_id: str) -> dict[str, Any]:
 
 def _arguments_of(task: operations.TaskInfo) -> str:
     positional, keywords = json.loads(task.arguments)
-    named = [f"{printable(name)}={_shown(value)}" for name, value in keywords.items()]
-    return ", ".join([*map(_shown, positional), *named])
+    named = [f"{printable(name)}={_shown(value)}" for name, value in masked(keywords).items()]
+    return ", ".join([*map(_shown, masked(positional)), *named])
 
 
 def _last_error_of(task: operations.TaskInfo) -> str:

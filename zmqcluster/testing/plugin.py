@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial, wraps
 from pathlib import Path
@@ -33,7 +34,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 from zmqcluster.support.private_names import changed_in
-from zmqcluster.support.pytest_run import PYTEST_RUNS, STORE_VARIABLE, PytestRun
+from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, running_tests
 
 if TYPE_CHECKING:
     from zmqcluster.otp.shared import Shared
@@ -70,15 +71,16 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
-    """Let a node refuse the program's real store in a test without our fixtures."""
+    """Let a node refuse the program's real store in a test without our fixtures, and in a test's subprocess."""
     basetemp = session.config.getoption("basetemp", None)
-    PYTEST_RUNS.append(
-        PytestRun(session.config.rootpath, Path(basetemp).resolve() if basetemp else None, os.getenv(STORE_VARIABLE))
+    run = PytestRun(
+        project=os.path.realpath(session.config.rootpath),
+        temporary=os.path.realpath(tempfile.gettempdir()),
+        basetemp=os.path.realpath(basetemp) if basetemp else None,
+        store_variable=os.getenv(STORE_VARIABLE),
     )
-    try:
+    with running_tests(run):
         return (yield)
-    finally:
-        PYTEST_RUNS.pop()
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

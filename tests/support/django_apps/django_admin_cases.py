@@ -121,6 +121,17 @@ def test_texts_of_users_are_escaped(run):
         assert "\u202e" not in page
 
 
+def test_recognized_secrets_are_masked(run):
+    returned = charge.enqueue({"user": "ada", "password": "hunter2"})
+    raised = remind.enqueue(text="smtp://ada:hunter2@mail")
+    run(asyncio.sleep, 10)
+    client = staff("view")
+    for path in ("", f"{returned.id}/change/", f"{raised.id}/change/"):
+        page = client.get(LIST + path).text
+        assert "ada" in page and "**********" in page
+        assert "hunter2" not in page
+
+
 def test_looking_and_changing_need_their_permissions_and_a_token(run):
     failed = remind.enqueue("x")
     run(asyncio.sleep, 10)

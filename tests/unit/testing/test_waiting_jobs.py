@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.errors import StoreTimeout
 from zmqcluster.testing import check_faults, check_jobs
 from zmqcluster.testing.fault_run import without_logs
 from zmqcluster.testing.job_run import JobRun
@@ -117,9 +118,15 @@ def test_time_is_not_skipped_past_a_signal(check: Any, timeout_s: float | None, 
 
 @both_checks
 def test_timeout_of_a_week_is_reached_by_sleeping_polling_or_awaiting(check: Any) -> None:
+    async def is_open() -> bool:
+        try:
+            return bool(await claims["ada"].decide.list())
+        except StoreTimeout:  # a fault has lost this query
+            return True
+
     async def scenario(polls: bool) -> Any:
         job_id = await claims["ada"].decide.start(WEEK_S)
-        while polls and await claims["ada"].decide.list():
+        while polls and await is_open():
             await asyncio.sleep(1)
         return await claims["ada"].decide.result(job_id)
 

@@ -23,7 +23,7 @@ from zmqcluster.durable.indexes.backfill import NodeIndexes
 from zmqcluster.durable.limits.permits import NodeLimits
 from zmqcluster.durable.server.other_stores import NAME, OtherStores
 from zmqcluster.durable.server.store_upgrade import StoreUpgrade
-from zmqcluster.durable.state.state_writer import LISTENER, StateWriter
+from zmqcluster.durable.state.state_writer import LISTENER, STORE_ADVICE, StateWriter
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
@@ -44,11 +44,7 @@ def start_writer() -> StateWriter:
     """
     store = node().store
     if store is None:
-        raise ConfigError(
-            "a durable server needs a store for its state: zc.run(main, store=...) takes the path of a SQLite file, "
-            "which all nodes of a host share, such as 'state.db'; 'postgresql://...'; 'copies', which is the memory of "
-            "the nodes; or an object with the methods of zmqcluster.stores.store.Store"
-        )
+        raise ConfigError(f"a durable server needs a store for its state: {STORE_ADVICE}")
     writer = WriterProcess(store)
     current_scheduler().node_local[STATE_WRITER] = writer
     writer.spawn_process()
@@ -167,7 +163,7 @@ class WriterProcess(StateWriter):
                 case Call((str(kind), str(name))) as forgetting:
                     spawn(self._end_forgotten, Key(kind, name), forgetting)
                 case (str(peer), str(problem)):
-                    self.requests.hear(peer, problem)
+                    self.requests.heard.add(peer, problem)
                 case news if news == DUPLICATE_ENDED and self._staleness is not None:
                     self.doubt()
                     self._sweeper.check_all()

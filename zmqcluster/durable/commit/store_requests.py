@@ -38,6 +38,7 @@ __all__ = [
     "UNCONFIRMED_S",
     "CatalogLease",
     "ChangeBatch",
+    "HeardProblems",
     "LockedChanges",
     "Request",
     "RequestBreaker",
@@ -75,6 +76,24 @@ NO_REVISION = -1
 LOCKED_RETRY_S = 0.25  # all servers wait while the try of a locked row fails, which takes PostgreSQL 20 ms
 
 
+class HeardProblems:
+    """The problems of the store that other nodes have reported."""
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self._by_node: dict[str, tuple[int, str]] = {}  # when each node last reported a problem, and the text
+
+    def add(self, node: str, problem: str) -> None:
+        self._by_node[node] = self._now_ms(), problem
+
+    def latest(self) -> str:
+        """Return the newest report that is still valid, or "" if there is none."""
+        valid_from_ms = self._now_ms() - HEARD_S_MAX * 1000
+        reports = [(at_ms, f"{text} Reported by {node}.") for node, (at_ms, text) in self._by_node.items()]
+        at_ms, text = max(reports, default=(valid_from_ms, ""))
+        return text if at_ms > valid_from_ms else ""
+
+
 class StoreRequests:
     """The requests of one node, one after another.
 
@@ -103,7 +122,7 @@ class StoreRequests:
         self._logged = RateLimit()  # limits the log lines about refused requests
         self._outages = RateLimit(OUTAGE_MS)
         self._is_outage_logged = False
-        self._heard: dict[str, tuple[int, str]] = {}  # by node: when it reported a problem, and the text
+        self.heard = HeardProblems(unix_ms)
         self._breaker = RequestBreaker()
         self._suspect_since_s = 0.0  # the start of the open request, or the last sign of an outage since
         self._fail_fast_until_s = -math.inf
@@ -114,15 +133,11 @@ class StoreRequests:
         if self._failure:
             return self._failure
         if self._asked_ms is not None and now_ms - self._asked_ms > LATE_S * 1000:
-            return f"{self._store!r} has not answered since {_clock(self._asked_ms)}."
-        for node, (heard_ms, text) in self._heard.items():
-            if now_ms - heard_ms < HEARD_S_MAX * 1000:
-                return f"{text} Reported by {node}."
-        return ""
+            return self._describe_silence(self._asked_ms)
+        return self.heard.latest()
 
-    def hear(self, node: str, problem: str) -> None:
-        """Record a problem that another node has reported."""
-        self._heard[node] = self._unix_ms(), problem
+    def _describe_silence(self, asked_ms: int) -> str:
+        return f"{self._store!r} has not answered since {_clock(asked_ms)}."
 
     async def ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
         """Send a request, and return an answer or an error for each row. A change with an error may have been saved.
@@ -306,9 +321,10 @@ class StoreRequests:
         self._is_late = True
         self._late_count += 1
         self._on_late(True)
-        if self._asked_ms is not None and self._late_count == round(SLOW_S / LATE_S):
-            log.warning(SLOW, self._store, SLOW_S)
-            self._on_problem(self.problem())
+        if self._asked_ms is not None:
+            if self._late_count == round(SLOW_S / LATE_S):
+                log.warning(SLOW, self._store, SLOW_S)
+            self._on_problem(self._failure or self._describe_silence(self._asked_ms))
 
 
 async def _gather(reads: list[tuple[Request[Any, Any], list[Any]]]) -> list[object]:

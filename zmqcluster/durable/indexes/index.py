@@ -39,6 +39,7 @@ from zmqcluster.errors import (
     StateNotEncodable,
     UsageError,
 )
+from zmqcluster.native.brief_text import outline
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange
@@ -215,11 +216,11 @@ class Query:
         try:
             encoded = bytes(value) if type(value) is EncodedValue else encode_value(value, types)
         except ValueError as problem:
-            raise UsageError(f"{value!r:.80} does not fit {attribute!r} of the index {self._name}: {problem}") from None
+            raise UsageError(f"the value does not fit {attribute!r} of the index {self._name}: {problem}") from None
         if encoded[:1] in OTHER_TIMES:
             tag, misfit = OTHER_TIMES[encoded[:1]]
             others = IndexRange(self._kind, self._name, self._prefix + tag, self._prefix + _next_tag(tag))
-            self.misfits[others] = f"{value} does not fit {attribute!r} of the index {self._name}: it {misfit}"
+            self.misfits[others] = f"the datetime does not fit {attribute!r} of the index {self._name}: it {misfit}"
         return encoded
 
     def _bounds(self, position: int, start: object, stop: object) -> tuple[bytes, bytes]:
@@ -227,7 +228,7 @@ class Query:
         first = b"" if start is None else self._encoded(position, start)
         end = b"" if stop is None else self._encoded(position, stop)
         if first and end and first[0] != end[0]:
-            raise UsageError(f"start={start!r:.80} and stop={stop!r:.80} cannot be compared with each other")
+            raise UsageError(f"start ({outline(start)}) and stop ({outline(stop)}) cannot be compared with each other")
         if max(len(first), len(end)) > VALUE_BYTES_MAX:
             raise UsageError(f"an index orders values by their first {VALUE_BYTES_MAX} bytes: give a shorter bound")
         if not first:
@@ -266,7 +267,7 @@ class Query:
                 return self._prefix + body[2:end], body[end:].decode("utf-8", "surrogatepass")
         except ValueError:
             pass
-        raise UsageError(f"after={cursor!r:.80} is no cursor of the index {self._name} with these values")
+        raise UsageError(f"after ({outline(cursor)}) is no cursor of the index {self._name} with these values")
 
     def _checksum(self, body: bytes) -> bytes:
         index = ascii((self._kind, self._name, self._definition["attributes"]))

@@ -13,6 +13,7 @@ A job is also held for a reused key, on which ``accept`` and ``retry`` decide: s
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 from collections.abc import Callable, Coroutine
@@ -82,6 +83,8 @@ LIST = "@job list"
 
 REFUSED = (ConfigError, DecodeError, EncodeError, TooManyJobs, UsageError)  # these have changed nothing
 SWEPT_MAX = 128  # starts, after which a sweep lets the server handle its other messages
+CANCEL_RETRY_S = 0.25
+CANCEL_WAITS = "%s %r: the store has failed while jobs were cancelled. The cancellation is retried until it works: %r"
 NOT_SWEPT = "%s %r: cancelled starts stay in the inbox until the store answers. They will not run: %r"
 SIGNAL_VALUE = "the value of the signal {!r}"
 TOO_EARLY = "%s %r: the job %s (%s) keeps %d signals for which it has not waited yet, and does not take %r"
@@ -216,16 +219,18 @@ async def _cancel_with_starts(state: SavedState, method: str, job_id: str | None
             return job_id == job_id_of(start)
         return command is None or not is_sent_after(start, command.letter)
 
-    try:
-        if job_id is None:
-            await _cancel_starts(state, is_meant, None)
-            cancel(state, method)
-            return
-        count = await _cancel_starts(state, is_meant, 1)
-        if count == 0 and not await state.is_current():  # a later instance may have started the job
-            raise Refusal(NotSaved(*state.store_key))
-    except OSError:
-        raise Refusal(NotSaved(*state.store_key)) from None
+    while True:
+        try:
+            count = await _cancel_starts(state, is_meant, None if job_id is None else 1)
+            break
+        except OSError as error:  # like a commit, a cancellation waits until the store works again
+            if state.writer.may_log((state.store_key.kind, CANCEL_WAITS)):
+                log.warning(CANCEL_WAITS, *state.store_key, error)
+            await asyncio.sleep(CANCEL_RETRY_S)
+    if job_id is None:
+        cancel(state, method)
+    elif count == 0 and not await state.is_current():  # a later instance may have started the job
+        raise Refusal(NotSaved(*state.store_key))
 
 
 async def _cancel_starts(state: SavedState, is_meant: Callable[[str, Letter], bool], count_max: int | None) -> int:

@@ -289,7 +289,7 @@ class BoundJob(Generic[P, R_co]):
             JobCancelled: The job was cancelled.
             NoSuchJob: The id is unknown, or the job's outcome is no longer retained.
             CallTimeout: The job has not ended within ``timeout_s``. It continues to run.
-            RestartsExceeded: The job's worker fails to start. The job resumes once the worker starts.
+            StartFailed: The job's worker fails to start. The job resumes once the worker starts.
         """
         check_id(job_id)
         steps = STEPS.get()

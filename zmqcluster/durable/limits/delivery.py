@@ -288,7 +288,7 @@ class Courier:
 
     def _cannot_start(self, error: Exception) -> bool:
         """Return whether the error of a call shows that the worker cannot start."""
-        if isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut):
+        if isinstance(error, StartFailed) and isinstance(error.reason, Crashed | TimedOut | str):
             return True
         if not isinstance(error, NotHosted | StartFailed):
             return isinstance(error, RestartsExceeded | DecodeError)

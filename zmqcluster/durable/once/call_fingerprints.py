@@ -15,7 +15,8 @@ The normal form is a stored format, with these rules:
 - Numbers count by their value, aware times by their instant, and mappings and sets without their order.
 - A list equals a tuple. An instance of a dataclass or a similar class counts by the name of its class, without the
   module, and by the fields that ``==`` compares.
-- Values that cannot be encoded are all equal.
+- Values that cannot be encoded are all equal. They occur only as defaults and as the extra state of an object, because
+  a call with such an argument is refused.
 """
 
 from __future__ import annotations

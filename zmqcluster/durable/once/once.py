@@ -12,7 +12,8 @@ A job's step numbers its calls, and the number is part of their keys. With such 
 key has a reply for other arguments, the step's node holds the job: see jobs/reused_keys.py.
 
 A Bus adds a key to each stored message that it passes to a method. The method has not asked for that key, so it may
-still return an action or call ``saved()``. If it hits a capacity limit, the message waits for room, as a letter does.
+still return an action, or call ``saved()`` before its first change. If it hits a capacity limit, the message waits for
+room, as a letter does.
 
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows.
 """
@@ -33,6 +34,7 @@ from zmqcluster.core import (
     Reply,
     ServerAction,
     copy_value,
+    encode,
     failure_code,
     failure_error,
 )
@@ -54,6 +56,7 @@ from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
     DecodeError,
+    EncodeError,
     KeyReused,
     NoSuchMethod,
     ProcessExit,
@@ -95,6 +98,9 @@ DEFERRED = (
     "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
     "it as a signal to zc.wait; if the method only waits, make it read_only=True"
 )
+NOT_COMPARABLE = (
+    ". The call did not run: a call with an idempotency key, as each call in a step is, needs sendable arguments"
+)
 NO_REPLY_ROWS = RowsOfKey()
 NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
 
@@ -124,12 +130,24 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
             new_message_id = arguments[0].id
     elif name in calls and not key.startswith(STORED_KEY):
         checksum, fingerprint = hashes_of(type(server), name, arguments, keywords)
+        if not checksum:
+            _check_comparable(name, arguments, keywords)
     call = OnceCall(name, key, checksum, fingerprint, stamp, new_message_id)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)
     if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
         return _answer_after_query(state, call, is_retry, run)
     return _answer(state, call, is_retry, run, found, NO_REPLY_ROWS)
+
+
+def _check_comparable(name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+    """Refuse an argument that cannot be encoded, which only a caller on this node can pass. It has no fingerprint."""
+    for place, value in (*enumerate(arguments), *keywords.items()):
+        try:
+            encode(value)
+        except EncodeError as error:
+            path = error.path.replace("message", f"the argument {place!r} of {name}()", 1)
+            raise Refusal(EncodeError(path, error.problem + NOT_COMPARABLE)) from None
 
 
 def _answer(state: SavedState, call: OnceCall, is_retry: object, run: Run, found: Found, rows: RowsOfKey) -> Any:

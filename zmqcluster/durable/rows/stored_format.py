@@ -34,6 +34,7 @@ from zmqcluster.core import decode
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.state.state_format import noted_entries
 from zmqcluster.errors import DecodeError, UsageError
+from zmqcluster.native.brief_text import outline
 from zmqcluster.native.codec import decode_stored, encode_stored
 
 __all__ = [
@@ -151,7 +152,7 @@ def encode_table_key(key: object) -> bytes:
 def prefix_range(prefix: object) -> tuple[bytes, bytes]:
     """Return the first key, and the key after the last, of the rows whose keys begin with ``prefix``."""
     if not isinstance(prefix, str | bytes | tuple):
-        raise UsageError(f"prefix is a str, bytes or a tuple, not {prefix!r:.40}: for a range, use start= and stop=")
+        raise UsageError(f"prefix is a str, bytes or a tuple, not {outline(prefix)}: for a range, use start= and stop=")
     start = encode_table_key(prefix)[:-1]
     if isinstance(prefix, tuple):
         return start, start + AFTER_ALL_KEYS
@@ -190,7 +191,7 @@ def _encoded_time(key: datetime) -> bytes:
     try:
         plain = (key.astimezone(UTC) if is_aware else key).replace(tzinfo=None)
     except OverflowError:
-        raise UsageError(f"{key!r} cannot be a key of a Table: in UTC it is not in the years 1 to 9999") from None
+        raise UsageError("a datetime that is a key of a Table must be in the years 1 to 9999 in UTC") from None
     return (AWARE_TAG if is_aware else NAIVE_TAG) + ((plain - FIRST_TIME) // MICROSECOND).to_bytes(8)
 
 

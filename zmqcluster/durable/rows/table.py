@@ -37,6 +37,7 @@ from zmqcluster.durable.rows.stored_format import (
     prefix_range,
 )
 from zmqcluster.errors import UsageError
+from zmqcluster.native.brief_text import outline
 
 __all__ = ["Table", "find_mismatch"]
 
@@ -225,8 +226,8 @@ class Table(Collection, Generic[K, V]):
             for name, bound in given.items():
                 if bound is not None and not isinstance(bound, key_type):
                     kind = key_type.__name__.removesuffix("s")
-                    example = f": write {name}=({bound!r:.40},)" if key_type is tuple else ""
-                    raise UsageError(f"{name} is {bound!r:.40}, but the keys of {self!r} are {kind}s{example}")
+                    example = f": write {name}=(value,)" if key_type is tuple else ""
+                    raise UsageError(f"{name} is {outline(bound)}, but the keys of {self!r} are {kind}s{example}")
         first, end = (b"", AFTER_ALL_KEYS) if prefix is None else prefix_range(prefix)
         return _Bounds(
             first if start is None else max(first, encode_table_key(start)),
@@ -397,7 +398,7 @@ async def find_mismatch(
             fitting = other if start <= other < end else await first_key(start, end)
             if fitting is None:
                 found = TYPE_NAMES[other[len(stem) : len(stem) + 1]]
-                return f"{name} has {TYPE_NAMES[tag]}, {value!r:.80}, where the keys have {found}"
+                return f"{name} has {TYPE_NAMES[tag]} where the keys have {found}"
             known.append(fitting)
     return None
 

@@ -6,6 +6,7 @@ has returned, and the state is encoded for the next commit.
     server_state.py    loads the state before ``init``, takes the answer to each commit, and ends the server
     lost_starts.py     backoff for a worker whose ``init`` may be what kills its nodes
     rollback.py        undoes the changes of a call that is refused
+    kept_objects.py    the objects that a rollback restores in place, because something else refers to them
     task_changes.py    keeps that rollback from undoing what other tasks have changed while the call awaited
     settled_state.py   the last settled state, for a stream that runs beside the mailbox
     store_upgrade.py   migrates an older store before the node's first load

@@ -2,8 +2,8 @@
 
 The server returns to its last settled state, whose encoding the core keeps to detect changes. A call therefore pays
 nothing for the rollback until it is refused. If a task may change the state too, a *savepoint* preserves the task's
-changes: see task_changes.py. The savepoint also has the object in each field, and the rollback restores the contents of
-that object. Otherwise a task or another attribute would go on changing an object that is no longer saved.
+changes: see task_changes.py. The savepoint also has the objects of the state that something else refers to, and the
+rollback restores their contents: see kept_objects.py.
 
 The rollback is made in place, because a restart would reorder the waiting calls, and end streams and deferred replies.
 A feature that changes something only in memory registers a function that undoes the change with ``on_rollback``.
@@ -11,20 +11,17 @@ A feature that changes something only in memory registers a function that undoes
 
 from __future__ import annotations
 
-from collections import deque
-from contextlib import suppress
-from dataclasses import fields, is_dataclass
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from zmqcluster.core import encode
 from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.host import ServerJobs
+from zmqcluster.durable.server.kept_objects import KeptObject, encoding_or_id, keep_fields, restored
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ClusterError, UsageError
-from zmqcluster.native.shapes.model_shape import is_model
 
-__all__ = ["Savepoint", "encoding_or_id", "is_at_savepoint", "roll_back", "set_savepoint", "set_settled_savepoint"]
+__all__ = ["Savepoint", "is_at_savepoint", "roll_back", "set_savepoint", "set_settled_savepoint"]
 
 REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
 
@@ -34,12 +31,12 @@ class Savepoint(NamedTuple):
 
     encoded: bytes
     writes: WriteSet | None  # a copy of the rows and letters that are not settled
-    objects: dict[str, Any]  # the attributes of the server, not copied
+    objects: dict[str, KeptObject]  # by the name of the field
 
 
 def set_settled_savepoint(state: SavedState, server: Any) -> None:
     """As ``set_savepoint``, for a state that has just been settled."""
-    state.set_savepoint(Savepoint(state.encoded, None, vars(server).copy()))
+    state.set_savepoint(Savepoint(state.encoded, None, keep_fields(server)))
 
 
 def set_savepoint(state: SavedState, server: Any) -> None:
@@ -51,7 +48,7 @@ def set_savepoint(state: SavedState, server: Any) -> None:
     if state.rows is not None and state.rows.unsettled is not None:
         writes = WriteSet()
         writes.extend(state.rows.unsettled)
-    state.set_savepoint(Savepoint(encoded, writes, vars(server).copy()))
+    state.set_savepoint(Savepoint(encoded, writes, keep_fields(server)))
 
 
 def is_at_savepoint(state: SavedState, server: Any) -> bool:
@@ -66,16 +63,15 @@ def roll_back(state: SavedState, server: Any) -> None:
     if is_at_savepoint(state, server):
         return
     savepoint = _savepoint_of(state)
-    restored = SimpleNamespace()
+    saved = SimpleNamespace()
     # The extra fields are a new dict, by which expiry notices that its plan is void.
-    state.replace_extra_fields(server._durable.load(restored, savepoint.encoded))
+    state.replace_extra_fields(server._durable.load(saved, savepoint.encoded))
     attributes = vars(server)
-    for name, value in vars(restored).items():
-        encoded = encode(value)
-        kept = savepoint.objects.get(name, attributes.get(name))
-        if name in savepoint.objects and type(kept) is type(value) and encoding_or_id(kept) != encoded:
-            _copy_contents(value, kept)
-        attributes[name] = kept if encoding_or_id(kept) == encoded else value
+    for name, value in vars(saved).items():
+        if name in savepoint.objects:
+            attributes[name] = restored(savepoint.objects[name], value)
+        elif name not in attributes or encoding_or_id(attributes[name]) != encode(value):
+            attributes[name] = value
     if state.rows is not None:
         state.rows.discard()
         if savepoint.writes is not None:
@@ -88,32 +84,6 @@ def roll_back(state: SavedState, server: Any) -> None:
         _drop_new_attempts(jobs)
     state.agenda.plan()
     state.fail_withheld(UsageError(REPLY_WITHDRAWN))
-
-
-def encoding_or_id(value: object) -> bytes | int:
-    """Return something to compare an attribute by. Until it returns, a handler may keep any value in an attribute."""
-    try:
-        return encode(value)
-    except ClusterError:
-        return id(value)
-
-
-def _copy_contents(source: Any, target: Any) -> None:
-    """Make a container, a dataclass or a model equal to another one of its class. Other objects stay unchanged."""
-    if type(target).__hash__ is not None:  # it may be a constant
-        return
-    if isinstance(target, dict | set):
-        target.clear()
-        target.update(source)
-    elif isinstance(target, list | deque | bytearray):
-        target.clear()
-        target.extend(source)
-    elif is_dataclass(target):
-        for field in fields(target):
-            with suppress(AttributeError):  # a field with ``init=False`` may be unset
-                object.__setattr__(target, field.name, getattr(source, field.name))
-    elif is_model(type(target)):
-        target.__setstate__(source.__getstate__())
 
 
 def _savepoint_of(state: SavedState) -> Savepoint:

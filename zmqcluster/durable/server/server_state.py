@@ -76,6 +76,7 @@ from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
 
@@ -106,8 +107,6 @@ RESERVED_MESSAGES = (AgendaDue, AttemptEnded, Forgotten, InboxTurn, MailHint, Sw
 RESERVED_METHODS = ("@", "$")
 
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
-DUPLICATE = Shutdown("duplicate")
-NO_QUORUM = Shutdown("no quorum")
 
 LAST_COMMIT_S = 4.0  # for a worker whose slow handler has delayed its stop, from the end of that handler
 

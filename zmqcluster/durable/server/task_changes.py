@@ -21,7 +21,9 @@ from functools import partial
 from types import BuiltinMethodType, MethodType
 from typing import Any, cast
 
-from zmqcluster.durable.server.rollback import encoding_or_id, is_at_savepoint, set_savepoint
+from zmqcluster.core import shared_parts
+from zmqcluster.durable.server.kept_objects import encoding_or_id
+from zmqcluster.durable.server.rollback import is_at_savepoint, set_savepoint
 from zmqcluster.durable.state.fields import IMMUTABLE
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.runtime.introspection import enclosed_by, frames_of, variable_in
@@ -138,13 +140,14 @@ class WatchedCoroutine(Coroutine[Any, Any, Any]):
 
 
 def _has_passed_state_to_thread(coroutine: AnyCoroutine, server: Any) -> bool:
-    """Return whether a coroutine waits in ``asyncio.to_thread`` for a function that has the server or a field."""
+    """Return whether a coroutine waits in ``asyncio.to_thread`` for a function that has a part of the state."""
     frame = next((each for each in frames_of(coroutine) if each.f_code is asyncio.to_thread.__code__), None)
     if frame is None:
         return False
     passed = partial(variable_in(frame, "func"), *variable_in(frame, "args"), **variable_in(frame, "kwargs"))
-    fields = (vars(server).get(name) for name in server._durable.names)
-    return _refers_to(passed, {id(each) for each in (server, *fields) if type(each) not in IMMUTABLE})
+    fields = [vars(server).get(name) for name in server._durable.names]
+    ids = {id(each) for each in (server, *fields) if type(each) not in IMMUTABLE}
+    return _refers_to(passed, ids | shared_parts(fields))
 
 
 def _refers_to(value: object, ids: set[int]) -> bool:

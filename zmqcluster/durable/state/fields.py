@@ -258,15 +258,26 @@ class DurableFields:
         return {name: encode(vars(server)[name]) for name in self.names if name in vars(server)}
 
     def check_kept(self, before: dict[str, bytes], server: Any) -> None:
-        """Raise UsageError if ``init`` has set a field back to its default. ``before`` are the fields before it."""
+        """Raise UsageError if ``init`` has set a field back to its default, or has changed a field without a default.
+
+        ``init`` must set the latter in a new server, and the same line would erase the value at each later start.
+        ``before`` are the fields before ``init``.
+        """
         init = "initial" if hasattr(self.cls, "initial") else "init"  # a state machine has ``initial``
         now = self.encoded_fields(server)
-        for name, default in self.defaults.items():
-            has_changed = name in before and before[name] != now.get(name)
-            if has_changed and now.get(name) == encode(default):
+        for name, encoded in before.items():
+            if encoded == now.get(name) or name in self.factories:
+                continue
+            if name not in self.defaults:
                 raise UsageError(
-                    f"{self.cls.__qualname__}.{init} sets {name!r} to {default!r}, and another value was saved: "
-                    f"write the default beside the annotation, and leave it out of {init}"
+                    f"{self.cls.__qualname__}.{init} overwrites the saved value of {name!r}, which has no default: "
+                    f"write a default beside the annotation, and set {name!r} in {init} only if each start should"
+                    " change it"
+                )
+            if now.get(name) == encode(self.defaults[name]):
+                raise UsageError(
+                    f"{self.cls.__qualname__}.{init} sets {name!r} to {self.defaults[name]!r}, and another value was "
+                    f"saved: write the default beside the annotation, and leave it out of {init}"
                 )
 
 

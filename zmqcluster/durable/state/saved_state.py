@@ -174,12 +174,10 @@ class SavedState(CommitTracker):
         """Commit the current state, or check its revision. If it is stale the server exits, even if it traps exits."""
         if self.rows is not None and self.rows.created is not None:
             raise UsageError("saved() would commit half of a code_change: its change is committed when it has returned")
-        if self.is_in_once and _handles_stored_message():
-            self.resume_settling()  # this part is committed without the message's key, so it may be repeated
-        if self.is_in_once:
+        if self.is_in_once and (not _handles_stored_message() or self.has_changed(server)):
             raise UsageError(
-                "saved() would commit a once() call without its reply, or a part of a message of on_commit() or "
-                "enqueue(), so it could count twice: "
+                "saved() would commit a once() call without its reply, or a part of a message of on_commit(), "
+                "enqueue() or consume(), so it could count twice: "
                 "pass the rest to zc.after_commit(function, ...), or use a job or zc.set_alarm if it must be retried"
             )
         self.settle(server, None, None)
@@ -265,7 +263,7 @@ async def saved() -> None:
     the call.
 
     Raises:
-        UsageError: The method was called with ``once``, so its change must be committed together with its reply. Use
-            ``after_commit`` there.
+        UsageError: The method was called with ``once``, so its change must be committed together with its reply. Or
+            it was called by ``consume``, and has changed the state. Use ``after_commit`` there.
     """
     await own_state("saved()").save_now(current_scheduler().server_of(current_pid()))

@@ -42,9 +42,11 @@ from zmqcluster.support.node_local import NodeKey
 __all__ = [
     "AWAKE",
     "CHECK_S",
+    "CLIENT_LISTENER",
     "END_S_MAX",
     "HOLD_S_MAX",
     "LISTENER",
+    "STORE_ADVICE",
     "AwakeServers",
     "HostedIndexes",
     "StartGate",
@@ -54,6 +56,12 @@ __all__ = [
 ]
 
 LISTENER = "zmqcluster.store_problems"  # the name of the process that receives news from the writers of other nodes
+CLIENT_LISTENER = "zmqcluster.store_news"  # the name of the process that receives the problems on a client
+STORE_ADVICE = (
+    "write zc.run(main, store='state.db'), pass --store state.db to the node command, or set ZMQCLUSTER_STORE. A store "
+    "is the path of a SQLite file, which all nodes of a host share; 'postgresql://...'; 'copies', which is the memory "
+    "of the nodes; or an object with the methods of zmqcluster.stores.store.Store"
+)
 CHECK_S = 5.0  # interval of revision checks: it bounds the staleness that a writer outside the cluster can cause
 NOT_RESTARTED = "it has crashed, and was not restarted on this node"
 END_S_MAX = 5.0  # longest time that ``forget`` waits for an instance to stop
@@ -230,6 +238,8 @@ class StateWriter(Committer):
     def _tell_problem(self, problem: str) -> None:
         """Report a problem of the store to the other nodes, whose callers wait for servers on this one."""
         self._tell_listeners((node().name, problem))
+        for client in filter(node().is_client, node().nodes()):
+            current_scheduler().offer_internal((CLIENT_LISTENER, client), (node().name, problem))
 
     def _tell_listeners(self, news: object) -> None:
         for peer in node().nodes():

@@ -16,6 +16,7 @@ a *hint* tells a worker to read its letters.
     directory.py        the layout of workers, with or without shards, that is in force on a node
     starter.py          a worker as a destination, the start of a worker by a layout, and the layout without shards
     start_queue.py      refuses a call whose worker would start too late
+    store_news.py       the problems of the store that the nodes report to a client
     shards/             the layout with shards
     switch/             changes the number of shards in a running cluster
 

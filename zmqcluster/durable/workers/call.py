@@ -82,6 +82,7 @@ from zmqcluster.durable.workers.send_queue import (
 )
 from zmqcluster.durable.workers.start_queue import StartQueue, Ticket
 from zmqcluster.durable.workers.starter import LayoutChanged, Place, WorkerStarter, WorkerVia, node_at, start_remotely
+from zmqcluster.durable.workers.store_news import reported_store_problem
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import (
     CallTimeout,
@@ -202,6 +203,8 @@ async def call_worker(request: WorkerRequest) -> Any:
         except (ClusterError, TypeError) as error:
             if retries is None and type(error) is Overloaded:  # in a flood, as little as possible is done for it
                 raise
+            if type(error) is CallTimeout and not error.store_problem:
+                error.with_details(store_problem=reported_store_problem())
             steps = STEPS.get()
             if steps is not None and not steps.attempt.is_over and _is_other_release(request, error):
                 await steps.hold(f"it calls {request.starter.kind} {request.method.dest.key!r}: {str(error)!r:.300}")

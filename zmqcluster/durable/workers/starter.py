@@ -43,6 +43,7 @@ from zmqcluster.errors import (
     RemoteBusy,
     RemoteError,
     RemoteExit,
+    RestartsExceeded,
     StartFailed,
 )
 from zmqcluster.exits import Crashed, Superseded
@@ -265,7 +266,12 @@ class NamedLayout:
         else:
             await check_reachable(starter.kind, key, timeout_s)
             options: Any = {**starter.options, "timeout_s": try_s, "name": name}
-            await starter.supervisor.ensure(key, starter.server, **options)
+            try:
+                await starter.supervisor.ensure(key, starter.server, **options)
+            except RestartsExceeded as error:
+                if error.cannot_start:  # as with shards. The details of an error would not reach a client
+                    raise StartFailed(starter.server.__name__, error.reason) from None
+                raise
         return self.find(key)
 
 

@@ -33,15 +33,16 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.sweeper import AwakeLimit
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.transactional.node_lookup import SCHEDULERS
-from zmqcluster.durable.state.state_writer import awake_servers
+from zmqcluster.durable.state.state_writer import STORE_ADVICE, awake_servers
 from zmqcluster.durable.state.workers_interface import HANDLER_DEADLINES, NODE_WORKERS, handlers_time_left_s
 from zmqcluster.durable.workers.call import start_for_call, wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.directory import Directory, directory_of
 from zmqcluster.durable.workers.revival import leave_stopped, start_again
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.starter import START_FOR_CALL, START_FOR_CLIENT, WorkerStarter
+from zmqcluster.durable.workers.store_news import listen_to_store_problems
 from zmqcluster.durable.workers.waker import WAKERS, waker_of
-from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, Overloaded, UsageError
+from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoProcessError, Overloaded, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
@@ -90,6 +91,10 @@ class WorkersSupervisor(Supervisor):
         self, children: list[Any], starter: WorkerStarter, shards: int
     ) -> Stop | None:
         kind = starter.kind
+        if node().is_client():
+            listen_to_store_problems()
+        elif node().store is None and starter.supervisor._host.hosts:
+            raise ConfigError(f"the Workers of {kind!r} need a store for their states: {STORE_ADVICE}")
         stop_stand_in = current_scheduler().node_local.get(STAND_INS, {}).pop(kind, None)
         if stop_stand_in:
             await stop_stand_in()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from zmqcluster.cluster.supervisor.joining import JOINS
 from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
@@ -23,7 +24,6 @@ from zmqcluster.runtime.process import send_after, spawn_link
 
 __all__ = ["WakerServer"]
 
-JOIN_S = 0.5  # from the first peer of a node until it knows where the workers of the cluster run
 SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
 
 
@@ -38,8 +38,7 @@ class LimitSearchDue(LocalMessage):
 class WakerServer(GenServer):
     """Has the waker scan at its start and after each NodeDown, because a node takes its hints with it.
 
-    A node that expects peers joins them first: alone, it would start a second instance of each worker that is busy with
-    a letter. If it finds none, the periodic scan is its first.
+    The first scan waits until the node has heard from its peers: until then, every worker seems to belong here.
     """
 
     def init(self, starter: WorkerStarter, starts_max: int) -> None:
@@ -55,10 +54,11 @@ class WakerServer(GenServer):
             writer.subscribe_to_mail(on_mail)
             spawn_link(DueScan(waker).run)
         node().monitor_sessions(current_pid(), "all")
-        self._is_joining = any(getattr(each, "expects_peers", False) for each in node().topologies)
-        if not self._is_joining:
+        me, scheduler = current_pid(), current_scheduler()
+        if (join := scheduler.node_local.get(JOINS[starter.supervisor.scope])) is None:
             waker.begin_scan(is_periodic=False)
-        self._scan_if_joined()
+        else:
+            join.add_done_callback(lambda _: scheduler.deliver(me, FirstScanDue()))
         self._starter = starter
         self._is_settling = False
         self._search: Pid | None = None
@@ -76,11 +76,6 @@ class WakerServer(GenServer):
         elif not is_stopping():
             search = current_writer().limits.wake_stranded_jobs
             self._search = spawn_link(search, self._starter.kind, self._starter.supervisor.members)
-
-    def _scan_if_joined(self) -> None:
-        if self._is_joining and node().nodes():
-            self._is_joining = False
-            send_after(JOIN_S, current_pid(), FirstScanDue())
 
     def handle_call(self, request: dict[str, int], caller: Any) -> bool:
         """Return whether this node accepts the hints of a relay."""
@@ -102,6 +97,6 @@ class WakerServer(GenServer):
             case LimitSearchDue():
                 self._begin_search()
             case NodeUp():
-                self._scan_if_joined()
+                pass
             case _:
                 super().handle_info(message)

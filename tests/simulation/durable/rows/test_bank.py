@@ -48,7 +48,7 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
     ("plant", "problem", "seed"),
     [
         (bank_bugs.repeated_batch_applied_twice, r"money is made|money has vanished|is paid \d times", 3),
-        (bank_bugs.delete_in_own_transaction, "money is made", 0),
+        (bank_bugs.delete_in_own_transaction, r"money is made|is paid \d times", 0),
         (bank_bugs.hint_taken_for_the_message, r"money is made|is paid \d times", 0),
         (bank_bugs.lost_hint_is_not_made_up_for, "unfinished: a letter", 0),
         (bank_bugs.retry_loses_its_place, "was overtaken", 1),

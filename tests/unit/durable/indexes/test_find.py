@@ -143,6 +143,16 @@ async def test_a_bound_of_the_wrong_type_is_an_error(store, bound):
         await Order.by_customer.count("ada", bound)
 
 
+@pytest.mark.parametrize(
+    "arguments", [{"start": "secret"}, {"start": datetime(1987, 1, 1)}, {"after": "secret"}]
+)
+async def test_errors_have_no_value_of_the_query(store, arguments):
+    await place(1)
+    with pytest.raises(zc.UsageError) as raised:
+        await keys(Order.by_customer.find("ada", **arguments))
+    assert "secret" not in str(raised.value) and "1987" not in str(raised.value)
+
+
 async def test_naive_calls_say_what_to_write(store):
     with pytest.raises(zc.UsageError, match="async for"):
         await Order.by_status.find("open")

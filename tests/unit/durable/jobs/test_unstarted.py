@@ -254,3 +254,29 @@ def test_cancelling_a_duplicate_start_spares_the_first(first_delay_s):
         assert (SENT, await read(), await hooks["a"].read_ends()) == (["first"], [], [])
 
     serve(work)
+
+
+@pytest.mark.parametrize("by_id", [False, True])
+@pytest.mark.parametrize("is_answer_lost", [False, True])
+def test_cancel_outlasts_a_failed_request_of_the_store(by_id, is_answer_lost):
+    class FailingOnce(MemoryStore):
+        has_failed = False
+
+        async def replace_letter(self, *arguments):
+            if self.has_failed:
+                return await super().replace_letter(*arguments)
+            self.has_failed = True
+            if is_answer_lost:
+                await super().replace_letter(*arguments)
+            raise OSError("the connection was lost")
+
+    async def work():
+        await hooks["a"].send.start.enqueue.after(100)("later")
+        [start] = await read()
+        await hooks["a"].send.cancel(start.job_id if by_id else None)
+        await asyncio.sleep(200)
+        return await hooks["a"].read_ends()
+
+    store = FailingOnce()
+    assert serve(work, store) == ["cancelled"]
+    assert store.has_failed and SENT == []

@@ -45,11 +45,11 @@ class Wallet(zc.GenServer, durable=KIND):
         return self.balance
 
     @zc.call
-    def debit_and_end(self, amount: int, error: BaseException) -> None:
+    def debit_and_end(self, amount: int, how: str) -> None:
         self.balance -= amount
         while self.waiting:
             zc.reply(self.waiting.pop(), self.balance)
-        raise error
+        raise ValueError("bad") if how == "crash" else zc.ProcessExit(zc.Normal())
 
 
 def saved_replies(store: SlowStore) -> dict[str, object]:
@@ -99,10 +99,9 @@ async def test_a_reply_that_shows_no_change_leaves_in_the_middle(store: SlowStor
     await debiting
 
 
-@pytest.mark.parametrize("error", [ValueError("bad"), zc.ProcessExit(zc.Normal())], ids=["crash", "exit"])
-@pytest.mark.zmqcluster(copy_messages=False)
-async def test_a_call_that_ends_its_server_saves_and_shows_nothing(store: SlowStore, error: BaseException) -> None:
+@pytest.mark.parametrize("how", ["crash", "exit"])
+async def test_a_call_that_ends_its_server_saves_and_shows_nothing(store: SlowStore, how: str) -> None:
     wallet = await Wallet.start(name="x")
-    calls = [wallet.watch(), wallet.debit_and_end.once("t1")(30, error)]
+    calls = [wallet.watch(), wallet.debit_and_end.once("t1")(30, how)]
     assert [type(each) for each in await asyncio.gather(*calls, return_exceptions=True)] == [zc.ServerExited] * 2
     assert not store.rows

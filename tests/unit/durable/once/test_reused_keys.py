@@ -119,3 +119,29 @@ async def test_a_cancelled_start_with_a_used_key_only_ends_its_own_job(node):
     await settle.cancel()
     await asyncio.sleep(200)
     assert await ledgers["a"].read() == [10] and node.store.mail_table.letters() == []
+
+
+class Payment:
+    """It cannot be encoded."""
+
+    def __init__(self, cents):
+        self.cents = cents
+
+
+class Till(zc.GenServer, durable="tills of reused keys"):
+    total: int = 0
+
+    @zc.call
+    def book(self, payments):
+        self.total += sum(each.cents for each in payments)
+        return self.total
+
+
+@pytest.mark.zmqcluster(copy_messages=False)
+async def test_arguments_that_cannot_be_compared_are_refused_on_the_same_node(node):
+    till = await Till.start_link(name="a")
+    with pytest.raises(zc.EncodeError, match=r"argument 0 of book\(\)\[0\].*Payment.*did not run"):
+        await till.book.once("invoice")([Payment(10)])
+    with pytest.raises(zc.EncodeError, match="argument 'payments' of book"):
+        await till.book.once("invoice")(payments=[Payment(25)])
+    assert await till.book([Payment(1)]) == 1

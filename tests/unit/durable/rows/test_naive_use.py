@@ -38,7 +38,7 @@ MISTAKES = {
     "dict(self.notes)": "write `async for`",
     "for key, value in self.notes.items(): pass": "write `async for`",
     "await self.notes.items()": "write `async for`",
-    "self.pairs.items(prefix='a')": "write prefix=('a',)",
+    "self.pairs.items(prefix='a')": "write prefix=(value,)",
     "self.notes[1.5] = 1": "not float",
     "self.notes['k' * 600] = 1": "has at most 512 bytes",
     "self.turns.append({'f': print})": "Cannot save Chat.turns[…][<key at index 0>]",

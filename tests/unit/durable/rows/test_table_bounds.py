@@ -59,7 +59,7 @@ async def results(name: str, keys: list[Any], bounds: dict[str, Any]) -> list[li
         ("times", AWARE, {"start": NAIVE}, "start has a datetime without a time zone"),
         ("times", AWARE, {"stop": NAIVE}, "the keys have a datetime with a time zone"),
         ("times", NAIVE, {"start": AWARE, "stop": NAIVE}, "start has a datetime with a time zone"),
-        ("times", AWARE, {"start": DAY, "reverse": True}, "start has a date,"),
+        ("times", AWARE, {"start": DAY, "reverse": True}, "start has a date where"),
         ("times", AWARE, {"prefix": "2030"}, "prefix has a str"),
         ("days", DAY, {"stop": NAIVE}, "the keys have a date"),
         ("ids", UUID(int=1), {"start": str(UUID(int=1))}, "the keys have a UUID"),
@@ -68,7 +68,7 @@ async def results(name: str, keys: list[Any], bounds: dict[str, Any]) -> list[li
         ("visits", ("ada", AWARE), {"prefix": "ada"}, "tuple"),
         ("seats", ("a", 1), {"stop": ("a", "2")}, "the keys have an int"),
         ("paths", ((1, -2), "x"), {"start": ((1, "2"),)}, "the keys have an int"),
-        ("mixed", (1, AWARE), {"start": (1, DAY)}, "start has a date,"),
+        ("mixed", (1, AWARE), {"start": (1, DAY)}, "start has a date where"),
     ],
 )
 async def test_another_type_is_an_error(name: str, key: Any, bounds: dict[str, Any], text: str) -> None:
@@ -89,6 +89,19 @@ async def test_another_type_is_an_error(name: str, key: Any, bounds: dict[str, A
 )
 async def test_the_type_of_some_key_is_accepted(name: str, keys: list[Any], bounds: dict[str, Any], count: int) -> None:
     assert await results(name, keys, bounds) == [keys[:count]] * 3
+
+
+@pytest.mark.parametrize(
+    ("name", "key", "bounds"),
+    [
+        ("times", AWARE, {"prefix": "secret"}),
+        ("times", AWARE, {"prefix": ["secret"]}),
+        ("visits", ("ada", AWARE), {"start": "secret"}),
+        ("seats", ("a", 1), {"stop": ("a", "secret")}),
+    ],
+)
+async def test_errors_have_no_value_of_a_bound(name: str, key: Any, bounds: dict[str, Any]) -> None:
+    assert all(isinstance(each, str) and "secret" not in each for each in await results(name, [key], bounds))
 
 
 async def test_a_union_allows_a_type_that_no_key_has_yet_except_in_a_view() -> None:

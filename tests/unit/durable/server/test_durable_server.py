@@ -411,6 +411,29 @@ async def test_an_init_that_would_erase_the_state_is_refused(store: SlowStore) -
     assert saved(store, "x", "test converted") == {"total": 7}
 
 
+class WithoutDefaults(zc.GenServer, durable="test without defaults"):
+    owner: str
+    total: int
+
+    def init(self, owner: str) -> None:
+        self.owner = owner
+        self.total = 0
+
+    @zc.call
+    def add(self, amount: int) -> None:
+        self.total += amount
+
+
+async def test_an_init_that_would_erase_a_field_without_a_default_is_refused(store: SlowStore) -> None:
+    await zc.stop(await WithoutDefaults.start("ada", name="x"))
+    second = await WithoutDefaults.start("ada", name="x")
+    await second.add(7)
+    await zc.stop(second)
+    with pytest.raises(zc.StartFailed, match="init overwrites the saved value of 'total', which has no default"):
+        await WithoutDefaults.start("ada", name="x")
+    assert saved(store, "x", "test without defaults") == {"owner": "ada", "total": 7}
+
+
 async def test_a_value_that_cannot_be_saved_is_named_and_nothing_is_lost(store: SlowStore) -> None:
     donor = await Donor.start(name="aisha")
     await donor.give(1)

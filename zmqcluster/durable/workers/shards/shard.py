@@ -38,7 +38,7 @@ from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
-from zmqcluster.cluster.supervisor.child_processes import DELAY_STOP_S, DRAIN_SHARES
+from zmqcluster.cluster.supervisor.child_processes import DELAY_STOP_S
 from zmqcluster.cluster.supervisor.departures import Departures, is_busy, may_delay_stop, stop_before_next_message
 from zmqcluster.cluster.supervisor.handle import CALLS_MAX
 from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
@@ -60,7 +60,6 @@ from zmqcluster.core import (
     hurry_drain,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.durable.server.server_state import DUPLICATE
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers.send_queue import PAUSES_S
 from zmqcluster.durable.workers.shards.worker_start import InitPacing, ShardsQueue, WorkerStart
@@ -94,6 +93,7 @@ from zmqcluster.network.protocol.restart_policy import counts_towards_limit, res
 from zmqcluster.otp.gen_server import GenServer, call
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
+from zmqcluster.runtime.lifecycle.graceful_stop import DRAIN_SHARES, DUPLICATE
 from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import trap_exits

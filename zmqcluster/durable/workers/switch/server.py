@@ -39,7 +39,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 )
 from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, SupervisorServer
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
-from zmqcluster.durable.server.server_state import NO_QUORUM
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.shards.shard import shard_of
 from zmqcluster.durable.workers.starter import LayoutChanged
@@ -49,6 +48,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.graceful_stop import NO_QUORUM
 from zmqcluster.runtime.process import send, send_after
 
 __all__ = ["LayoutServer"]

@@ -1,0 +1,37 @@
+"""Reports of store failures, which nodes send to a client so that the client's timeouts can name the cause.
+
+A node with durable servers gets these reports in its state writer. Most clients have no store, and so no writer.
+"""
+
+from __future__ import annotations
+
+from zmqcluster.core import current_scheduler
+from zmqcluster.durable.commit.store_requests import HeardProblems
+from zmqcluster.durable.state.state_writer import CLIENT_LISTENER
+from zmqcluster.runtime.process import receive
+from zmqcluster.support.node_local import NodeKey
+
+__all__ = ["listen_to_store_problems", "reported_store_problem"]
+
+HEARD: NodeKey[HeardProblems] = NodeKey("workers.store_problems")
+
+
+def listen_to_store_problems() -> None:
+    """Start to receive the reports on this node, unless that has been done."""
+    scheduler = current_scheduler()
+    if HEARD not in scheduler.node_local:
+        heard = scheduler.node_local[HEARD] = HeardProblems(lambda: int(scheduler.loop.time() * 1000))
+        scheduler.spawn(_listen(heard), name=CLIENT_LISTENER)
+
+
+def reported_store_problem() -> str:
+    """Return a recent report, or "" if there is none."""
+    heard = current_scheduler().node_local.get(HEARD)
+    return "" if heard is None else heard.latest()
+
+
+async def _listen(heard: HeardProblems) -> None:
+    while True:
+        match await receive():
+            case (str(peer), str(problem)):
+                heard.add(peer, problem)
