@@ -53,6 +53,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         durable_backlog.pxi     bounds what waits for the store, and sends committed replies in turns
         durable_messages.pxi    copies the messages to a durable server, and confirms its casts
         draining.pxi            graceful shutdown of a durable server
+        terminate.pxi           graceful stop of a server that overrides terminate
         server_flags.pxi        timeouts, hibernation, suspension and observers of servers
         lease_guard.pxi         keeps the holder of a lease from running after the lease has expired
         notices.pxi             notifies many recipients of the end of a process or a connection
@@ -269,6 +270,7 @@ include "native/process/durable_server.pxi"
 include "native/process/durable_backlog.pxi"
 include "native/process/durable_messages.pxi"
 include "native/process/draining.pxi"
+include "native/process/terminate.pxi"
 include "native/process/server_flags.pxi"
 include "native/process/lease_guard.pxi"
 include "native/process/notices.pxi"
@@ -322,6 +324,7 @@ include "native/bus/await_checks.pxi"
 include "native/bus/quick_coroutine.pxi"
 include "native/bus/signal_pipe.pxi"
 include "native/bus/waiting.pxi"
+include "native/bus/loop_activity.pxi"
 include "native/bus/publisher.pxi"
 include "native/bus/outbox.pxi"
 include "native/bus/routing.pxi"
@@ -342,5 +345,6 @@ include "native/bus/requests.pxi"
 include "native/bus/balancer.pxi"
 include "native/bus/service_queue.pxi"
 include "native/bus/service_calls.pxi"
+include "native/bus/direct_sends.pxi"
 include "native/process/garbage_collection.pxi"
 include "native/scheduler/other_threads.pxi"

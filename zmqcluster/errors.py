@@ -623,12 +623,25 @@ class MaxChildren(SupervisionError):
 
 
 class RestartsExceeded(SupervisionError):
-    """Child {0.child!r} ended more than {0.max_restarts} times in {0.max_seconds} s; the log of its node says why."""
+    """Child {0.child!r} {0.what}.
+
+    It has exceeded its restart limit, or no node can start it again. The log of its node has the traceback.
+    """
 
     FIELDS = ("child", "max_restarts", "max_seconds")
     child: Any
     max_restarts: int
     max_seconds: float
+    reason: str = ""  # the last exit reason, as text, if this node knows it
+    cannot_start: bool = False  # it has not crashed while it ran: every node has failed to start it
+
+    @property
+    def what(self) -> str:
+        """What has happened to the child, and why."""
+        if self.cannot_start:
+            return f"cannot be started on any node: {self.reason}"
+        why = f", last with {self.reason}" if self.reason else "; the log of its node says why"
+        return f"ended more than {self.max_restarts} times in {self.max_seconds} s{why}"
 
 
 class NoMember(ClusterError, LookupError):

@@ -77,6 +77,10 @@ def emit(event: str, **fields: Any) -> None:
                 emit(FAILED, handler_id=handler_id, failed_event=event, error=error)
 
 
+def _has_handlers(event: str) -> bool:
+    return bool(_handlers.get(event))
+
+
 @contextlib.contextmanager
 def span(prefix: str, **fields: Any) -> Iterator[None]:
     """Emit telemetry events at the start and the end of a ``with`` block.

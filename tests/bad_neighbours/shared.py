@@ -12,6 +12,7 @@ import numpy
 import zmqcluster as zc
 from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
 from zmqcluster.bus.services.servers import Services
+from zmqcluster.bus.services.start import serve
 from zmqcluster.bus.values import encode_value
 from zmqcluster.testing import Simulation
 
@@ -230,7 +231,7 @@ class Service(Shared):
 
     async def observe(self):
         services, name = Services("services"), short(zc.node().name)
-        await services.serve(name, self.work)
+        await serve(services, name, self.work)
         while name != "b":
             zc.spawn(self.ask, services, "b", None)
             await asyncio.sleep(0.2)

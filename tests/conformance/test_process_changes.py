@@ -39,8 +39,8 @@ CASES = {
     "run beside threads that compute": (*NODE, "`zc.run`", "`zc.run`, while threads compute"),
     "client beside threads that compute": (*CLIENT, "`threads_max` on your loop"),
     "pace_collector": (*NODE, "`zc.run`", "`pace_collector`"),
-    "another test": ("an import",),  # pytest imports the plugin, and so the package
-    "our test": (*CLIENT, "a test with `node` or `cluster`"),
+    "another test": ("an import", "a run of pytest"),  # pytest imports the plugin, and so the package
+    "our test": (*CLIENT, "a run of pytest", "a test with `node` or `cluster`"),
 }
 ABSENT = {"our test": {"threads"}}  # a node in virtual time has none
 

@@ -69,9 +69,24 @@ def test_chart_shows_the_bus_behind_where_any_peer_is_better(
     chart_and_alt_text = runpy.run_path(str(ROOT / "benchmarks/figures.py"))["chart_and_alt_text"]
     picture, alt_text = chart_and_alt_text(measured(name, unit, **peers))
     texts = [each.text for each in ElementTree.fromstring(picture).findall("{*}text")]
-    assert texts[2] == heading
-    assert texts[5:11] == ["Bus", "1", "pyzmq", f"{peers['pyzmq']:g}", "Zenoh", f"{peers['zenoh']:g}"]
+    assert texts[3] == heading
+    assert texts[6:12] == ["Bus", "1", "pyzmq", f"{peers['pyzmq']:g}", "Zenoh", f"{peers['zenoh']:g}"]
     assert ("behind" in alt_text) == ("behind" in heading)
+
+
+@pytest.mark.parametrize(("pyzmq", "heading"), [(2.0, "The Bus is ahead or level"), (0.5, "The Bus is behind")])
+def test_chart_shows_direct_ipc_but_judges_the_default_settings(pyzmq: float, heading: str) -> None:
+    chart_and_alt_text = runpy.run_path(str(ROOT / "benchmarks/figures.py"))["chart_and_alt_text"]
+    picture, _ = chart_and_alt_text(measured("bus.steady_cpu_us", "us", pyzmq=pyzmq, direct_ipc=0.25))
+    texts = [each.text for each in ElementTree.fromstring(picture).findall("{*}text")]
+    assert texts[3] == heading
+    assert texts[6:12] == ["Bus", "1", "direct_ipc", "0.25", "pyzmq", f"{pyzmq:g}"]
+
+
+def test_each_panel_without_encryption_is_also_measured_with_direct_ipc() -> None:
+    figures = runpy.run_path(str(ROOT / "benchmarks/figures.py"))
+    lacking = [name for name in figures["CHARTED"] if "direct_ipc" not in figures["MEASURES"][name].baselines]
+    assert lacking == ["bus.tcp_bursts_cpu_us", "bus.tcp_frames_cpu_us"]
 
 
 def test_each_recorded_baseline_on_pyzmq_counts_for_its_best_figure() -> None:

@@ -267,7 +267,8 @@ def test_grants_that_an_outage_has_delayed_begin_one_by_one(queue):
     early_count = len(queue.begun)
     queue.store.away.clear()
     queue.finish()
-    assert len(KEYS) - early_count >= 3 and queue.least_gap_s(early_count) >= 0.09
+    # The second try is paced 0.1 s after the first, which may meanwhile wait for two round trips to the store.
+    assert len(KEYS) - early_count >= 3 and queue.least_gap_s(early_count) >= 0.08
 
 
 # --- operators and deadlocks, on one node

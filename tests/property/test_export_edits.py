@@ -133,7 +133,7 @@ def edits_of(holder, key):
 @given(VALUES, VALUES, st.sets(st.sampled_from(PARTS)), st.randoms(use_true_random=False))
 def test_an_edit_is_applied_or_refused(first, second, parts, random):
     run(fill, first, second, parts, store=(store := MemoryStore()))
-    is_whole = bool(parts & {"rows", "letter"}) or random.random() < 0.3
+    is_whole = bool(parts & {"rows", "letter", "job"}) or random.random() < 0.3
     lines = export(store, is_whole)
     assert readable(export(imported(lines), is_whole)) == readable(lines)
     for _ in range(5):

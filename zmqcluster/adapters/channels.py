@@ -31,6 +31,7 @@ from channels.layers import BaseChannelLayer  # type: ignore[import-untyped]
 
 from zmqcluster.bus.asynchronous import AsyncBus, attachment_of, use_across_loops
 from zmqcluster.bus.lifecycle.own_node import BusOptions
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoMember, Overloaded, UsageError
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_trusted
@@ -447,7 +448,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         """Forward to the channels that have a reader now, and log what has expired. Unread channels cost no traffic."""
         if not self._held:
             return
-        caller = (await attachment_of(self.bus)).endpoint.start_services().caller
+        caller = (await attachment_of(self.bus)).endpoint.start_services(Services).caller
         await caller.track_instances()
         for channel in self._held.copy():
             with self._lock:

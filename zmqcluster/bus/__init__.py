@@ -1,6 +1,7 @@
 """``Bus`` and ``AsyncBus``: publish, subscribe, request and serve, from any Python program.
 
     blocking.py       ``Bus``; asynchronous.py has ``AsyncBus``, and message.py ``Message``
+    features.py       imports each feature of ``Bus`` at its first use
     checks.py         errors for bad arguments; awaits.py has the errors for a missing or surplus ``await``
     shared_docstrings.py  completes the docstrings of ``AsyncBus`` from those of ``Bus``
 

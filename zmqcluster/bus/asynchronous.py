@@ -21,8 +21,8 @@ from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.handler import AsyncHandler
-from zmqcluster.bus.handlers.message_handler import prepare_handler
 from zmqcluster.bus.handlers.program_watch import prepare_watch
+from zmqcluster.bus.handlers.start_handler import prepare_handler
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
@@ -31,12 +31,11 @@ from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
-from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
+from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.shared_docstrings import documented_like
-from zmqcluster.bus.subscriptions.backlog import REPLAY_S
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
@@ -45,7 +44,8 @@ from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
-from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
+from zmqcluster.support.abandoned import is_under_up
+from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.forks import fork_lock
 
 if TYPE_CHECKING:
@@ -115,7 +115,9 @@ class AsyncBus:
     async def __aenter__(self) -> Self:
         self._lifetime.begin_async_block()
         try:
-            await self._lifetime.async_attachment()
+            attachment = await self._lifetime.async_attachment()
+            if is_under_up():
+                attachment.close_at_sigterm(asyncio.current_task())
         except BaseException:
             self._lifetime.end_block()
             raise
@@ -312,7 +314,10 @@ class AsyncBus:
     async def _on(
         self, topic: object, binding: HandlerBinding, kind: Any, options: SubscriptionOptions
     ) -> AsyncHandler:
-        return await self._start_handler(prepare_handler(self.scope, topic, binding, kind, options))
+        start = prepare_handler(self.scope, topic, binding, kind, options)
+        if options.get("queue") is not None:
+            (await self._lifetime.attachment_for_handler()).close_at_sigterm(asyncio.current_task())
+        return await self._start_handler(start)
 
     async def _start_handler(self, start: Callable[..., Coroutine[Any, Any, BackgroundCalls]]) -> AsyncHandler:
         attachment = await self._lifetime.attachment_for_handler()

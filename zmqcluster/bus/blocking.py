@@ -10,13 +10,10 @@ from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
+from zmqcluster.bus import features
 from zmqcluster.bus.awaits import refuse_await
 from zmqcluster.bus.checks import checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
-from zmqcluster.bus.handlers.binding import HandlerBinding
-from zmqcluster.bus.handlers.handler import Handler
-from zmqcluster.bus.handlers.message_handler import prepare_handler
-from zmqcluster.bus.handlers.program_watch import prepare_watch
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
@@ -24,27 +21,12 @@ from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
-from zmqcluster.bus.services.requester import REQUEST_TIMEOUT_S, REQUESTER
-from zmqcluster.bus.services.servers import Server
-from zmqcluster.bus.services.start import prepare_service
-from zmqcluster.bus.services.streams import ServiceStream
-from zmqcluster.bus.subscriptions.backlog import REPLAY_S
-from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.consumers import current_consumer
-from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
-from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
-from zmqcluster.bus.subscriptions.subscription import Subscription
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
-from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S
-from zmqcluster.support.forks import fork_lock
+from zmqcluster.support.abandoned import is_under_up
+from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.stored_queues.handle import StoredQueue
-else:
-    StoredQueue = Any  # for ``get_type_hints``: a script without stored queues does not import that module
 
 __all__ = ["Bus", "Service"]
 
@@ -54,7 +36,7 @@ T = TypeVar("T")
 class Service:
     """A running service instance, as returned by ``Bus.serve``. It runs until ``stop`` is called or the bus closes."""
 
-    def __init__(self, portal: Portal, server: Server) -> None:
+    def __init__(self, portal: Portal, server: features.Server) -> None:
         self._portal = portal
         self._server = server
 
@@ -112,6 +94,7 @@ class Bus(GuardedBlock):
         refuse_await("with zc.Bus(...) as bus:")
         self._lifetime = Lifetime(scope, node, shutdown_s, history_bytes, is_blocking=True)
         self._publisher = BusPublisher(self._lifetime)
+        self._requester: features.Requester | None = None  # faster to read than a name of ``features``
         self.scope = self._lifetime.scope
 
     def __repr__(self) -> str:
@@ -120,7 +103,9 @@ class Bus(GuardedBlock):
     def __enter__(self) -> Self:
         self._lifetime.begin_block()
         try:
-            self._lifetime.attachment()
+            attachment = self._lifetime.attachment()
+            if is_under_up():
+                attachment.close_at_sigterm()
         except BaseException:
             self._lifetime.end_block()
             raise
@@ -139,7 +124,7 @@ class Bus(GuardedBlock):
         attachment = self._lifetime.end_block(error_type=error_type)
         return wait
 
-    def wrap(self, application: AsgiApplication) -> AsgiApplication:
+    def wrap(self, application: features.AsgiApplication) -> features.AsgiApplication:
         """Add a lifespan to an ASGI application, so that the bus closes when the web server shuts down gracefully.
 
         Without the lifespan, uvicorn exits before the bus is closed, and subscribers see a crash. The bus still starts
@@ -150,7 +135,7 @@ class Bus(GuardedBlock):
         Returns:
             The ASGI application to pass to the web server.
         """
-        return with_lifespan(application, self._lifetime.closing)
+        return features.with_lifespan(application, self._lifetime.closing)
 
     def close(self) -> None:
         """Shut the bus down gracefully, within ``shutdown_s``.
@@ -243,12 +228,12 @@ class Bus(GuardedBlock):
         *,
         latest: bool = False,
         queue: str | None = None,
-        on_lagged: OnLagged | None = None,
+        on_lagged: features.OnLagged | None = None,
         backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
-    ) -> Subscription[T]: ...
+    ) -> features.Subscription[T]: ...
     @overload
     def subscribe(
         self,
@@ -257,12 +242,12 @@ class Bus(GuardedBlock):
         *,
         latest: bool = False,
         queue: str | None = None,
-        on_lagged: OnLagged | None = None,
+        on_lagged: features.OnLagged | None = None,
         backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
-    ) -> Subscription[Any]: ...
+    ) -> features.Subscription[Any]: ...
     def subscribe(
         self,
         topic: str | Iterable[str],
@@ -270,12 +255,12 @@ class Bus(GuardedBlock):
         *,
         latest: bool = False,
         queue: str | None = None,
-        on_lagged: OnLagged | None = None,
+        on_lagged: features.OnLagged | None = None,
         backlog_max: int | None = None,
         replay_s: float = REPLAY_S,
         past_s: float = 0.0,
         copy: bool = True,
-    ) -> Subscription[Any]:
+    ) -> features.Subscription[Any]:
         """Subscribe to one or more topics for the duration of a ``with`` block.
 
         A loss of messages is reported as a *gap*, through ``on_lagged`` or the log, unless the subscription has never
@@ -317,7 +302,7 @@ class Bus(GuardedBlock):
         """
         if inspect.iscoroutinefunction(on_lagged):
             raise ConfigError("zc.Bus cannot await on_lagged: define it with `def`, or use zc.AsyncBus")
-        plan = SubscriptionPlan(
+        plan = features.SubscriptionPlan(
             self.scope,
             topic,
             kind,
@@ -329,7 +314,7 @@ class Bus(GuardedBlock):
             past_s=past_s,
             copy=copy,
         )
-        return Subscription(self._lifetime, plan)
+        return features.Subscription(self._lifetime, plan)
 
     @overload
     def on(
@@ -337,23 +322,23 @@ class Bus(GuardedBlock):
         topic: str | Iterable[str],
         function: Callable[[Message[T]], object],
         kind: type[T],
-        **options: Unpack[SubscriptionOptions],
-    ) -> Handler: ...
+        **options: Unpack[features.SubscriptionOptions],
+    ) -> features.Handler: ...
     @overload
     def on(
         self,
         topic: str | Iterable[str],
         function: Callable[[Message[Any]], object],
         kind: Any = None,
-        **options: Unpack[SubscriptionOptions],
-    ) -> Handler: ...
+        **options: Unpack[features.SubscriptionOptions],
+    ) -> features.Handler: ...
     def on(
         self,
         topic: str | Iterable[str],
         function: Callable[[Message[Any]], object],
         kind: Any = None,
-        **options: Unpack[SubscriptionOptions],
-    ) -> Handler:
+        **options: Unpack[features.SubscriptionOptions],
+    ) -> features.Handler:
         """Call a handler in the background for each message of a topic, one message at a time.
 
         If the handler raises an exception, the traceback is logged and the message is not retried. In a notebook,
@@ -371,7 +356,8 @@ class Bus(GuardedBlock):
             topic: A topic, a pattern such as ``"sensor.*"``, or a list of them.
             function: The handler, which is called with a ``Message``. Its first call may begin before ``on`` returns.
                 It can be a server's ``@call`` or ``@cast`` method, which then runs through that server's mailbox. A
-                handler that is a method of ``self`` ends when its server exits.
+                method of ``self``, and any handler that a server's ``init`` registers, ends when that server exits. If
+                the next instance registers it in ``init``, that instance gets the unread messages.
             kind: The type of the values, as for ``subscribe``. The default, None, accepts any value.
             **options: Any keyword arguments of ``subscribe``, such as ``queue`` or ``latest``.
         Returns:
@@ -381,9 +367,11 @@ class Bus(GuardedBlock):
                 cluster-wide registry, and ``queue`` is missing.
         """
         refuse_await("bus.on(topic, function)")
-        start = prepare_handler(self.scope, topic, HandlerBinding("on", function), kind, options)
+        start = features.prepare_handler(self.scope, topic, features.HandlerBinding("on", function), kind, options)
         attachment = self._lifetime.attachment()
-        return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
+        if options.get("queue") is not None:
+            attachment.close_at_sigterm()
+        return call_for_handle(attachment.portal, partial(start, attachment, None), features.Handler).result()
 
     def enqueue(
         self,
@@ -432,12 +420,9 @@ class Bus(GuardedBlock):
             KeyReused: A retained message has this id and another value, or was cancelled. Nothing was stored. It is not
                 raised for the id of the message that the caller is handling, or in a step that runs again.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.enqueue import checked_options, enqueue_in_thread  # slow to import
-
         refuse_await("bus.enqueue(topic, value)")
-        options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
-        return enqueue_in_thread(self._lifetime, options, value, id)
+        options = features.checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return features.enqueue_in_thread(self._lifetime, options, value, id)
 
     def enqueue_many(
         self,
@@ -485,13 +470,9 @@ class Bus(GuardedBlock):
             KeyReused: Some ids are in use for other values, or for cancelled messages. ``error.ids`` lists those ids.
                 All other messages are stored.
         """
-        with fork_lock:
-            from zmqcluster.bus.stored_queues.enqueue import checked_options
-            from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall
-
         refuse_await("bus.enqueue_many(topic, values)")
-        options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
-        return EnqueueManyCall(self._lifetime, options, values, ids).result()
+        options = features.checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
+        return features.EnqueueManyCall(self._lifetime, options, values, ids).result()
 
     @overload
     def consume(
@@ -507,7 +488,7 @@ class Bus(GuardedBlock):
         retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
-    ) -> Handler: ...
+    ) -> features.Handler: ...
     @overload
     def consume(
         self,
@@ -522,7 +503,7 @@ class Bus(GuardedBlock):
         retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
-    ) -> Handler: ...
+    ) -> features.Handler: ...
     def consume(
         self,
         topic: str | Iterable[str],
@@ -536,7 +517,7 @@ class Bus(GuardedBlock):
         retry_on: type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object] = Exception,
         timeout_s: float | None = None,
         past_s: float | None = None,
-    ) -> Handler:
+    ) -> features.Handler:
         """Start a consumer of a stored queue in the background, and create the queue if it does not exist.
 
         Each enqueued message goes to the next free consumer of the queue. The message is acknowledged when the handler
@@ -583,21 +564,17 @@ class Bus(GuardedBlock):
             ConfigError: An argument is invalid, or the queue exists with different topics or a different ``ordered``.
             NoConnectionError: The store was unreachable for 30 seconds.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.consumer import prepare_consumer  # slow to import
-            from zmqcluster.bus.stored_queues.options import ConsumerOptions
-
         refuse_await("bus.consume(topic, function, queue=...)")
-        binding = HandlerBinding("consume", function)
+        binding = features.HandlerBinding("consume", function)
         function = binding.for_consumer(self.scope, queue)
-        options = ConsumerOptions(
+        options = features.ConsumerOptions(
             self.scope, topic, function, kind, queue, ordered, concurrency, retries, retry_on, timeout_s, past_s
         )
-        start = binding.starting(prepare_consumer(options, binding))
+        start = binding.starting(features.prepare_consumer(options, binding))
         attachment = self._lifetime.attachment()
-        return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
+        return call_for_handle(attachment.portal, partial(start, attachment, None), features.Handler).result()
 
-    def stored_queue(self, name: str) -> StoredQueue:
+    def stored_queue(self, name: str) -> features.StoredQueue:
         """Return an object that counts, waits for, cancels and retries the messages of a stored queue.
 
         This call does no I/O. The queue must exist by the time that you use the object, as in
@@ -608,10 +585,7 @@ class Bus(GuardedBlock):
         Raises:
             ConfigError: The name is malformed.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.stored_queues.handle import StoredQueue  # slow to import
-
-        return StoredQueue(self._lifetime, name)
+        return features.StoredQueue(self._lifetime, name)
 
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
@@ -644,7 +618,8 @@ class Bus(GuardedBlock):
         """
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
-        start = prepare_service(self.scope, name, HandlerBinding("serve", function), concurrency, cancellable)
+        binding = features.HandlerBinding("serve", function)
+        start = features.prepare_service(self.scope, name, binding, concurrency, cancellable)
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Service).result()
 
@@ -673,7 +648,11 @@ class Bus(GuardedBlock):
             UsageError: The service is a generator, which must be read with ``stream``.
         """
         refuse_await("bus.request(name, ...)")
-        return REQUESTER.request(self._lifetime, name, arguments, timeout_s)
+        return (self._requester or self._first_requester()).request(self._lifetime, name, arguments, timeout_s)
+
+    def _first_requester(self) -> features.Requester:
+        self._requester = features.REQUESTER
+        return self._requester
 
     def request_all(
         self, name: str, *arguments: object, min_count: int = 1, timeout_s: float | None = REQUEST_TIMEOUT_S
@@ -702,15 +681,14 @@ class Bus(GuardedBlock):
             EncodeError: An argument cannot be encoded. No request was sent.
             NoMember: There were fewer than ``min_count`` instances after ``timeout_s``. No request was sent.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
-            from zmqcluster.bus.services.request_all import RequestToAll  # most programs never need it
-
         refuse_await("bus.request_all(name, ...)")
-        request = RequestToAll(name, arguments, min_count, timeout_s)
+        request = features.RequestToAll(name, arguments, min_count, timeout_s)
         with request.span or nullcontext():
             return request.replies_of(request.call_on(self._lifetime.attachment()).result())
 
-    def stream(self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S) -> ServiceStream:
+    def stream(
+        self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S
+    ) -> features.ServiceStream:
         """Call a service that is a generator, and iterate over the items as it yields them.
 
         Leaving the stream's block closes the remote generator. Entering the block and reading an item raise the same
@@ -733,8 +711,8 @@ class Bus(GuardedBlock):
         Returns:
             The stream. The request is sent when its block is entered.
         """
-        request = REQUESTER.new_request(name, arguments, timeout_s)
-        return ServiceStream(self._lifetime, request)
+        request = features.REQUESTER.new_request(name, arguments, timeout_s)
+        return features.ServiceStream(self._lifetime, request)
 
     def subscribers(self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0) -> list[str]:
         """List the programs that subscribe to a topic, optionally waiting until there are enough subscriptions.
@@ -755,9 +733,10 @@ class Bus(GuardedBlock):
         refuse_await("bus.subscribers(topic)")
         wanted = checked_subscribers(topic, min_count, timeout_s)
         attachment = self._lifetime.attachment()
-        return PortalCall(attachment.portal, partial(wait_for_subscribers, attachment.endpoint.topics, wanted)).result()
+        wait = partial(features.wait_for_subscribers, attachment.endpoint.topics, wanted)
+        return PortalCall(attachment.portal, wait).result()
 
-    def watch_programs(self, function: Callable[[str, bool], object]) -> Handler:
+    def watch_programs(self, function: Callable[[str, bool], object]) -> features.Handler:
         """Call a function in the background whenever a program with a Bus in this scope starts or stops.
 
         The function is first called for each program that is already running, including this one. Programs with the
@@ -775,9 +754,9 @@ class Bus(GuardedBlock):
             ConfigError: ``function`` does not accept two arguments.
         """
         refuse_await("bus.watch_programs(function)")
-        start = prepare_watch(self.scope, HandlerBinding("watch_programs", function))
+        start = features.prepare_watch(self.scope, features.HandlerBinding("watch_programs", function))
         attachment = self._lifetime.attachment()
-        return call_for_handle(attachment.portal, partial(start, attachment, None), Handler).result()
+        return call_for_handle(attachment.portal, partial(start, attachment, None), features.Handler).result()
 
     def wait(self) -> None:
         """Block until the bus is closed, so that its handlers and services keep running.

@@ -1,25 +1,26 @@
 """``Endpoint``: one open Bus, as its node sees it. All of this runs on the node's loop.
 
 It has the subscriptions, services and handlers of that Bus. What it shares with the other Buses of its scope is in
-scope.py, and lifecycle/closing.py has the order in which a close calls its methods.
+scope.py, and lifecycle/closing.py has the order in which a close calls its methods. This module imports no
+feature: the first use of a feature passes its class to a ``start_`` method. See features.py.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from zmqcluster.bus.handlers.handler import Handlers
-from zmqcluster.bus.handlers.server_method import ServerMethod
-from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.bus.scope import bus_scope_of
-from zmqcluster.bus.services.servers import Server, Services
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions, start_on_node
 from zmqcluster.core import Delivery, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
+
+if TYPE_CHECKING:
+    from zmqcluster.bus.handlers.handler import Handlers
+    from zmqcluster.bus.services.servers import Services
 
 __all__ = ["HISTORY_BYTES", "Endpoint"]
 
@@ -96,44 +97,24 @@ class Endpoint:
         for topic, count in counts.items():
             self.topics.report_unsent(topic, count)
 
-    def start_services(self) -> Services:
+    def start_services(self, services_class: type[Services]) -> Services:
         """Return its services, which start now unless they have."""
         if self.services is None:
-            self.services = Services(self.scope, self.stop_s, self._shared.tallies)
+            self.services = services_class(self.scope, self.stop_s, self._shared.tallies)
             if self._are_services_closed:
                 self.services.refuse()
             self._on_services_started(self.services)
         return self.services
 
-    async def serve(
-        self,
-        name: str,
-        function: Callable[..., object],
-        concurrency: int,
-        origin: Origin | None,
-        loop: asyncio.AbstractEventLoop | None = None,
-        cancellable: bool = False,
-        method: ServerMethod | None = None,
-    ) -> Server:
-        services = self.start_services()
-        server = await services.serve(
-            name, function, concurrency=concurrency, loop=loop, cancellable=cancellable, method=method
-        )
+    def on_server_started(self) -> None:
         self.has_state = True
-        if origin is not None:
-            try:
-                await replace_earlier(server, origin)
-            except asyncio.CancelledError:
-                server.abandon()
-                raise
-        return server
 
-    def start_handlers(self, flush_outbox: Callable[[], object]) -> Handlers:
+    def start_handlers(self, handlers_class: type[Handlers], flush_outbox: Callable[[], object]) -> Handlers:
         """Return its handlers, for one more. Raises UsageError once they were stopped."""
         if self._are_handlers_closed:
             raise UsageError(f"the Bus {self.scope!r} is closed, so it cannot start a handler")
         if self.handlers is None:
-            self.handlers = Handlers(self.scope, flush_outbox, self.topics.published)
+            self.handlers = handlers_class(self.scope, flush_outbox, self.topics.published)
         self.has_state = True
         return self.handlers
 

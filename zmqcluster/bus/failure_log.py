@@ -30,6 +30,7 @@ EXPLANATIONS = {
     "unreachable": "{} is unreachable",
     "crashed": "{} has crashed",
 }
+MEMBER_CAUSES = ("lost", "unreachable")  # the loss of a queue group's consumer has these too, and names no publisher
 
 
 class FailureLog(FailureLimit):
@@ -65,11 +66,13 @@ class LossLog:
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
         self._rejections_lock = signal_safe_lock()
 
-    def add_gap(self, topic: str, gap: Gap, *, advice: str) -> None:
+    def add_gap(self, topic: str, gap: Gap, *, queue: str | None, advice: str) -> None:
         if self._gaps.allows((gap.cause, gap.publisher)):
             loss = f"lost {gap.count} or more messages" if gap.count > 0 else "may have lost messages"
             why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
-            if gap.cause == "slow":
+            if queue is not None and gap.publisher is None and gap.cause in MEMBER_CAUSES:
+                why = f"another consumer of the queue group {queue!r}, or a publisher, was lost and may have held some"
+            elif gap.cause == "slow":
                 why += advice
             log.warning("Bus(%r): the subscription to %r has lagged, and %s: %s", self._scope, topic, loss, why)
 

@@ -29,8 +29,8 @@ class Stamped:
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
         message = super().__new__(cls)
-        for name in ("number", "time_s"):  # a subclass may have its own attribute of that name
-            vars(Stamped)[name].__set__(message, None)
+        _set_number(message, None)
+        _set_time_s(message, None)
         return message
 
     @property
@@ -65,6 +65,11 @@ class Stamped:
         self.time_s = time_s
         self._headers = headers
         self._id, self._tries = stored
+
+
+# They write to the slots, even if a subclass has its own attribute of that name.
+_set_number = vars(Stamped)["number"].__set__
+_set_time_s = vars(Stamped)["time_s"].__set__
 
 
 @dataclass(slots=True)

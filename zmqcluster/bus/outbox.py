@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from concurrent.futures import Future
 from weakref import WeakSet
 
@@ -46,9 +46,13 @@ class Outbox(BaseOutbox):
         self._failures = RateLimit()
         self._is_held = False  # by a meeting
 
-    def call_before_flush(self, function: Callable[[], None] | None) -> None:
-        """On the loop: let ``function`` finish what callers had done before they added their items. None ends that."""
+    def call_before_flush(self, function: Callable[[], None] | None, unfinished: Sized = ()) -> None:
+        """On the loop: let ``function`` finish what callers had done before they added their items. None ends that.
+
+        No direct send passes the outbox while ``unfinished`` has items.
+        """
         self.before_flush = function
+        self.unfinished = unfinished
 
     # --- for the core
 

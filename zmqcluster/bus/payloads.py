@@ -1,20 +1,16 @@
-"""Payloads of a Bus: where long ones are written, and their decoder without a type. It is thread-safe."""
+"""Payloads of a Bus: their decoder without a type. It is thread-safe."""
 
 from __future__ import annotations
 
 import json
-from functools import partial
 from typing import Any
 
-from zmqcluster.core import BaseDecoder, allocate_slot
+from zmqcluster.core import BaseDecoder
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.long_payload import Payload
-from zmqcluster.network.transport.shared_memory.sharing import PROCESS
 from zmqcluster.values.plain import Content, Encoded, plain_by_parts, unknown_record
 
-__all__ = ["PlainDecoder", "allocate_shared"]
-
-allocate_shared = partial(allocate_slot, PROCESS)  # a long broadcast is written where the subscribers of this host read
+__all__ = ["PlainDecoder"]
 
 
 def _content_of(payload: Payload | memoryview) -> Content:

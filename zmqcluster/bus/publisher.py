@@ -24,9 +24,9 @@ from zmqcluster.bus.headers import checked_headers, encode_headers
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.outbox import Unsent
-from zmqcluster.bus.payloads import allocate_shared
-from zmqcluster.core import BasePublisher, Delivery
+from zmqcluster.core import BasePublisher, Delivery, allocate_slot
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
+from zmqcluster.network.transport.shared_memory.sharing import PROCESS
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.introspection import variable_in
 from zmqcluster.support.forks import fork_lock
@@ -35,11 +35,13 @@ from zmqcluster.support.frozen import frozen
 if TYPE_CHECKING:
     from zmqcluster.bus.waiting_calls import WaitingCall
 
-__all__ = ["BusPublisher", "publish_or_drop", "with_keyword_options"]
+__all__ = ["BusPublisher", "allocate_shared", "publish_or_drop", "with_keyword_options"]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 log = logging.getLogger("zmqcluster.bus")
+
+allocate_shared = partial(allocate_slot, PROCESS)  # a long broadcast is written where the subscribers of this host read
 
 DROPPED = (
     "Bus(%r) has dropped %d messages, which are a gap: its outbox was full, and a handler of logging or code on the "
@@ -194,6 +196,8 @@ class BusPublisher(BasePublisher):
         if current_log_call() is not None:
             raise UsageError(IN_LOGGING)
         attachment = self._lifetime.attachment()
+        if queue is not None:
+            attachment.close_at_sigterm()
         try:
             _waiting_call(attachment, message, timeout_s, queue).block()
         except (UsageError, NoConnectionError):
@@ -203,6 +207,8 @@ class BusPublisher(BasePublisher):
     async def await_room(self, message: Delivery, timeout_s: float, queue: str | None) -> None:
         """``wait_for_room`` for a task."""
         attachment = await self._lifetime.async_attachment()
+        if queue is not None:
+            attachment.close_at_sigterm(asyncio.current_task())
         if not attachment.outbox.offer_booked(message, queue):
             await _waiting_call(attachment, message, timeout_s, queue).wait()
         elif attachment.outbox.turns.is_over():

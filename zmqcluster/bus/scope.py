@@ -11,9 +11,10 @@ import asyncio
 from collections import Counter
 from typing import Any, Protocol, cast
 
+import zmqcluster.runtime.broadcasts.attendance  # noqa: F401  on the loop, a peer may ask any Bus who subscribes
 from zmqcluster.bus.failure_log import LossLog
 from zmqcluster.bus.retained import Retainer
-from zmqcluster.bus.services.caller import RequestTallies
+from zmqcluster.bus.services.tallies import RequestTallies
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.bus.subscriptions.receiver import Receiver
@@ -21,6 +22,7 @@ from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import KIND, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.core import Gap, Scheduler
+from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
@@ -44,6 +46,7 @@ class OpenBus(Protocol):
 def bus_scope_of(scheduler: Scheduler, scope: str) -> BusScope:
     """Return the BusScope that has open Buses, or else a new one. The node keeps that from its first ``add`` on."""
     name = replica_name(f"{KIND}:", scope, "a Bus")
+    record_origins()
     return cast(BusScope | None, addressing_of(scheduler).addressees.get(name)) or BusScope(scheduler, scope, name)
 
 

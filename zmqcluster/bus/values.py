@@ -38,22 +38,23 @@ class Decoder(PlainDecoder):
     """
 
     def __init__(self, kind: Any = None, rules: Rules = BUS, *, copy: bool = True) -> None:
-        if kind is None:
-            kind = Any
-        hint = kind if type(kind) is Hint else Hint(kind)
+        self.makes_views = not copy
+        self._is_typed = kind is not None and kind is not Any
+        if not self._is_typed:
+            super().__init__(exact=None, record=None, fields={})
+            return
+        hint = kind if isinstance(kind, Hint) else Hint(kind)
         check_message_type(hint)
         reader = HintReader(rules._replace(has_writable_arrays=copy))
         converter = reader.converter(hint)
         self._has_decimal = reader.has_decimal()
-        self._is_typed = kind is not Any
         self._convert = converter.convert
         record = None
         fields = {}
         if type(converter) is RecordConverter:
             record = converter.cls
             fields = {name: part.exact for name, part in converter.fields.items()}
-        super().__init__(converter.exact if self._is_typed else None, record, fields)
-        self.makes_views = not copy
+        super().__init__(converter.exact, record, fields)
         if rules is BUS and reader.has_bytes():
             self._of_base64 = Decoder(hint, GATEWAY_JSON, copy=copy)
             self.for_sender = self._for_sender

@@ -444,8 +444,8 @@ class WaitingLines:
     def _note_stall(self, blocker: Blocker, now_s: float) -> None:
         line = next(iter(blocker.lines))
         waited_s = now_s - blocker.moved_s
-        if blocker.rooms and waited_s >= BRIEF_S:
-            line.attachment.endpoint.subscriptions.on_publish_stalled()
+        if waited_s >= BRIEF_S:
+            self._windows.tell_of_stall(room for room in blocker.rooms if isinstance(room, CreditWindow))
         if waited_s >= STALL_S and (awaited := line.awaited()) != blocker.stall:
             blocker.stall = awaited
             if not line.is_plain and self._warnings.allows((blocker.scope, line.topic, awaited), int(now_s * 1000)):
@@ -475,7 +475,8 @@ class WaitingLines:
         if not is_closing or line.obstacle is None or line.obstacle.is_brief:
             return
         now_s = self._loop.time()
-        if now_s >= attachment.outbox.unsubscribed_s.setdefault(line.topic, now_s) + CLOSING_S:
+        missing_since_s = attachment.outbox.unsubscribed_s.setdefault(line.topic, min(now_s, attachment.ctrl_c_s))
+        if now_s >= missing_since_s + CLOSING_S:
             problem = f"the Bus is closing, and has waited {CLOSING_S:g} s for {line.awaited()}. Nobody got this one"
             for call in list(line.calls):
                 error = NoConnectionError(f"a subscriber of {line.topic!r}", problem)

@@ -21,7 +21,8 @@ from zmqcluster.chaos.snapshot import records_of, take_snapshot
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
 from zmqcluster.program.load import load
-from zmqcluster.program.run import SERVICES, run
+from zmqcluster.program.run import run
+from zmqcluster.program.running_node import SERVICES
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
 

@@ -16,6 +16,9 @@ cdef class FrameReceiver:
 cdef class FrameSender:
     cdef readonly size_t part_bytes_max
     cdef bint keeps_frames  # ``push_frame`` saves a copy
+    cdef bint is_compiled  # a push runs no interpreted code, except through ``notify``
+    cdef object run_callback  # None, or the function through which ``notify`` calls
+    cdef int notify(self, object callback) except -1
     cdef int push(self, const char* data, size_t data_bytes) except -1
     cdef int push_two(self, const char* head, size_t head_bytes, const char* body, size_t body_bytes) except -1
     cdef int push_frame(self, Frame frame) except -1

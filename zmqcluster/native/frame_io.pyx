@@ -105,6 +105,14 @@ cdef class FrameSender:
         """For a connection that is not encrypted, where long parts are not slower."""
         self.part_bytes_max = bytes_max
 
+    cdef int notify(self, object callback) except -1:
+        """Call the transport during a push. The core may put that off: see bus/direct_sends.pxi."""
+        if self.run_callback is None:
+            callback()
+        else:
+            self.run_callback(callback)
+        return 0
+
     cdef int push(self, const char* data, size_t data_bytes) except -1:
         raise NotImplementedError("FrameSender.push")
 
@@ -149,7 +157,7 @@ cdef class SocketFrameSender(FrameSender):
         self.source = source
         self.handle = <void*>handle
         self.check_events = check_events
-        self.expects_replies = self.keeps_frames = True
+        self.expects_replies = self.keeps_frames = self.is_compiled = True
 
     cdef int push(self, const char* data, size_t data_bytes) except -1:
         return self.push_two(data, data_bytes, NULL, 0)
@@ -201,7 +209,7 @@ cdef class SocketFrameSender(FrameSender):
             self.blocked = was_checked or not self.events() & POLLOUT
             was_checked = True
         if self.blocked or (self.expects_replies and self.events() & POLLIN):
-            self.check_events()
+            self.notify(self.check_events)
         return is_sent
 
     cdef bint try_send(self, Message* message) noexcept:
@@ -216,7 +224,8 @@ cdef class SocketFrameSender(FrameSender):
     cdef int events(self) noexcept:
         cdef int events = 0
         cdef size_t size_bytes = sizeof(int)
-        zmq.getsockopt(self.handle, EVENTS, &events, &size_bytes)
+        while zmq.getsockopt(self.handle, EVENTS, &events, &size_bytes) < 0 and zmq.error() == EINTR:
+            pass
         return events
 
     def unblock(self):

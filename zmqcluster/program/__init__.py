@@ -3,10 +3,12 @@
     run.py             ``zc.run`` and ``zc.running``: a node on the program's event loop
     background.py      ``zc.Background``: a node in a thread, for code without an event loop
     client.py          ``zc.client``: a node that calls workers and runs none
+    running_node.py    completes the options of each such node, and runs the node during a block
     host/              owns the nodes of a ``Background``, a client and a Bus: their thread, forks and the exit
     load.py            imports the application that the command line names
 
     node_arguments.py  the arguments that the program gives, and what a test may override
+    real_store.py      refuses the program's real store in a test, and in a test's subprocess
     settings.py        the arguments of a node that come from the environment or a settings file
     settings_file.py   reads the settings file
     typed_options.py   converts the values of settings

@@ -24,7 +24,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.program.background import Background
 from zmqcluster.program.client_options import JOIN_S_MAX, client_options
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
-from zmqcluster.program.run import running_node
+from zmqcluster.program.running_node import running_node
 from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest

@@ -16,7 +16,7 @@ from zmqcluster.network.discovery.static import Static
 from zmqcluster.network.node_identity import unique_name
 from zmqcluster.network.transport.addresses import own_address
 from zmqcluster.network.transport.security.cookie import CookieSource, find_keyring
-from zmqcluster.program.run import SERVICES
+from zmqcluster.program.running_node import SERVICES
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
-import tempfile
-from pathlib import Path, PurePath
+from pathlib import PurePath
 from types import CodeType
 from typing import cast
 
@@ -15,8 +13,7 @@ from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import CurrentTest, callers_of, current_test
 from zmqcluster.runtime.node_options import NodeOptions
-from zmqcluster.stores.open_store import COPIES
-from zmqcluster.support.pytest_run import PYTEST_RUNS, STORE_VARIABLE, PytestRun
+from zmqcluster.support.pytest_run import PYTEST_RUNS, inherited_run
 
 __all__ = ["NodeArguments"]
 
@@ -28,11 +25,6 @@ NO_TEST_NODE = (
     "this client would join the real cluster from a test of Django. Give the test a node of its own: write "
     "class Tests(zmqcluster.testing.NodeMixin, TestCase), and use the client in setUp or in the test. With pytest, "
     "take the fixture `node`"
-)
-REAL_STORE = (
-    "this test would use the program's real store, {store!r}, so the node was not started. Take the fixture `node`, "
-    "which has a store in memory. If that store is meant for tests, name it in the test or in a fixture: "
-    "monkeypatch.setenv({variable!r}, ...), and leave that variable unset in the shell"
 )
 
 
@@ -71,19 +63,14 @@ class NodeArguments:
             raise UsageError(NO_TEST_NODE)
 
     def check_store(self) -> None:
-        """Raise UsageError if a test of pytest that nothing isolates would use a store that it has not chosen."""
-        if not PYTEST_RUNS or current_test() is not None or is_django_test():
+        """Raise UsageError if a test of pytest, or its subprocess, would use a store that the test has not chosen."""
+        if not (PYTEST_RUNS or inherited_run()) or current_test() is not None or is_django_test():
             return
-        store = complete(self._options)[0].get("store")
-        if not isinstance(store, str | os.PathLike) or store == COPIES:
+        if "store" in self._options and any(map(_is_in_tests, self._callers)):
             return
-        from zmqcluster.stores.store_address import without_password  # slow to import
+        from zmqcluster.program.real_store import check_store_of_node  # only tests need it
 
-        address, run = os.fspath(store), PYTEST_RUNS[-1]
-        is_argument_of_test = "store" in self._options and any(map(_is_in_tests, self._callers))
-        is_variable_of_test = address == os.getenv(STORE_VARIABLE) != run.store_variable
-        if not (is_argument_of_test or is_variable_of_test or _is_temporary_file(address, run)):
-            raise UsageError(REAL_STORE.format(store=without_password(address), variable=STORE_VARIABLE))
+        check_store_of_node(complete(self._options)[0].get("store"))
 
     def _chosen(self) -> set[str]:
         return {name for name, value in complete(self.options)[0].items() if value not in (None, [], ())}
@@ -105,16 +92,3 @@ def _is_in_tests(code: CodeType) -> bool:
     """Whether the code is in a test's file, or in any helper below a folder of tests."""
     file = PurePath(code.co_filename)
     return TEST_FILE.fullmatch(file.name) is not None or "tests" in file.parts
-
-
-def _is_temporary_file(address: str, run: PytestRun) -> bool:
-    """The project itself may be in the temporary directory, as in CI, so its files do not count."""
-    from zmqcluster.stores.store_address import looks_like_address, sqlite_path  # slow to import
-
-    name = sqlite_path(address) or address
-    if looks_like_address(name):
-        return False
-    path = Path(name).expanduser().resolve()
-    if run.basetemp is not None and path.is_relative_to(run.basetemp):
-        return True
-    return path.is_relative_to(Path(tempfile.gettempdir()).resolve()) and not path.is_relative_to(run.project.resolve())

@@ -9,37 +9,23 @@ such as a web server; it handles no signal.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import sys
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import replace
-from functools import partial
 from typing import Any, TypeAlias, TypeVar, Unpack, overload
 
-from zmqcluster.core import current_scheduler, set_label
 from zmqcluster.errors import ConfigError
-from zmqcluster.exits import Shutdown
-from zmqcluster.integrations.django.private_names import is_django_test
-from zmqcluster.network.discovery.local import AnnounceOnly, Local
-from zmqcluster.network.node_identity import NO_NAME
 from zmqcluster.otp.child_spec import Child, HasChildSpec
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
-from zmqcluster.program.settings import ProgramSettings, complete
+from zmqcluster.program.running_node import check_tree, completed_options, running_node
 from zmqcluster.runtime.current_test import current_test
-from zmqcluster.runtime.forked_child import end_child_of_loop
-from zmqcluster.runtime.lifecycle.first_process import Main, run_tree, start_first_process, stop_remaining
-from zmqcluster.runtime.lifecycle.phase import set_phase
-from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop, stop_node
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
+from zmqcluster.runtime.lifecycle.first_process import Main
+from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
-from zmqcluster.runtime.process import forever
 from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
 
-__all__ = ["SERVICES", "Tree", "completed_options", "is_children", "run", "running", "running_node", "running_with"]
+__all__ = ["Tree", "is_children", "run", "running", "running_with"]
 
 T = TypeVar("T")
 
@@ -60,20 +46,6 @@ def _supervised(tree: Any, arguments: tuple[Any, ...]) -> tuple[Any, tuple[Any, 
     from zmqcluster.otp.supervisor import Supervisor  # a script with only a Bus is spared this import
 
     return Supervisor, (list(tree) if isinstance(tree, list | tuple) else [tree],)
-
-
-def _import_inspector() -> Callable[[], Coroutine[Any, Any, None]]:
-    from zmqcluster.tools.monitoring import inspect  # a node without a name is spared this import
-
-    return inspect.serve
-
-
-def _serve_inspector() -> Coroutine[Any, Any, None]:
-    serve = _import_inspector()
-    return serve()
-
-
-SERVICES = (_serve_inspector,)  # of every node with a name that ``run`` or ``running`` starts
 
 
 @overload
@@ -205,91 +177,9 @@ def running_with(
     """``running`` with arguments that were given earlier."""
     root, arguments = _supervised(tree, arguments)
     if (test := given.hosting_test()) is not None and test.is_on_loop():
-        _check_tree(root)
+        check_tree(root)
         return test.running(root, arguments)
     given.check_store()
     options, program = completed_options(given.options, given.health, shutdown_s)
     block = running_node(Node(**options), root, arguments, program.shutdown_s)
     return test.serving(block) if (test := current_test()) is not None and test.is_on_loop() else block
-
-
-@contextlib.asynccontextmanager
-async def running_node(
-    node: Node, tree: type[Any] | None, arguments: tuple[Any, ...], shutdown: float | ShutdownTime
-) -> AsyncIterator[Node]:
-    """``running`` with a node that is not started yet. Its stop has these seconds, or shares this deadline."""
-    _check_tree(tree)
-    time = shutdown if isinstance(shutdown, ShutdownTime) else ShutdownTime(shutdown)
-    if node.name != NO_NAME:
-        _import_inspector()  # before the start, after which a blocked loop is reported
-    if HOST.gives_way():
-        await asyncio.to_thread(HOST.stop)  # its handlers may need this loop to finish
-    await node.start()
-    try:
-        scheduler = node.scheduler
-        has_started = scheduler.loop.create_future()
-        on_start = partial(has_started.set_result, None)
-        first, ended = start_first_process(node, _run_until_stopped, tree, arguments, on_start, phase="starting")
-        try:
-            await asyncio.wait((has_started, ended), return_when=asyncio.FIRST_COMPLETED)
-            if has_started.done():
-                yield node
-        finally:
-            end_child_of_loop(sys.exception())
-            stop_program(scheduler, time, first, first, Shutdown("the program ends"))
-            try:
-                await ended
-            finally:
-                await stop_remaining(node, first, time)
-    finally:
-        await stop_node(node, time)
-
-
-def _check_tree(tree: object) -> None:
-    if tree is not None and not getattr(tree, "is_supervisor", False):
-        raise ConfigError(
-            f"running takes a Supervisor or Application class, Workers or a list of children, not {tree!r}; "
-            "spawn others in its block"
-        )
-
-
-async def _run_until_stopped(tree: Any, arguments: tuple[Any, ...], on_start: Callable[[], object]) -> None:
-    set_label("running")
-    if tree is not None:
-        await run_tree(tree, arguments, on_start)
-    else:
-        set_phase(current_scheduler(), "running")
-        on_start()
-        await forever()
-
-
-def completed_options(
-    node: NodeOptions, health: str | None, shutdown_s: float | None
-) -> tuple[NodeOptions, ProgramSettings]:
-    """Return the arguments with those of the settings, the services, and an entry in the list of this host's nodes.
-
-    The second result holds the settings of the program, with ``shutdown_s`` if that is given.
-    """
-    found, program = complete(node)
-    options: NodeOptions = {"services": SERVICES, **found}
-    if is_django_test():
-        from zmqcluster.stores.memory import MemoryStore
-
-        options.setdefault("store", MemoryStore())  # in place of the program's, which a test does not get
-    has_name = options.get("name") is not None
-    if address := health or program.health:
-        if not has_name:
-            raise ConfigError(f"health={address!r}: only a node with a name answers probes")
-        from zmqcluster.tools.monitoring.health import health_service  # its HTTP server is slow to import
-
-        options["services"] = (*options["services"], health_service(address))
-    if has_name and node.get("transport") is None:
-        options["topologies"] = _with_entry(options.get("topologies", ()))
-    return options, program if shutdown_s is None else replace(program, shutdown_s=shutdown_s)
-
-
-def _with_entry(topologies: Any) -> Any:
-    """Let ``python -m zmqcluster ls`` find the node, with any topologies."""
-    if not isinstance(topologies, list | tuple) or any(isinstance(each, Local) for each in topologies):
-        return topologies
-    return [*topologies, AnnounceOnly()]

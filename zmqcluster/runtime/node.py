@@ -112,7 +112,8 @@ class Node:
         shared_memory: on Linux, large messages between nodes of this host pass through shared memory, unless
             one of the two disables it.
         busy_poll: during a burst of calls between nodes, the event loop polls for up to a millisecond for the next
-            reply or batch of calls before it sleeps. This lowers latency and costs CPU time.
+            reply or batch of calls before it sleeps. So does a thread that makes one ``bus.request`` after another.
+            This lowers latency and costs CPU time.
         mailbox_bytes_max: the memory budget of all mailboxes: 112 MiB by default, and at least 1 MiB. A mailbox that
             holds a quarter of it pauses its senders; at four fifths, a send to it raises ``MailboxOverloaded``.
         threads_max: the number of threads for ``asyncio.to_thread`` and for steps that are plain functions. By default

@@ -116,7 +116,7 @@ def checked_options(name: str | None, given: Mapping[str, Any]) -> NodeOptions:
         raise ConfigError(f"threads_max is an int of at least 1, not {count!r}")
     if name is None and (options["topologies"] or options["transport"] or options["listen"]):
         raise ConfigError(
-            'a node without a name cannot connect to others: give it a name, or no topologies. Pass name="web", '
-            "or set ZMQCLUSTER_NAME=web (which a bare zc.Node() does not read)"
+            'a node without a name cannot connect to others: give it a name, or no topologies. Pass '
+            'name="web@127.0.0.1", or set ZMQCLUSTER_NAME=web@127.0.0.1 (which a bare zc.Node() does not read)'
         )
     return cast(NodeOptions, options)

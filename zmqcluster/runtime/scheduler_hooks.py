@@ -7,7 +7,6 @@ objects that handle them.
 from __future__ import annotations
 
 import logging
-import traceback
 from collections.abc import Callable, Hashable
 from typing import Any
 
@@ -24,6 +23,7 @@ from zmqcluster.runtime.remote.call_cycles import CycleSearch
 from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
 from zmqcluster.runtime.remote.service import NodeMessage
 from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.tracebacks import trace_of
 
 __all__ = ["SchedulerHooks", "reason_of"]
 
@@ -40,7 +40,7 @@ def reason_of(error: BaseException) -> Any:
     end = find_process_exit(error)
     if end is not None:
         return end.reason
-    kind, trace = type(error).__name__, "".join(traceback.format_exception(error))
+    kind, trace = type(error).__name__, trace_of(error)
     if kind == "SynchronousOnlyOperation":  # Django speaks of an async context, which a plain def does not look like
         return Crashed(kind, f"{error} {BLOCKING_ORM}", f"{trace}{BLOCKING_ORM}\n", error)
     return Crashed(kind, str(error), trace, error)

@@ -3,12 +3,15 @@
 constants.py       limits and sizes
 frozen.py          dataclasses that are quick to import
 lazy_imports.py    imports the module of a public name at its first use
+late_imports.py    imports a part of the package in a thread, while a node runs
 node_local.py      the keys of what exists once on each node
 
 node_log.py        the log records of a node
 shown_text.py      escapes users' text for terminals and logs
 secret_text.py     masks secrets in that text
+tracebacks.py      formats a traceback quickly if it repeats
 own_command.py     the commands that messages suggest
+abandoned.py       tells the launcher that a program has abandoned messages
 
 daemon_threads.py  threads that do not keep a program alive
 end_of_loop.py     tasks that outlast the end of ``asyncio.run``

@@ -76,6 +76,13 @@ assert 2 * BUFFER_BYTES_MAX + MESSAGE_BYTES_MAX < REPLIES_BYTES_MAX  # calls are
 assert ACK_BYTES < WINDOW_BYTES_MIN and BUSY_BYTES < BUFFER_BYTES_MAX
 assert CONTROL_BYTES_MAX < FRAME_BYTES_FLUSH < PAYLOADS_BYTES_FLUSH
 
+MASK = "**********"  # shown in place of a secret
+INSPECTOR_NAME = "zmqcluster.inspector"
+
+# --- defaults of a Bus, which it needs before it has imported their features
+REQUEST_TIMEOUT_S = 5.0
+REPLAY_S = 10.0
+
 # --- stored queues
 ENQUEUE_TIMEOUT_S = 30.0  # by default; a failover of PostgreSQL usually takes less
 ENQUEUE_KEEP_S = 86_400.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import Any
 
 __all__ = ["outlast_end_of_loop"]
@@ -13,9 +14,10 @@ def outlast_end_of_loop(task: asyncio.Task[Any]) -> None:
 
     A subclass of Task would bypass the loop's task factory, with which Sentry gives each task its own scope.
     """
+    reference = weakref.ref(task)  # a strong one would make a reference cycle
 
     def cancel(msg: Any = None) -> bool:
-        return task.get_loop().is_running() and type(task).cancel(task, msg)
+        task = reference()
+        return task is not None and task.get_loop().is_running() and type(task).cancel(task, msg)
 
     task.cancel = cancel  # type: ignore[method-assign]
-    task.add_done_callback(lambda _: delattr(task, "cancel"))  # it is a reference cycle

@@ -12,9 +12,9 @@ through these steps:
 A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
 state without its threads, and would lose messages silently. ``check_fork`` raises an error there. It compares
 two counters, so it is cheap enough for every call; the compiled outbox of a Bus makes the same comparison.
-uWSGI's ``--py-call-osafterfork`` skips only step 1. That counts as a bypass if another thread had ``fork_lock``, and
-stores/sqlite/forks.py checks its own locks. With either kind of fork, a child hangs inside uWSGI if another thread had
-the GIL, before any Python code runs. So program/host/host_thread.py warns in uWSGI's master.
+uWSGI's ``--py-call-osafterfork`` skips only step 1. That counts as a bypass if another thread had a lock of this
+module, and stores/sqlite/forks.py checks its own locks. With either kind of fork, a child hangs inside uWSGI if another
+thread had the GIL, before any Python code runs. So program/host/host_thread.py warns in uWSGI's master.
 
 Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
 """
@@ -22,10 +22,11 @@ Only native/viewed_slots.pxi has handlers of its own, in C, because no Python co
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from enum import IntEnum
 from functools import cache, partial
 from types import MethodType
@@ -42,11 +43,13 @@ from zmqcluster.support.system.processes import process_status
 
 __all__ = [
     "ForkStage",
+    "blocked_signals",
     "call_in_gunicorn_worker",
     "check_fork",
     "close_on_fork",
     "fork_lock",
     "guard_forks",
+    "import_lock",
     "is_forked",
     "notice_bypass",
     "on_fork",
@@ -65,10 +68,12 @@ class ForkStage(IntEnum):
 
     STARTS = 1  # waits for the nodes that are starting, which need the locks below: bus/lifecycle/
     SQLITE = 2  # waits for running transactions, and closes the connections: stores/sqlite/forks.py
-    DESCRIPTORS = 3  # ``fork_lock``
-    STACKS = 4  # no thread has paused the garbage collector to read a stack: runtime/thread_stack.py
-    SIGNALS = 5  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
-    TASK = 6  # takes no lock, and only notes which task is forking: runtime/forked_child.py
+    IMPORTS = 3  # ``import_lock``
+    DESCRIPTORS = 4  # ``fork_lock``
+    STACKS = 5  # no thread has paused the garbage collector to read a stack: runtime/thread_stack.py
+    SIGNALS = 6  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
+    BUS_SIGNALS = 7  # the same for the handlers of a Bus, which may have replaced those: bus/lifecycle/signals.py
+    TASK = 8  # takes no lock, and only notes which task is forking: runtime/forked_child.py
 
 
 class HasDescriptor(Protocol):
@@ -80,8 +85,13 @@ class HasDescriptor(Protocol):
 # Hold this lock while a descriptor is open but not yet registered here, and during an import in a function. A child
 # would otherwise keep that descriptor, or wait forever for the half-done import.
 fork_lock = signal_safe_lock()
+# The thread of late_imports.py holds this lock instead, because a node's loop needs ``fork_lock`` and must not wait.
+import_lock = signal_safe_lock()
 
-_guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {ForkStage.DESCRIPTORS: lambda: fork_lock}
+_guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {
+    ForkStage.IMPORTS: lambda: import_lock,
+    ForkStage.DESCRIPTORS: lambda: fork_lock,
+}
 _entered: dict[int, ExitStack] = {}  # the guards, by the thread that is forking
 _holders: set[ref[HasDescriptor]] = set()
 _callbacks: dict[object, Callable[[], object]] = {}
@@ -94,6 +104,22 @@ _is_unusable = False
 def guard_forks(stage: ForkStage, guard: Callable[[], AbstractContextManager[object]]) -> None:
     """Run each fork inside ``with guard():``. A stage has one guard."""
     _guards[stage] = guard
+
+
+@contextmanager
+def blocked_signals(numbers: set[signal.Signals], restore: Callable[[], None]) -> Iterator[None]:
+    """A guard: block these signals until the child has called ``restore``, which removes the package's handlers.
+
+    A process pool may terminate its child at once. A handler would then run in a hook, where it cannot end the child.
+    """
+    parent = os.getpid()
+    blocked = numbers - signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+    try:
+        yield
+    finally:
+        if os.getpid() != parent:
+            restore()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
 
 
 @cache
@@ -164,7 +190,7 @@ def notice_bypass() -> None:
         _is_unusable = _is_unusable or bool(_callbacks)
         _known_depth = fork_depth()
         if _is_unusable:
-            _free_lost_lock()
+            _free_lost_locks()
             _forget_parent()
 
 
@@ -189,7 +215,7 @@ def _leave_guards() -> None:
 def _after_fork_in_child() -> None:
     global _known_depth, _is_unusable
     _known_depth = fork_depth()
-    _is_unusable = _free_lost_lock()  # even a refused worker of uWSGI can have a working child
+    _is_unusable = _free_lost_locks()  # even a refused worker of uWSGI can have a working child
     _call_all([_leave_guards, _entered.clear, _forget_parent])
     caller = sys._getframe().f_back
     if caller is not None and caller.f_code.co_qualname == "Arbiter.spawn_worker":
@@ -197,13 +223,16 @@ def _after_fork_in_child() -> None:
     _gunicorn_steps.clear()
 
 
-def _free_lost_lock() -> bool:
-    """In a child: return whether a thread of the parent had ``fork_lock``, which a caller would wait for forever."""
-    if fork_lock.acquire(blocking=False):
-        fork_lock.release()
-        return False
-    private_attribute(PYTHON, fork_lock, "_at_fork_reinit")()
-    return True
+def _free_lost_locks() -> bool:
+    """In a child: return whether a thread of the parent had a lock, which a caller would wait for forever."""
+    was_lost = False
+    for lock in (import_lock, fork_lock):
+        if lock.acquire(blocking=False):
+            lock.release()
+        else:
+            private_attribute(PYTHON, lock, "_at_fork_reinit")()
+            was_lost = True
+    return was_lost
 
 
 def _forget_parent() -> None:

@@ -30,9 +30,10 @@ class GuardedBlock:
     def __exit__(self, error_type: object = None, *_: object) -> None:
         try:
             if error_type is None:
-                error_type = BaseException  # unless the call returns
                 self._finish_work()
-                error_type = None
+        except BaseException as error:
+            error_type = type(error)
+            raise
         finally:
             try:
                 wait = run_to_end(self._begin_exit, error_type)

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 
+from zmqcluster.support.constants import MASK
+
 __all__ = ["MASK", "is_secret_name", "masked_text"]
 
-MASK = "**********"
 WORDS = (
     r"pass(?:word|wd|phrase)s?|secrets?|token|(?:api|access|private|signing|session)[-_ ]?keys?"
     r"|(?:api|access|refresh|auth)[-_ ]?tokens|authorization|cookies?|credentials?"

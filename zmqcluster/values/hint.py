@@ -29,7 +29,7 @@ STANDARD_NAMES: dict[str, Any] = {
     **{cls.__name__: cls for cls in (Decimal, Path, UUID)},
     **{name: sys.modules[name] for name in ("collections", "decimal", "pathlib", "typing", "uuid")},
 }
-QUALIFIERS = ("Required", "NotRequired", "ReadOnly", "Final", "ClassVar")  # typing_extensions has its own
+QUALIFIERS = (".Required", ".NotRequired", ".ReadOnly", ".Final", ".ClassVar")  # typing_extensions has its own
 NOTHING: Mapping[Any, Any] = MappingProxyType({})
 
 
@@ -63,7 +63,7 @@ class Hint(NamedTuple):
         if origin is Annotated:
             return self
         arguments = [self._of(each) for each in get_args(hint)]
-        if any(str(origin).endswith(f".{each}") for each in QUALIFIERS):
+        if str(origin).endswith(QUALIFIERS):
             return arguments[0].unwrapped() if arguments else Hint(Any)
         if isinstance(hint, dataclasses.InitVar):
             return self._of(hint.type).unwrapped()

@@ -26,8 +26,7 @@ from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import COLLECTIONS, SECRET
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import EXCLUDED, MISSING, STRUCT_TAG
-from zmqcluster.support.constants import DEPTH_MAX
-from zmqcluster.support.secret_text import MASK
+from zmqcluster.support.constants import DEPTH_MAX, MASK
 
 __all__ = [
     "CLASS",

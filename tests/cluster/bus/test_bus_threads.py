@@ -17,9 +17,10 @@ pytestmark = pytest.mark.cluster
 ROUNDS_COUNT = 3
 
 
-def test_eight_threads_get_whole_frames_in_order(tmp_path: Path) -> None:
+@pytest.mark.parametrize("direct_ipc", ["false", "true"])
+def test_eight_threads_get_whole_frames_in_order(tmp_path: Path, direct_ipc: str) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("ZMQCLUSTER_", "XDG_"))}
-    environment.update(HOME=str(tmp_path), ZMQCLUSTER_RUN_DIR=str(tmp_path / "run"))
+    environment.update(HOME=str(tmp_path), ZMQCLUSTER_RUN_DIR=str(tmp_path / "run"), ZMQCLUSTER_DIRECT_IPC=direct_ipc)
     with ExitStack() as stack:
         programs = []
         for names in (("a", "b"), ("b", "a")):

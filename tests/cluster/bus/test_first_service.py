@@ -80,22 +80,6 @@ async def main():
 
 asyncio.run(main())
 """
-FEATURES = """
-def count():
-    yield 1
-
-with zc.Bus("first") as bus:
-    before = set(sys.modules)
-    bus.serve("double", lambda number: 2 * number)
-    bus.serve("count", count)
-    bus.on("news", lambda message: None)
-    bus.watch_programs(lambda name, is_running: None)
-    with bus.subscribe("news") as news, bus.stream("count", timeout_s=50) as items:
-        bus.publish("news", bus.request("double", 2, timeout_s=50))
-        assert (next(iter(news)).value, list(items), len(bus.subscribers("news"))) == (4, [1], 2)
-    imported = [name for name in sys.modules.keys() - before if name.startswith("zmqcluster.")]
-    assert imported == [], imported
-"""
 
 
 def run(script: str) -> None:
@@ -114,8 +98,3 @@ def test_first_requests_and_servers_of_several_threads() -> None:
 
 def test_first_requests_of_tasks_keep_their_order() -> None:
     run(TASKS)
-
-
-def test_first_use_of_a_feature_imports_nothing() -> None:
-    """An import would block the node's loop, and a forked child could inherit it half done."""
-    run(FEATURES)

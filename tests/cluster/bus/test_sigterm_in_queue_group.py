@@ -1,4 +1,4 @@
-"""SIGTERM leaves the block of a queue group's subscription, and still ends the program."""
+"""SIGTERM loses no messages of a queue group, and still ends the program."""
 
 import signal
 
@@ -138,3 +138,146 @@ def test_second_sigterm_ends_a_blocked_event_loop(start):
         asyncio.run(main())
     """)
     assert (program.communicate()[0], program.returncode) == ("first\n", -signal.SIGTERM)
+
+
+WORKER = """
+    def pack(order):
+        time.sleep(0.1)
+        print(order.value)
+"""
+WORKERS = {
+    "block": """
+    with zc.Bus("f") as bus:
+        bus.on("orders", pack, queue="packers")
+        for number in range(5):
+            bus.publish("orders", number)
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(40)
+    """,
+    "no block": """
+    bus = zc.Bus("f")
+    bus.on("orders", pack, queue="packers")
+    for number in range(5):
+        bus.publish("orders", number)
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(40)
+    """,
+    **{
+        name: f"""
+    async def main():
+        async with zc.AsyncBus("f") as bus:
+            await {registration}(bus.on("orders", pack, queue="packers"))
+            for number in range(5):
+                await bus.publish("orders", number)
+            os.kill(os.getpid(), signal.SIGTERM)
+            await asyncio.sleep(40)
+    asyncio.run(main())
+    """
+        for name, registration in {"main task": "", "ended task": "asyncio.create_task"}.items()
+    },
+}
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+def test_a_handler_finishes_its_messages_outside_of_wait(start, worker):
+    program = start(WORKER + WORKERS[worker])
+    printed, logged = program.communicate()
+    assert (printed.split(), program.returncode) == (list("01234"), 143), logged
+    assert "Traceback" not in logged
+
+
+def test_a_publisher_stays_for_the_tasks_that_a_consumer_returns(start):
+    first = start(f"""
+        {BLOCK}
+            print("ready")
+            time.sleep(40)
+    """)
+    publisher = start("""
+        with zc.Bus("f") as bus:
+            for number in range(2):
+                bus.publish("orders", number, wait=True, queue="packers")
+            print("ready")
+            time.sleep(40)
+    """)
+    heir = start("""
+        with zc.Bus("f") as bus, bus.subscribe("orders", queue="packers") as orders:
+            print("ready")
+            print([orders.get(20).value for _ in range(2)])
+    """)
+    publisher.terminate()
+    first.terminate()
+    assert output(heir) == "[0, 1]"
+    assert publisher.wait() == 143
+
+
+def test_the_default_action_returns_after_wait_and_after_the_close(start):
+    source = """
+        def show():
+            print(getattr(signal.getsignal(signal.SIGTERM), "name", "handler"))
+        def interrupt_wait():
+            while signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+                time.sleep(0.01)
+            os.kill(os.getpid(), signal.SIGINT)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        with zc.Bus("f") as bus:
+            bus.on("orders", print)
+            show()
+            bus.on("orders", print, queue="packers")
+            show()
+        show()
+        with zc.Bus("f") as bus:
+            bus.on("orders", print, queue="packers")
+            threading.Thread(target=interrupt_wait).start()
+            bus.wait()
+            show()
+    """
+    assert output(start(source)).split() == ["SIG_DFL", "handler", "SIG_DFL", "SIG_DFL"]
+
+
+@pytest.mark.parametrize(("number", "error_type"), [("SIGINT", "KeyboardInterrupt"), ("SIGTERM", "SystemExit")])
+def test_the_close_learns_which_signal_has_ended_the_wait_for_tasks(start, number, error_type):
+    """Only after Ctrl-C does the close give up within seconds."""
+    program = start(f"""
+        from zmqcluster.bus.lifecycle.attachment import BusAttachment
+        async def wait_for_tasks(*_):
+            os.kill(os.getpid(), signal.{number})
+            await asyncio.sleep(40)
+        BusAttachment.wait_for_tasks = wait_for_tasks
+        BusAttachment.on_block_ended = lambda _, error_type: print(error_type.__name__)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        with zc.Bus("f") as bus:
+            bus.on("orders", lambda _: None, queue="packers")
+            bus.publish("orders", 1, wait=True, queue="packers")
+    """)
+    assert program.communicate()[0].split() == [error_type]
+
+
+@pytest.mark.parametrize(
+    "use", ['bus.on("orders", print, queue="packers"); fork()', 'bus.on("go", fork); publish_in_wait(); bus.wait()']
+)
+def test_child_that_is_terminated_during_its_fork_ends(start, use):
+    """As by ``terminate`` right after ``start``. Python would ignore the exception of a handler in a hook of a fork."""
+    source = f"""
+        import contextlib
+        def fork(_=None):
+            if os.fork() == 0:
+                os._exit(0)
+            print(os.waitstatus_to_exitcode(os.wait()[1]))
+            bus.close()
+        def publish_in_wait():
+            def publish():
+                while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+                    time.sleep(0.01)
+                bus.publish("go", None)
+            threading.Thread(target=publish).start()
+        bus = zc.Bus("f")
+        from zmqcluster.support import forks
+        @contextlib.contextmanager
+        def terminate_child(parent=os.getpid()):
+            yield
+            if os.getpid() != parent:
+                signal.raise_signal(signal.SIGTERM)
+        forks.guard_forks(forks.ForkStage.TASK, terminate_child)  # the first guard that a child leaves
+        {use}
+    """
+    assert output(start(source)) == str(-signal.SIGTERM)

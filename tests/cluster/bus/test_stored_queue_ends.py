@@ -24,6 +24,11 @@ SUCCESSOR = """
     bus.enqueue("work", 2, id="second")
     bus.wait()
 """
+CONSUMER = """
+    bus = zc.Bus("f")
+    bus.consume("work", lambda message: print(message.id), queue="q")
+    bus.wait()
+"""
 # A consumer that dies before another has heard of it is found only by a heartbeat, and these tests have none.
 INFORMED_SUCCESSOR = """
     from zmqcluster.bus.stored_queues.wakeups import Wakeups
@@ -165,8 +170,8 @@ def test_second_ctrl_c_ends_the_program_and_loses_nothing(queues):
     program = queues.start(FUNCTIONS, source)
     assert "KeyboardInterrupt" in program.communicate()[1]
     assert program.returncode != -signal.SIGALRM
-    successor = queues.start(SUCCESSOR)
-    assert [next_line(successor).split()[0] for _ in range(2)] == ["first", "second"]
+    successor = queues.start(CONSUMER)
+    assert [next_line(successor) for _ in range(2)] == ["first", "second"]
 
 
 def test_message_that_kills_its_program_fails_alone(queues):

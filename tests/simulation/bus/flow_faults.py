@@ -274,10 +274,8 @@ class FlowCampaign:
         self.disturb(may_block=True)
 
     def run_scripts(self) -> None:
-        """A script sends before it knows that the subscription is full. Drops and long waits then keep the bound."""
+        """A script sends before it knows that the subscription is full, so its end waits for the reader."""
         reading = self.new_reading("rows")
-        reading.may_lose_until_s = inf
-        self.wait_s_max = 0.5 * 512 * MIB / 30_000  # in which the reader empties its overflow
 
         async def work(message: Sent, hops: int) -> None:
             await asyncio.sleep(0 if self.has_published.is_set() else 0.5)

@@ -217,6 +217,22 @@ def test_a_forgotten_subscription_never_stops_a_publisher(trio, was_read):
     assert feed.longest_wait_s < 0.05
 
 
+def test_a_forgotten_subscription_reports_its_drops_in_batches(trio, monkeypatch):
+    reports = []
+    monkeypatch.setattr(backlog, "BACKLOG_MAX", 5_120)
+    monkeypatch.setattr(receiver.Receiver, "on_dropped", lambda _, dropped: reports.append(len(dropped)))
+    reader = trio.subscribe(name="a")
+    trio.cluster.run_ms(11_000)
+    trio.publish(*range(5_200))
+    trio.cluster.run_ms(100)
+    reports.clear()
+    trio.publish(*range(5_200, 5_310))
+    trio.cluster.run_ms(100)
+    assert reports == [11] * 10
+    gap, *kept = reader.read()
+    assert gap == "slow" and kept == list(range(kept[0], 5_310)) and 5_110 <= len(kept) <= 5_120
+
+
 def test_a_reader_that_has_long_waited_for_messages_is_not_forgotten(trio):
     got = []
     handle(trio, "b", got, work_s=0.01)
@@ -467,6 +483,45 @@ def test_publishers_that_do_not_know_of_the_limit_cannot_exceed_the_overflow(tri
     assert reader.read()[0] == "slow"
 
 
+def overfill(world):
+    """As scripts do that have sent everything before they could know."""
+    (subscription,) = world.cluster.node("b").scheduler.node_local[receiver.BUDGET].receivers
+    for number in range(80):
+        message = zc.core.Delivery("t", zc.encode((number, bytes(50_000))), "script", can_wait=True)
+        world.cluster.at("b", lambda message=message: subscription.add(message))
+
+
+@alone_and_in_a_group
+@pytest.mark.parametrize(
+    ("publication", "event", "wait_s"),
+    [
+        ({}, "reads", 5),
+        ({"wait": False}, "reads", 0),
+        ({"topic": "u"}, "reads", 0),
+        ({}, "stops reading", 10),
+        ({}, "is blocked", 10),
+    ],
+)
+def test_the_end_of_a_script_waits_for_an_overfull_subscription(trio, queue, publication, event, wait_s):
+    reader = trio.subscribe(queue=queue)
+    trio.publish(0, **publication)
+    overfill(trio)
+    trio.cluster.run_ms(200)
+    if event == "is blocked":
+        trio.cluster.block("b")
+    trio.cluster.stop("a", wait=False)
+    if queue and event != "reads":
+        wait_s = 48  # of ``shutdown_s``
+    trio.cluster.run_ms(max(0, wait_s - 1) * 1_000)
+    assert "a" in trio.cluster.running
+    if event == "reads" and wait_s:
+        take(reader, 30)
+    trio.cluster.run_ms(5_000 if event == "is blocked" else 2_000)
+    assert "a" not in trio.cluster.running
+    if event == "is blocked":
+        trio.cluster.resume("b")
+
+
 def test_the_messages_of_all_waiting_publishers_share_a_bound(trio, monkeypatch):
     monkeypatch.setattr(credit, "PROTECTED_BYTES_MAX", 100_000)
     reader = trio.subscribe(backlog_max=10)
@@ -490,5 +545,6 @@ def test_the_log_and_the_tools_say_who_sets_the_pace(trio, caplog, wait):
     expected = "Bus('plant'): publishing to 't' waits most of the time for room in the subscription of b. If that"
     assert [each.startswith(expected) and "latest=True" in each for each in caplog.messages] == [True] * (not wait)
     [finding] = findings_of(trio, "waiting_publisher")
-    assert finding.text.endswith("to publish 't' in 'plant': it needs room in the subscription of b")
+    assert "to publish 't' in 'plant': it needs room in the subscription of b. If that" in finding.text
+    assert finding.text.endswith("latest=True")
     assert not finding.is_problem

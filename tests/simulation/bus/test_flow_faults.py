@@ -15,6 +15,7 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.runtime.broadcasts.protocol.consumer_window import ConsumerWindow
 from zmqcluster.runtime.broadcasts.returns import Returns
+from zmqcluster.runtime.broadcasts.stopping import Stopping
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -58,7 +59,8 @@ def says_nothing_when_it_is_full(pressure):
         (BackPressure, "on_full", reverses_its_messages, "out of order", "readers", 0),
         (back_pressure, "UNREAD_S", 5.0, "^lost", "readers", 6),
         (QueueReceiver, "_hand_over", lambda _: True, "^lost", "workers", 0),
-        (BackPressure, "on_full", drops_without_a_gap, "silent loss", "scripts", 0),
+        (Stopping, "overfull_nodes", lambda _: [], "^lost", "scripts", 0),
+        (BackPressure, "on_full", drops_without_a_gap, "silent loss", "cycle", 1),
         (Backlog, "resume_holding", lambda _: False, "still losing", "readers", 2),
         (UnfinishedTasks, "_count", lambda _: 0, "unfinished", "tasks", 0),
         (back_pressure, "UNREAD_S", 90.0, "long wait", "cycle", 1),

@@ -12,6 +12,7 @@ from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_
 from zmqcluster.network.protocol.failure_detector.quiet_peers import WATCHES_MAX
 from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.network.transport.memory.network import MemoryTransport
+from zmqcluster.runtime.connections.relay.switchboard import Switchboard
 
 TIMING = zc.Timing.lan()
 SILENCE_MS = TIMING.silence_ms
@@ -339,6 +340,46 @@ def test_a_relay_watches_the_clients_of_its_host_for_a_client_of_another_host(cl
     with quiet_world(host="ab", clients=["b", "c"]) as world:
         world.cluster.stall("b")
         assert ms_until(world, "a", "b", "down") <= SOON_MS
+
+
+@pytest.fixture
+def beside_other_host(clients_use_ipc, monkeypatch):
+    """The node a relays between the clients b and c of its host, and the client d of another."""
+    monkeypatch.setattr("zmqcluster.testing.simulation.Static", lambda names: zc.Static([next(iter(names))]))
+    with quiet_world("abcd", of_buses="abcd", clients=["b", "c", "d"]) as world:
+        world.cluster.run_ms(QUIET_MS)
+        assert world.cluster.node("b").links.peers.get(world.name_of("d")).is_relayed
+        yield world
+
+
+def test_clients_rest_beside_a_client_of_another_host(beside_other_host, monkeypatch, caplog):
+    with caplog.at_level("INFO", "zmqcluster"):
+        assert_all_rest(beside_other_host, monkeypatch, "bc")
+    assert caplog.messages == []  # the relay, which watches them, sees no stall
+    assert state(beside_other_host, "b", "d") == state(beside_other_host, "d", "b") == "up"
+
+
+@any_phase
+@pytest.mark.parametrize(("observer", "suspended"), ["bd", "db"])
+def test_a_rest_does_not_delay_the_verdict_on_either_end_of_a_tunnel(beside_other_host, observer, suspended, phase_ms):
+    world = beside_other_host
+    world.cluster.run_ms(phase_ms)
+    world.cluster.stall(suspended)
+    assert SILENCE_MS - TIMING.beat_ms <= ms_until(world, observer, suspended, "down") <= SOON_MS
+
+
+@any_phase
+def test_a_client_does_not_rest_until_its_relay_has_forwarded_a_frame(beside_other_host, monkeypatch, phase_ms):
+    world = beside_other_host
+    reader = world.subscribe(name="d")
+    world.cluster.run_ms(QUIET_MS + phase_ms)
+    with monkeypatch.context() as patch:
+        patch.setattr(Switchboard, "on_packet", lambda *_: None)
+        world.publish(1, name="b")
+        world.cluster.run_ms(10)
+    world.cluster.run_ms(3 * TIMING.beat_ms)
+    assert not world.cluster.node("b").links.relay.tunnels.has_unacked_frames()
+    assert reader.read() == [1]
 
 
 def test_a_node_with_a_strong_registry_never_rests(world):

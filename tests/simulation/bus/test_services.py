@@ -14,6 +14,7 @@ from tests.support.bus.services import ask, started
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.services import instance as service_instance
 from zmqcluster.bus.services.servers import Services
+from zmqcluster.bus.services.start import serve
 
 
 @dataclass
@@ -147,7 +148,7 @@ def test_concurrent_requests_share_their_probes(pool, monkeypatch):
                 probes.append(self)
             return super().handle_call(request, caller)
 
-    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceInstance", Counting)
+    monkeypatch.setattr("zmqcluster.bus.services.start.ServiceInstance", Counting)
     for name in "ab":
         pool.serve(name, work_s=0, concurrency=100)
     pool.cluster.run_ms(100)
@@ -266,13 +267,13 @@ def test_a_caller_that_has_the_last_reply_of_a_server_that_stopped_itself_knows_
 
 async def test_buses_share_a_nameless_node_and_leave_no_leak(node):
     first, second = Services("shop"), Services("shop")
-    await asyncio.gather(first.serve("work", lambda: 1), second.serve("work", lambda: 2))
+    await asyncio.gather(serve(first, "work", lambda: 1), serve(second, "work", lambda: 2))
     assert {await ask(first), await ask(first)} == {1, 2}
     await first.close()
     assert {await ask(second), await ask(second)} == {2}
     await second.close()
     with pytest.raises(zc.UsageError, match="closed"):
-        await second.serve("work", max)
+        await serve(second, "work", max)
 
 
 async def test_first_request_and_server_during_the_close_are_refused(node):
@@ -280,17 +281,17 @@ async def test_first_request_and_server_during_the_close_are_refused(node):
     await endpoint.close_services(1.0)
     assert endpoint.services is None
     with pytest.raises(zc.UsageError, match="closed; the request to 'work' did not run"):
-        await ask(endpoint.start_services(), timeout_s=None)
+        await ask(endpoint.start_services(Services), timeout_s=None)
     with pytest.raises(zc.UsageError, match="closed, so it cannot serve"):
-        await endpoint.serve("work", max, 1, None)
+        await serve(endpoint.start_services(Services), "work", max)
     await endpoint.close()
 
 
 @pytest.mark.parametrize("turns", range(8))
 async def test_a_cancelled_serve_leaves_nothing(node, turns):
     services = Services("shop")
-    cancelled = asyncio.create_task(services.serve("other", max))
-    serving = asyncio.create_task(services.serve("work", max))
+    cancelled = asyncio.create_task(serve(services, "other", max))
+    serving = asyncio.create_task(serve(services, "work", max))
     for _ in range(turns):
         await asyncio.sleep(0)
     cancelled.cancel()

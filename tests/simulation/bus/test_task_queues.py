@@ -88,18 +88,72 @@ def test_workers_can_feed_their_own_group(trio, names):
     assert len(got) == 1 + 4 + 16 + 64
 
 
+def start_workers(world, names, work_s, result_bytes=0):
+    def worker(bus):
+        async def work(task):
+            await asyncio.sleep(work_s)
+            await bus.publish("results", (task.value, bytes(result_bytes)), wait=True)
+
+        return work
+
+    for name in names:
+        world.run(name, world.buses[name].on, "t", worker(world.buses[name]), queue="workers")
+
+
 @in_each_layout
 @pytest.mark.parametrize("work_s", [0, 0.5])
-def test_a_script_can_read_its_results_after_it_has_published_all_tasks(trio, work_s):
-    async def work(task):
-        await asyncio.sleep(work_s)
-        await trio.buses["b"].publish("results", task.value, wait=True, queue="sink")
-
-    trio.run("b", trio.buses["b"].on, "t", work, queue="workers")
+@pytest.mark.parametrize("first_count", [0, 1], ids=["unread", "read_before"])
+def test_a_script_can_read_its_results_after_it_has_published_all_tasks(trio, work_s, first_count):
+    start_workers(trio, "b", work_s)
     results = trio.subscribe("results", name="a", queue="sink")
-    for _ in range(2):
-        assert tasks(trio, range(30)).count_after(17_000) == 30
-        assert take(results, 30) == list(range(30))
+    for count in (first_count, 30, 30):
+        assert tasks(trio, range(count)).count_after(17_000) == count
+        assert [number for number, _ in take(results, count)] == list(range(count))
+
+
+@pytest.mark.parametrize("work_s", [0.1, 2])
+def test_the_workers_of_such_a_script_keep_their_small_windows(trio, work_s):
+    start_workers(trio, "bc", work_s)
+    trio.subscribe("results", name="a", queue="sink")
+    assert 30 <= tasks(trio, range(200)).count_after(int(20_000 * work_s)) <= 46
+
+
+@pytest.mark.parametrize("queue", [None, "sink"])
+def test_the_workers_take_all_tasks_if_the_script_has_no_room_for_their_results(trio, queue):
+    start_workers(trio, "b", 0.1, result_bytes=2**20)
+    results = trio.subscribe("results", name="a", queue=queue)
+    assert tasks(trio, range(20)).count_after(6_000) == 20
+    assert [number for number, _ in take(results, 20)] == list(range(20))
+
+
+@in_each_layout
+def test_queue_groups_can_feed_each_other(trio):
+    leaves = []
+
+    def stage(bus, target):
+        async def work(task):
+            await asyncio.sleep(0.2)
+            for _ in range(6 if task.value else 0):
+                await bus.publish(target, task.value - 1, wait=True, queue="workers")
+            leaves.extend([] if task.value else [task])
+
+        return work
+
+    for name, topic, target in ("atu", "buv", "cvt"):
+        trio.run(name, trio.buses[name].on, topic, stage(trio.buses[name], target), queue="workers")
+    tasks(trio, [4]).count_after(330_000)
+    assert len(leaves) == 6**4
+
+
+def test_waits_at_different_times_are_no_cycle(trio):
+    there, back = trio.subscribe(queue="workers"), trio.subscribe("u", name="a", queue="workers")
+    first = tasks(trio, range(3))
+    assert first.count_after(5_000) == 2
+    assert there.read() == [0, 1, 2]
+    trio.cluster.run_ms(5_000)
+    second = tasks(trio, range(3), name="b", topic="u")
+    assert second.count_after(5_000) == 2
+    assert back.read() == [0, 1, 2]
 
 
 @pytest.mark.parametrize("has_sink", [True, False])
@@ -316,14 +370,25 @@ def test_a_stage_waits_for_the_next_one_whose_group_has_the_same_name(trio):
     assert is_done_after(trio, end, 2_000)
 
 
-def test_a_block_does_not_wait_for_a_consumer_that_has_crashed(trio):
-    trio.subscribe(queue="workers")
+@pytest.mark.parametrize("is_ending", [False, True])
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_a_block_fails_if_a_consumer_has_crashed_with_its_tasks(trio, caplog, is_ending, is_finished):
+    reader = trio.subscribe(queue="workers")
     assert tasks(trio, range(2)).count_after() == 2
-    end = end_block(trio)
+    if is_finished:
+        assert reader.read() == [0, 1]
+    end = end_block(trio) if is_ending else None
+    trio.cluster.run_ms(100)
     trio.cluster.crash("b")
-    trio.cluster.run_ms(70_000)
-    assert end.done()
-    end.exception()
+    trio.cluster.run_ms(5_000)
+    end = end or end_block(trio)
+    trio.cluster.run_ms(15_000)
+    if is_finished:
+        assert (end.exception(), errors_in(caplog)) == (None, [])
+    else:
+        assert isinstance(end.exception(), zc.NoConnectionError) and "b in 'workers'" in str(end.exception())
+        (error,) = errors_in(caplog)
+        assert error.startswith("up to 2 messages with wait=True are lost: their consumer b in the queue group")
 
 
 @pytest.mark.parametrize("how", ["exception", "cancelled", "close"])
@@ -390,3 +455,32 @@ def test_all_stages_stop_within_8_s_and_say_what_they_abandon(trio, caplog):
     assert "abandons its message, and leaves 1 unread" in lines[1]
     assert "has closed before 1 messages" in lines[2]
     assert "Traceback" not in caplog.text
+
+
+@pytest.mark.parametrize("error_type", [KeyboardInterrupt, SystemExit, asyncio.CancelledError])
+@pytest.mark.parametrize("wait", [True, None])
+def test_only_ctrl_c_stops_a_slow_sink_early_and_only_with_wait_true(trio, caplog, error_type, wait):
+    got = []
+    handle(trio, "b", got, work_s=2)
+    trio.publish(*range(10), wait=wait)
+    trio.cluster.run_ms(100)
+    is_brief = wait and error_type is KeyboardInterrupt
+    assert is_done_after(trio, end_block(trio, error_type, "b"), 5_000 if is_brief else 21_000)
+    assert got == list(range(2 if is_brief else 10))
+    assert ("stops after Ctrl-C, and abandons 8 unread messages" in caplog.text) == bool(is_brief)
+
+
+def test_after_ctrl_c_a_slow_worker_finishes_its_task_and_returns_the_others(trio):
+    got = []
+    handle(trio, "b", got, queue="workers", work_s=5, backlog_max=5)
+    assert tasks(trio, range(5)).count_after(100) == 5
+    assert is_done_after(trio, end_block(trio, KeyboardInterrupt, "b"), 6_000)
+    assert got == [0]
+    assert trio.subscribe(name="c", queue="workers").read() == [1, 2, 3, 4]
+
+
+def test_after_ctrl_c_the_wait_for_a_missing_sink_includes_the_running_task(trio, caplog):
+    start_workers(trio, "b", 4.5)
+    assert tasks(trio, [0]).count_after(100) == 1
+    assert is_done_after(trio, end_block(trio, KeyboardInterrupt, "b"), 7_000)
+    assert "abandons its message" in caplog.text

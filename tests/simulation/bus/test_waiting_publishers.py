@@ -500,7 +500,8 @@ def test_the_tools_show_a_long_wait_while_it_lasts(trio):
     assert shown() == [(True, "a has waited 0m 12s to publish 't' in 'plant': it needs a first subscriber")]
     reader = trio.subscribe(backlog_max=1)
     producer.count_after(12_000)
-    assert shown() == [(False, "a has waited 0m 12s to publish 't' in 'plant': it needs room in the subscription of b")]
+    waiting = "a has waited 0m 12s to publish 't' in 'plant': it needs room in the subscription of b"
+    assert shown() == [(False, f"{waiting}. If that subscriber may skip messages, subscribe with latest=True")]
     reader.read()
     assert shown() == []
 

@@ -149,7 +149,7 @@ def test_request_whose_reply_its_server_has_dropped_is_not_repeated(pool, monkey
             caller.fail(zc.UnsendableReply(zc.self(), "the connection to the caller is full"))
             return zc.NoReply()
 
-    monkeypatch.setattr("zmqcluster.bus.services.servers.ServiceInstance", Dropping)
+    monkeypatch.setattr("zmqcluster.bus.services.start.ServiceInstance", Dropping)
     pool.serve("a")
     with pytest.raises(zc.RemoteError, match=r"UnsendableReply.*handled the request"):
         pool.ask("b", 7)

@@ -454,8 +454,18 @@ class Flow:
             return True
         if gap.cause != "slow" and self.has_excuse_of_pubsub(gap):
             return True
-        recent = (each for each in self.missing if each.began_s <= gap.read_s <= self.settled_s(each) + READING_S_MAX)
-        return any(gap.cause in self.excuses(each) for each in recent) or self.has_unknown_break(gap)
+        if any(gap.cause in self.excuses(each) for each in self.missing if self.is_recent(each, gap)):
+            return True
+        return self.has_unknown_break(gap) or self.has_drop_of_unknown_topic(gap)
+
+    def is_recent(self, message: Published, gap: Gap) -> bool:
+        return message.began_s <= gap.read_s <= self.settled_s(message) + READING_S_MAX
+
+    def has_drop_of_unknown_topic(self, gap: Gap) -> bool:
+        """A full link names no topic for a dropped task or retained value, so all subscriptions get a count of 0."""
+        if gap.cause != "slow" or gap.lost_count:
+            return False
+        return any(self.may_fill_link(each) for each in self.publisher.published if self.is_recent(each, gap))
 
     def has_unknown_break(self, gap: Gap) -> bool:
         """A live message that is evicted before the replay begins hides whether its topic had one in the break.

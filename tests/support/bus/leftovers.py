@@ -2,6 +2,7 @@
 
 import asyncio
 
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.core import current_scheduler
 
 
@@ -10,7 +11,7 @@ def open_things(bus):
     attachment = bus._lifetime.running()
     endpoint = attachment.endpoint
     addressing = endpoint.topics.addressing
-    servers = endpoint.start_services().servers()
+    servers = endpoint.start_services(Services).servers()
     members = [server.instance() for server in servers]
     queues = endpoint.stored_queues
     return {

@@ -14,12 +14,15 @@ Program = subprocess.Popen[str]
 Start = Callable[..., Program]
 
 HEAD = "import asyncio, atexit, os, signal, sys, threading, time, zmqcluster as zc\nsignal.alarm(40)\n"
+LINK_SETTING = "ZMQCLUSTER_DIRECT_IPC"  # the scripts inherit it, so that their tests can run on either link
 
 
 @contextmanager
 def scripts(tmp_path: Path) -> Iterator[Start]:
     """Yield a function that starts a script. It waits for the line "ready", if the script has that word."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("ZMQCLUSTER_", "XDG_"))}
+    if LINK_SETTING in os.environ:
+        environment[LINK_SETTING] = os.environ[LINK_SETTING]
 
     def start(source: str, *, host: str = "run", python: str = sys.executable) -> Program:
         program = subprocess.Popen(

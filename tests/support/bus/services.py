@@ -9,6 +9,7 @@ from itertools import count
 
 import zmqcluster as zc
 from zmqcluster.bus.services.servers import Services
+from zmqcluster.bus.services.start import serve
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.core import HANDED_BACK, current_scheduler
 from zmqcluster.testing import Simulation
@@ -50,7 +51,7 @@ class Pool:
             await asyncio.sleep(work_s)
             return number
 
-        return self.cluster.run_on(name, lambda: self.services[name].serve("work", function or work, **options))
+        return self.cluster.run_on(name, lambda: serve(self.services[name], "work", function or work, **options))
 
     def ask(self, name, *arguments, **options):
         return self.cluster.run_on(name, lambda: ask(self.services[name], *arguments, **options))

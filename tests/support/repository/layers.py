@@ -27,15 +27,15 @@ from zmqcluster.support.lazy_imports import DURABLE_PACKAGE, is_durable
 PACKAGE = "zmqcluster"
 GROUPING_FOLDERS = ("support", "network", "tools")  # each of their entries has its own place in the rows
 ROWS = [
-    ["frozen", "system"],
+    ["frozen", "system", "constants"],
     [
-        *("errors", "constants", "exits", "telemetry", "lazy_imports"),
-        *("shown_text", "secret_text", "node_local", "node_log", "own_command"),
+        *("errors", "exits", "telemetry", "lazy_imports"),
+        *("shown_text", "secret_text", "node_local", "node_log", "own_command", "abandoned"),
     ],
     ["private_names", "private_files", "pytest_run", "interrupts", "locks"],
-    ["forks", "failure_limit"],
+    ["forks", "failure_limit", "tracebacks"],
     ["core", "daemon_threads"],
-    ["ids", "host_lookup", "end_of_loop", "values"],
+    ["ids", "host_lookup", "end_of_loop", "late_imports", "values"],
     ["protocol", "transport", "etcd"],
     ["wire", "stores", "integrations", "node_identity"],
     ["discovery"],
@@ -47,7 +47,7 @@ ROWS = [
     ["monitoring", "testing", "web"],
     ["program"],
     ["bus"],
-    ["dashboard", "gateway", "adapters"],
+    ["dashboard", "gateway", "adapters", "launcher"],
     ["__init__"],
     ["demo", "lab", "chaos"],
     ["commands"],

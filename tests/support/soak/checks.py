@@ -22,9 +22,7 @@ RECOVERY_S = 6.0  # after a start or a freeze, a program may be unreachable for 
 CROWD_S = 45.0  # after all programs have started at once, they may be too busy to connect for this long
 REPLAY_S = 10.0  # the default of ``replay_s``
 REPORT_S = 45.0  # a loss is reported within this time, also if a freeze delays the report
-CRASH_REPORTS = "may miss the publications|crashes that may have lost publications"
-UNREAD_REPORT = "its unread publications are lost"
-LOG_LIMIT_S = 61.0  # such a line stands for all crashes of a minute
+LOG_LIMIT_S = 61.0  # one line of the log stands for all such events of a minute
 ERRORS_SHARE_MAX = 0.01  # of the requests, and of the replies to surveys, after the start of the crowd
 LOAD_MAX = 50  # threads that wait for a core. Beyond this, a program may get no turn for seconds
 
@@ -58,9 +56,6 @@ class Run:
 
     def first(self, event: str) -> float:
         return self[event][0].at if self[event] else inf
-
-    def first_handled_at(self, publisher: Run, after: int) -> float:
-        return next((each.at for each in self["got"] if each.run == publisher.id and each.number > after), inf)
 
     def is_frozen(self, since: float, until: float, for_s: float = 0.0) -> bool:
         """Return whether a freeze of at least ``for_s``, or the recovery from it, overlaps that time."""
@@ -151,7 +146,7 @@ class Accounts:
                     self._count(topic.partition(".")[0], rule, message.at, what)
 
     def _rule_of_loss(self, subscriber: Run, publisher: Run, message: Event, received: list[int]) -> str | None:
-        """See "What happens in each event" in delivery.md, and "Exceptions" in server-handlers.md."""
+        """See "What happens in each event" in delivery.md. The crash of a server excuses no loss."""
         at = message.at
         is_last = not received or received[-1] < message.number
         is_cut = self._is_cut(subscriber, publisher, at, message.sent_at + IN_FLIGHT_S)
@@ -174,13 +169,6 @@ class Accounts:
             return "outage beyond the replay, gap"
         if at < self._settled_at - REPLAY_S and subscriber.has_gap(at, ["lost"], publisher):
             return "connected late in the crowd's start, gap"
-        restarts = zip(subscriber["crash"], [*subscriber["subscribed"][1:], Event(at=inf)], strict=False)
-        for crash, restart in restarts:
-            if at < restart.at and crash.at < due and subscriber.has_log(crash.at, CRASH_REPORTS, LOG_LIMIT_S):
-                return "server crashed, logged"
-            is_behind = crash.at < subscriber.first_handled_at(publisher, after=message.number)
-            if at < crash.at < at + REPORT_S and is_behind and subscriber.has_log(crash.at, UNREAD_REPORT, 1.0):
-                return "server crashed with a backlog, counted in its log"
         return None
 
     def _check_tasks(self) -> None:

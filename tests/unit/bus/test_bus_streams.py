@@ -13,7 +13,8 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.bus.services import generator_steps
-from zmqcluster.otp.streams.source import BUFFERED_ITEMS_MAX
+from zmqcluster.bus.services.reading import ServiceReading
+from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX, BUFFERED_ITEMS_MAX, Source
 
 USER = ContextVar("user", default=None)
 
@@ -164,6 +165,80 @@ def test_a_slow_reader_holds_the_generator_back_and_leaving_closes_it(bus, is_as
     [(runner, user)] = places
     assert user == "ada" and runner is not threading.current_thread()
     assert not caplog.text
+
+
+@both_kinds
+def test_long_items_hold_the_generator_back_by_their_size(bus, is_async):
+    made = []
+
+    def scan():
+        while True:
+            made.append(None)
+            yield bytes(BUFFERED_BYTES_MAX // 4)
+
+    bus.serve("scan", as_kind(scan, is_async))
+    bus.serve("pause", functools.partial(asyncio.sleep, 1))
+    with bus.stream("scan") as items:
+        next(items)
+        bus.request("pause")
+        assert 4 <= len(made) <= 2 * 4
+
+
+@both_kinds
+def test_quick_steps_share_one_wake_of_the_generator(bus, is_async, monkeypatch):
+    steps_class = generator_steps.TaskSteps if is_async else generator_steps.ThreadSteps
+    start_run, runs = steps_class._start_run, []
+    monkeypatch.setattr(steps_class, "_start_run", lambda steps: runs.append(start_run(steps)))
+    bus.serve("scan", as_kind(count, is_async))
+    assert read(bus, 1_000) == list(range(1_000))
+    assert 10 <= len(runs) <= 50
+
+
+def test_quick_items_arrive_while_a_later_step_blocks(bus):
+    has_read = threading.Event()
+
+    def scan():
+        yield from range(5)
+        yield has_read.wait(30)
+
+    bus.serve("scan", scan)
+    with bus.stream("scan") as items:
+        assert [next(items) for _ in range(5)] == list(range(5))
+        has_read.set()
+        assert list(items) == [True]
+
+
+async def test_the_generator_pauses_after_an_item_that_the_reader_waits_for(node, monkeypatch):
+    """Its next step might keep the GIL, so the item has to leave first."""
+    events = []
+    answer = Source._answer
+
+    def noted_answer(source):
+        was_waiting = source.is_reader_waiting
+        answer(source)
+        if was_waiting and not source.is_reader_waiting:
+            events.append("sent")
+
+    async def scan():
+        yield "starting"
+        events.append("computes")
+
+    monkeypatch.setattr(Source, "_answer", noted_answer)
+    async with zc.AsyncBus("lab") as bus:
+        await bus.serve("scan", scan)
+        async with bus.stream("scan") as items:
+            assert [item async for item in items] == ["starting"]
+    assert events[:2] == ["sent", "computes"]
+
+
+def test_the_reader_asks_for_nothing_after_the_last_batch(bus, monkeypatch):
+    next_batch, were_complete = ServiceReading.next_batch, []
+    monkeypatch.setattr(
+        ServiceReading, "next_batch", lambda reading: were_complete.append(reading.is_complete) or next_batch(reading)
+    )
+    bus.serve("scan", async_count)
+    assert read(bus, 10) == list(range(10))
+    assert were_complete and not any(were_complete)
 
 
 @both_kinds

@@ -1,4 +1,4 @@
-"""What a script imports and compiles for one request. That takes most of its CPU time."""
+"""What a script imports and compiles for one message or request. That takes most of its CPU time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ import subprocess
 import sys
 import tempfile
 
-MODULES_MAX = 465  # of this package, with all features of the Bus
+import pytest
+
+from zmqcluster.support.pytest_run import RUN_VARIABLE
+
 COMPILATIONS_MAX = 41  # of the methods of dataclasses: see zmqcluster/support/frozen.py
 UNUSED = (
     "aiohttp",
@@ -29,6 +32,7 @@ UNUSED = (
     "zmqcluster.stores.queues",
     "zmqcluster.stores.store_address",
     "zmqcluster.testing",
+    "zmqcluster.tools.monitoring.inspect",
     "zmqcluster.network.transport.direct_ipc",
 )
 SCRIPT = """
@@ -45,17 +49,26 @@ sys.addaudithook(note)
 import zmqcluster as zc
 
 with zc.Bus("start") as bus:
-    bus.serve("double", lambda number: 2 * number)
-    assert bus.request("double", 2) == 4
+    {use}
 print(json.dumps([list(sys.modules), len(compiled)]))
 """
 
 
-def test_script_with_one_request_imports_and_compiles_little() -> None:
+@pytest.mark.parametrize(
+    ("use", "modules_max", "unused"),
+    [
+        ("bus.publish('news', 1)", 360, {"zmqcluster.otp.gen_server", "zmqcluster.values"}),
+        ("bus.request_all('nobody', min_count=0)", 418, {"zmqcluster.bus.handlers", "zmqcluster.values.converter"}),
+        ("bus.serve('one', lambda: 1); bus.request('one')", 455, {"zmqcluster.bus.subscriptions.subscription"}),
+    ],
+    ids=["publisher", "caller", "server"],
+)
+def test_script_imports_and_compiles_little(use: str, modules_max: int, unused: set[str]) -> None:
     with tempfile.TemporaryDirectory() as run_dir:
         environment = {**os.environ, "ZMQCLUSTER_RUN_DIR": run_dir}
-        output = subprocess.check_output([sys.executable, "-c", SCRIPT], env=environment, timeout=60)
+        environment.pop(RUN_VARIABLE, None)  # the subprocess of a test also imports the check of its store
+        output = subprocess.check_output([sys.executable, "-c", SCRIPT.format(use=use)], env=environment, timeout=60)
     modules, compilations = json.loads(output)
-    assert set(UNUSED) & set(modules) == set()
-    assert len([name for name in modules if name.startswith("zmqcluster.")]) <= MODULES_MAX
+    assert {*UNUSED, *unused} & set(modules) == set()
+    assert len([name for name in modules if name.startswith("zmqcluster.")]) <= modules_max
     assert 0 < compilations <= COMPILATIONS_MAX

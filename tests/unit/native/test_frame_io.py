@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import signal
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -193,6 +194,25 @@ def test_socket_sender_reports_an_unread_reply_until_it_expects_none(router: Soc
     sender.frame_sender.expect_no_replies()
     sender.fill()
     assert sender.checks == 2
+
+
+def test_socket_sender_reports_an_unread_reply_although_signals_arrive(open_socket: OpenSocket, router: Socket) -> None:
+    """A signal fails libzmq's query of the events, and the socket's descriptor never announces that reply again."""
+    dealer = open_socket(zmq.DEALER)
+    dealer.sndhwm = 0
+    dealer.connect("inproc://router")
+    sender = CheckedSender(dealer)
+    sender.frame_sender.push_bytes(b"hello")
+    router.send_multipart(router.recv_multipart())
+    earlier_handler = signal.signal(signal.SIGALRM, lambda *_: None)
+    earlier_timer = signal.setitimer(signal.ITIMER_REAL, 0.0001, 0.0001)
+    try:
+        for _ in range(50_000):
+            sender.frame_sender.push_bytes(b"again")
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *earlier_timer)
+        signal.signal(signal.SIGALRM, earlier_handler)
+    assert sender.checks == 50_000
 
 
 def test_long_frame_that_the_full_socket_refused_then_it_arrives_later(

@@ -21,12 +21,14 @@ from concurrent.futures import Future
 from contextvars import Context
 from enum import Enum, auto
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from math import inf
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from zmqcluster.bus.endpoint import Endpoint
-from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox
+from zmqcluster.bus.lifecycle.callers import is_server_calling
+from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox, stop_stages
+from zmqcluster.bus.lifecycle.signals import forget_block, is_terminating, leave_at_sigterm, was_ctrl_c
 from zmqcluster.bus.portal import Portal
-from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end, current_scheduler
 from zmqcluster.errors import UsageError
@@ -39,10 +41,13 @@ from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.phase import PROCESSES, is_ending_processes, phase_of, shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.process import forever
+from zmqcluster.support.abandoned import report_abandoned
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.system.processes import has_cpu_quota
 
 if TYPE_CHECKING:
     from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
+    from zmqcluster.bus.services.servers import Services
 
 __all__ = ["CLOSED", "BusAttachment"]
 
@@ -97,10 +102,11 @@ class BusAttachment:
     Attributes:
         opened: done when ``endpoint`` exists, or the start has failed.
         closed: its result is the nodes that may have missed a message.
-        start_request: the step of the outbox for a request.
+        start_request: the step of the outbox for a request; None until its services have started.
         request_route: lets a task on the node's loop skip the outbox; None until its services have started.
         failure: why it has ended, unless the program has closed it.
         is_interrupted: Ctrl-C has ended a wait for its close, which then waits only for programs that make progress.
+        ctrl_c_s: when its close began, on the node's clock, if Ctrl-C was the cause; else infinite.
         kept_for: the thread for whose short-lived loops it uses a kept node (see node_choice.py), or None.
     """
 
@@ -116,12 +122,14 @@ class BusAttachment:
         self.closed: Future[list[str]] = SharedFuture()
         self.state = AttachmentState.STARTING
         self.is_interrupted = False
+        self.ctrl_c_s = inf
         self.kept_for: threading.Thread | None = None
-        self.start_request: Callable[[PendingRequest], None] = self._start_first_request
+        self.start_request: Callable[[PendingRequest], None] | None = None
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
         self._is_told_to_stop = False  # by a signal
         self._was_block_interrupted = False  # by Ctrl-C or a cancellation
+        self._has_had_ctrl_c = False
         self._assigning_thread: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
         self._scheduler: Scheduler | None = None
@@ -242,24 +250,33 @@ class BusAttachment:
 
     # --- requests
 
-    def _start_first_request(self, request: PendingRequest) -> None:
-        """Requests that were put into the outbox before the first one has started come here too."""
-        self.endpoint.start_services().caller.start(request)
-
     def _on_services_started(self, services: Services) -> None:
         self.start_request = services.caller.start
-        self.request_route = RequestRoute(self.portal, services.caller)
+        self.request_route = RequestRoute(self.portal, services.caller, has_cpu_quota)
 
     # --- the close
+
+    def leave_at_sigterm(self, block: object, task: asyncio.Task[Any] | None = None) -> None:
+        """See signals.py. A server cannot end its program."""
+        if not self.portal.is_virtual and not is_server_calling():
+            leave_at_sigterm(block, task)
+
+    def close_at_sigterm(self, task: asyncio.Task[Any] | None = None) -> None:
+        """Make the rest of its life a block of signals.py. After an earlier signal, SIGTERM kills."""
+        if self.state is AttachmentState.OPEN and not self._is_told_to_stop:
+            self.leave_at_sigterm(self, task)
 
     def on_wait_ended(self) -> None:
         """``bus.wait()`` has returned, so a signal has arrived, unless the Bus has ended."""
         self._is_told_to_stop = True
+        self._has_had_ctrl_c = was_ctrl_c()
+        forget_block(self)
 
     def on_block_ended(self, error_type: object) -> None:
         """Its last block ends, with an exception of this type or with None."""
         if isinstance(error_type, type) and not issubclass(error_type, Exception | SystemExit):
-            self._was_block_interrupted = True
+            self._was_block_interrupted = not is_terminating()  # SIGTERM cancels a task, but allows for ``shutdown_s``
+            self._has_had_ctrl_c = self._has_had_ctrl_c or issubclass(error_type, KeyboardInterrupt)
 
     def may_wait_for_tasks(self) -> bool:
         self.check()
@@ -354,12 +371,16 @@ class BusAttachment:
             return []
         began_s = asyncio.get_running_loop().time()
         self.outbox.flush()
+        if self._has_had_ctrl_c:
+            self.ctrl_c_s = began_s
+            stop_stages(self.endpoint)
         await finish_work(self.endpoint, self.portal, closer, self.failure, deadline)  # that work may still publish
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         unreached = [] if is_sent else ["a slow subscriber"]
         if self.outbox.required_queues and waits_for_peers:
+            is_brief = self._was_block_interrupted or self._has_had_ctrl_c
             awaited = await self._unfinished_tasks().wait_or_abandon(
-                began_s, deadline, lambda: self.is_interrupted, is_brief=self._was_block_interrupted
+                began_s, deadline, lambda: self.is_interrupted, is_brief=is_brief
             )
             if awaited is not None and not self._is_told_to_stop:
                 unreached.append(awaited)
@@ -456,9 +477,11 @@ class BusAttachment:
         if was_open:
             self.endpoint.subscriptions.close_backlogs(self.failure)
         self.portal.end(error)
+        forget_block(self)
         settle(self.opened, error=error)
         if unsent_count:
             log.warning("Bus(%r) has ended before %d messages were sent: %s", self.scope, unsent_count, error)
+            report_abandoned()
 
     def disown(self) -> None:
         """In a forked child."""

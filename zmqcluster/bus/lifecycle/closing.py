@@ -24,18 +24,22 @@ from zmqcluster.bus.lifecycle.callers import is_program_stopping, is_server
 from zmqcluster.bus.outbox import Outbox
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer
-from zmqcluster.core import PendingRequest, current_scheduler
+from zmqcluster.core import BaseBacklog, PendingRequest, current_scheduler
 from zmqcluster.network.discovery.meetings import holding_at_most, meet
 from zmqcluster.runtime.broadcasts.stopping import OFFERS_S
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
+from zmqcluster.support.abandoned import report_abandoned
 
-__all__ = ["finish_work", "send_outbox"]
+__all__ = ["finish_work", "send_outbox", "stop_stages"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 UNTIMED_REQUEST_S = 2.0
+STAGE_S = 3.0  # after Ctrl-C. The call that is running then has some seconds more, within the 8 s of a whole pipeline
+
+INTERRUPTED = "%s stops after Ctrl-C, and abandons %d unread messages"
 
 
 async def finish_work(
@@ -55,6 +59,21 @@ async def finish_work(
     await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
     if endpoint.stored_queues is not None:  # the wake-ups have not waited for their connections
         await meet(current_scheduler(), min(OFFERS_S, DRAIN_SHARE * deadline.left_s))
+
+
+def stop_stages(endpoint: Endpoint) -> None:
+    """After Ctrl-C, a handler that has messages with ``wait=True`` begins no call later than ``STAGE_S`` from now."""
+
+    def stop_calling() -> None:
+        for handler in [] if endpoint.handlers is None else endpoint.handlers.running():
+            backlog = handler.waiting_work().items
+            if isinstance(backlog, BaseBacklog) and backlog.protected_bytes:
+                handler.stop_calling()
+                if backlog.queue is None:  # a consumer returns its messages, and logs those that nobody takes
+                    log.warning(INTERRUPTED, handler.callback.name, len(backlog))
+                    report_abandoned()
+
+    asyncio.get_running_loop().call_later(STAGE_S, stop_calling)
 
 
 def _requests_of_servers(portal: Portal, limit_s: float) -> list[Coroutine[Any, Any, None]]:
@@ -95,5 +114,6 @@ async def send_outbox(endpoint: Endpoint, outbox: Outbox, refusal: Exception, de
     if unsent:
         text = "Bus(%r): shutdown_s is over before %d messages were sent to a slow subscriber; they are a gap"
         log.warning(text, endpoint.scope, sum(unsent.values()))
+        report_abandoned()
         endpoint.report_unsent(unsent)
     return False

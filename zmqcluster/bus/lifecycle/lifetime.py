@@ -28,6 +28,7 @@ from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.callers import is_server_calling, simulated_node
 from zmqcluster.bus.lifecycle.node_choice import NodeChoice
 from zmqcluster.bus.lifecycle.own_node import BusOptions
+from zmqcluster.bus.lifecycle.signals import forget_block
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.program.host.host_thread import check_not_finalizing
@@ -387,6 +388,7 @@ class Lifetime(BusUsage):
         with self._lock:
             if usage.current is attachment:
                 usage.current = None
+        forget_block(attachment)  # the node's thread could not restore the signal's action
         HOST.wait_if_idle(attachment.shutdown_s)
         unreached = attachment.closed.result()
         if unreached and may_raise:

@@ -22,7 +22,7 @@ from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.program.client_options import client_options
-from zmqcluster.program.run import completed_options
+from zmqcluster.program.running_node import completed_options
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions

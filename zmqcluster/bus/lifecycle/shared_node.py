@@ -22,7 +22,7 @@ from zmqcluster.program.client_options import JOIN_S_MAX
 from zmqcluster.program.host.futures import settle
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.node_host import HOST
-from zmqcluster.program.run import running_node
+from zmqcluster.program.running_node import running_node
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
 from zmqcluster.runtime.fairness import wait_until

@@ -1,14 +1,17 @@
 """The signals that a Bus handles. Only the main thread can install a handler.
 
     during ``bus.wait()``                        Ctrl-C and SIGTERM end the wait, and the program goes on
-    else, in the block of a queue group          SIGTERM leaves the block, and the program exits with status 143
+    else, in a *block*                           SIGTERM leaves the block, and the program exits with status 143
 
-Without the second rule, SIGTERM would end the process at once, and the consumer could not hand over its unread
-messages. That rule replaces only the default action of SIGTERM, never a handler of the program. A second SIGTERM has
-the default action again.
+A block is the time in which a program has the messages of a queue group in its memory: the ``with`` block of a
+subscription, or the life of a Bus from its first handler or waiting ``publish`` for such a group. Under ``up``, which
+turns the user's Ctrl-C into SIGTERM, the ``with`` block of any Bus or subscription is a block too.
 
-SIGTERM raises ``SystemExit`` in a ``with`` block, and cancels the task of an ``async with`` block. Cancelling a task
-does not end a program, so the event loop raises ``SystemExit`` when those tasks have ended.
+Without the second rule, SIGTERM would end the process at once, and those messages would be lost. That rule replaces
+only the default action of SIGTERM, never a handler of the program. A second SIGTERM has the default action again.
+
+SIGTERM raises ``SystemExit`` in blocking code, and cancels a task that has begun a block. Cancelling a task does not
+end a program, so the event loop raises ``SystemExit`` when those tasks have ended.
 """
 
 from __future__ import annotations
@@ -21,9 +24,9 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from zmqcluster.support.forks import reset_in_child
+from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 
-__all__ = ["call_at_signal", "forget_at_signal", "forget_block", "leave_at_sigterm"]
+__all__ = ["call_at_signal", "forget_at_signal", "forget_block", "is_terminating", "leave_at_sigterm", "was_ctrl_c"]
 
 TERMINATED = 128 + signal.SIGTERM  # the exit status that a shell reports for the default action
 
@@ -31,6 +34,7 @@ _callbacks: list[Callable[[], None]] = []  # several tasks may wait, and end in 
 _replaced: dict[int, Any] = {}
 _blocks: dict[object, asyncio.Task[Any] | None] = {}  # the open blocks, each with its task if it is an ``async with``
 _has_had_sigterm = False  # since the outermost block began
+_last_of_wait: int | None = None  # the signal that has ended the latest wait
 
 
 def _is_main_thread() -> bool:
@@ -60,7 +64,14 @@ def forget_at_signal(callback: Callable[[], None]) -> None:
         _callbacks.remove(callback)
 
 
+def was_ctrl_c() -> bool:
+    """Return whether the latest signal that has ended a wait was Ctrl-C."""
+    return _last_of_wait == signal.SIGINT
+
+
 def _on_signal(number: int, frame: FrameType | None) -> None:
+    global _last_of_wait
+    _last_of_wait = number
     for callback in list(_callbacks):
         callback()
     if _is_of_program(_replaced.get(number)):
@@ -86,11 +97,11 @@ def _restore() -> None:
 
 
 def leave_at_sigterm(block: object, task: asyncio.Task[Any] | None = None) -> None:
-    """Have SIGTERM leave a block that the caller is entering. Pass the ``task`` of an ``async with`` block."""
+    """Have SIGTERM leave a block that the caller is entering. A task passes itself. Idempotent."""
     global _has_had_sigterm
     if _is_main_thread():
         _has_had_sigterm = _has_had_sigterm and bool(_blocks)
-        _blocks[block] = task
+        _blocks.setdefault(block, task)
         _update_default_action()
 
 
@@ -98,6 +109,11 @@ def forget_block(block: object) -> None:
     """Idempotent."""
     _blocks.pop(block, None)
     _update_default_action()
+
+
+def is_terminating() -> bool:
+    """Return whether SIGTERM is leaving the blocks."""
+    return _has_had_sigterm
 
 
 def _update_default_action() -> None:
@@ -114,7 +130,7 @@ def _leave_blocks(number: int, frame: FrameType | None) -> None:
         signal.raise_signal(number)
         return
     _has_had_sigterm = True
-    tasks = {task for task in list(_blocks.values()) if task and not task.done() and task.get_loop().is_running()}
+    tasks = {task for task in list(_blocks.values()) if task and task.get_loop().is_running()}
     if not tasks.issuperset(list(_blocks.values())):
         raise SystemExit(TERMINATED)
     for task in tasks:
@@ -128,6 +144,10 @@ def _exit_after_last(tasks: set[asyncio.Task[Any]], task: asyncio.Task[Any]) -> 
         raise SystemExit(TERMINATED)
 
 
+def _handled_signals() -> set[signal.Signals]:
+    return {each for each in (signal.SIGINT, signal.SIGTERM) if signal.getsignal(each) in (_on_signal, _leave_blocks)}
+
+
 def _after_fork() -> None:
     """The waits and blocks of the parent never end here, and would keep their handlers installed."""
     _blocks.clear()
@@ -135,4 +155,5 @@ def _after_fork() -> None:
     _callbacks.clear()
 
 
-reset_in_child(_after_fork)
+guard_forks(ForkStage.BUS_SIGNALS, lambda: blocked_signals(_handled_signals(), _after_fork))
+reset_in_child(_after_fork)  # uWSGI may fork without the guards

@@ -21,6 +21,7 @@ from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, ShutdownTime
+from zmqcluster.support.abandoned import report_abandoned
 
 __all__ = ["UnfinishedTasks"]
 
@@ -60,7 +61,7 @@ class UnfinishedTasks:
     async def wait_or_abandon(
         self, began_s: float, deadline: ShutdownTime, is_interrupted: Callable[[], bool], *, is_brief: bool
     ) -> str | None:
-        """Return whom it has given up on, if any.
+        """Return the consumers that it has given up on, or that have lost messages; None if all are finished.
 
         A missing consumer gets ``CLOSING_S`` from the start of the close.
         If the wait ``is_brief``, a busy consumer gets ``INTERRUPTED_S``.
@@ -78,9 +79,13 @@ class UnfinishedTasks:
         count, awaited = self._count(), self._awaited()
         if count + self._declined_count:
             log.error(ABANDONED, self._name, count + self._declined_count, awaited)
+            report_abandoned()
+        failed = [awaited] if count else []
         for queue in self._queues:
             self._returns.drop_kept(self._scope, queue)
-        return awaited if count else None
+            if (lost := self._returns.take_lost(self._scope, queue)) is not None:
+                failed.append(f"{lost} in {queue!r}")
+        return ", ".join(failed) or None
 
     def _count(self) -> int:
         return self._kept_count() + sum(self._counts_by_member().values())
@@ -104,7 +109,7 @@ class UnfinishedTasks:
         )
 
     def _counts_by_member(self) -> dict[QueueTableMember, int]:
-        """A member that has gone counts no longer: the group gets a gap for what it had."""
+        """A member that has gone counts no longer: the group gets a gap for what it had, and the close fails."""
         self._follow_moves()
         return {
             member: count - member.handled_count

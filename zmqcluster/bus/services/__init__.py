@@ -2,10 +2,13 @@
 
 requester.py   the caller of ``request``; caller.py finds its server, and has its errors
 request_all.py ``request_all``, which sends one request to each server
-servers.py     ``serve``, with start.py; function_kinds.py tells generators and async functions from plain ones
+tallies.py     the counts of the requests of a scope
+servers.py     the servers of a Bus, and how they stop
+start.py       ``serve``; function_kinds.py tells generators and async functions from plain ones
 instance.py    one server, with function.py, or with method.py for a method of a GenServer
 tickets.py     how requests wait for a free server: waiting_line.py at the caller, and offers.py at the server
 occupancy.py   the other work of the server behind a method, which offers.py takes into account
 streams.py     the block of ``stream``; reading.py is that on the node's loop
 generator.py   the server's end of a stream; generator_steps.py runs its generator
+item_queue.py  carries the items of that generator to the node's loop
 """

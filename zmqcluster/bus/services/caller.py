@@ -13,10 +13,11 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
+from zmqcluster.bus.services.tallies import RequestTallies
 from zmqcluster.bus.services.waiting_line import WaitingLine
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
 from zmqcluster.cluster.groups.handle import Groups, cached_candidates, pickable_members, start_for_node
-from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, Scheduler, Tallies, current_scheduler
+from zmqcluster.core import WITHDRAWAL, Balancer, PendingRequest, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -39,19 +40,11 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
 
-__all__ = ["RequestTallies", "ServiceCaller"]
+__all__ = ["ServiceCaller"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
 RECHECK_S = 0.5  # no event says that an instance of a stopping or lost node may be picked again
-
-
-class RequestTallies:
-    """The Buses of a scope share them, so that the counts outlast each Bus."""
-
-    def __init__(self, scheduler: Scheduler) -> None:
-        self.requests = Tallies(scheduler)  # by the node of the server; "" counts the searches for one
-        self.timeouts = Tallies(scheduler)  # the same; "" counts those that were not sent
 
 
 class ServiceCaller:

@@ -127,9 +127,10 @@ class ServiceFunction:
         self.runner = HandlerRunner(loop, concurrency, "zmqcluster-service")
         self.runner.set_variable(RUNNING_FUNCTION, self)
         self.context = self.runner.context  # each request begins with these variables
-        self._errors = CallErrors(name, _signature_of(function), self.takes_streams)
+        function_signature = _signature_of(function)
+        self._errors = CallErrors(name, function_signature, self.takes_streams)
         self.encoded = EncodedFunction(
-            name, function, *self._decoders(), self.failure, self._errors.misfit, self.passes_request
+            name, function, *self._decoders(function_signature), self.failure, self._errors.misfit, self.passes_request
         )
         self.runners: dict[object, object] = {}
         self.run: Run = self._run_indirectly
@@ -214,11 +215,11 @@ class ServiceFunction:
         result = await self.runner.run_in_thread(self.call_in_thread, request)
         return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 
-    def _decoders(self) -> tuple[list[BaseDecoder], Decoder]:
+    def _decoders(self, function_signature: Signature) -> tuple[list[BaseDecoder], Decoder]:
         """Return those of the positional parameters, and the one for further arguments."""
         decoders: list[BaseDecoder] = []
         further_decoder = Decoder()
-        for parameter in _signature_of(self._function).parameters.values():
+        for parameter in function_signature.parameters.values():
             if parameter.kind is parameter.VAR_POSITIONAL:
                 further_decoder = self._decoder_of(parameter)
             elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):

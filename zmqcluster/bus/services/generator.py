@@ -82,8 +82,8 @@ class ServiceGenerator(ServiceFunction):
             generator = await result_of_thread(thread.called)
             if isinstance(generator, BaseException):
                 return generator
-            steps = self._steps_of(generator, thread, request)
             source = Source(f"the stream {self.name!r}")
+            steps = self._steps_of(generator, source, thread, request)
             try:
                 await self._run_source(source, steps, request)
             finally:
@@ -109,17 +109,17 @@ class ServiceGenerator(ServiceFunction):
             result.close()
         return TypeError(f"the function has returned {type(result).__name__}, which is no generator: use bus.request")
 
-    def _steps_of(self, generator: Items, thread: StreamThread, request: QueuedRequest) -> Steps:
+    def _steps_of(self, generator: Items, source: Source, thread: StreamThread, request: QueuedRequest) -> Steps:
         if isinstance(generator, Iterator):
             self.runners[asyncio.current_task()] = request.thread
-            return ThreadSteps(generator, thread)
+            return ThreadSteps(generator, source, thread)
         thread.end()
         context = thread.context.copy()  # the thread may still be in it
         if not self.runner.is_on_node_loop:
             context = self.runner.task_context()
             if request.span is not None:
                 context.run(request.span.enter)
-        steps = TaskSteps(generator, self.runner.loop, context)
+        steps = TaskSteps(generator, source, self.runner.loop, context)
         self.runners[asyncio.current_task()] = steps.coroutine
         return steps
 
@@ -148,7 +148,7 @@ async def _items(
     """No variable leads to the other streams, because runtime/remote/lost_callers.py searches them all at its end."""
     while True:
         request.begin_step()
-        item = await steps.step()
+        item = await steps.next_item()
         request.end_step()
         if item is None:
             break

@@ -2,7 +2,7 @@
 
 Invariant: all steps and the close run one after another, in one thread or one task, and with one context. So a
 generator may hold a lock, a database cursor or a context variable across its ``yield``.
-Rule: a step raises nothing. It returns None after the last item, and ``error`` is what the generator has raised.
+Rule: ``next_item`` raises nothing. It returns None after the last item, and ``error`` is what the generator raised.
 """
 
 from __future__ import annotations
@@ -19,11 +19,12 @@ from queue import SimpleQueue
 from typing import Any, Self, TypeVar
 
 from zmqcluster.bus.handlers.runner import result_of_thread
+from zmqcluster.bus.services.item_queue import ItemQueue
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import THREAD_POOL, ThreadReader, current_scheduler
 from zmqcluster.errors import FrameTooLarge
-from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX
-from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX, Source
+from zmqcluster.program.host.futures import settle
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.daemon_threads import perform
 from zmqcluster.support.system.threads import Thread
@@ -83,17 +84,22 @@ class StreamThread:
 class ThreadSteps:
     """The steps of a plain generator. The close waits for the one that runs, unless that waits for a topic."""
 
-    def __init__(self, generator: Iterator[Any], thread: StreamThread) -> None:
+    def __init__(self, generator: Iterator[Any], source: Source, thread: StreamThread) -> None:
         self.error: BaseException | None = None
         self._generator = generator
         self._thread = thread
+        self._items = ItemQueue(source)
+        self._is_closing = False
         self._abandoned = threading.Event()
         self._loop = current_scheduler().loop
 
-    async def step(self) -> bytes | None:
-        return await result_of_thread(self._thread.submit(self._step))
+    async def next_item(self) -> bytes | None:
+        if (arrival := self._items.expect_item(self._start_run)) is not None:
+            await result_of_thread(arrival)
+        return self._items.take()
 
     def close(self, is_step_awaited: bool) -> None:
+        self._is_closing = True
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_later(STEP_GRACE_S, self._abandoned.set)
         self._thread.submit(self._close)
@@ -101,6 +107,14 @@ class ThreadSteps:
 
     async def until_closed(self) -> None:
         await result_of_thread(self._thread.ended)
+
+    def _start_run(self) -> None:
+        self._thread.submit(self._run)
+
+    def _run(self) -> None:
+        continues = True
+        while continues and not self._is_closing:
+            continues = self._items.put(self._step())
 
     def _step(self) -> bytes | None:
         GENERATOR_THREAD.abandoned = self._abandoned
@@ -179,24 +193,25 @@ class TaskSteps:
     Nothing tells whether that step awaits the next item or is already in the generator's ``finally``.
     """
 
-    def __init__(self, generator: AsyncGenerator[Any, None], loop: asyncio.AbstractEventLoop, context: Context) -> None:
+    def __init__(
+        self, generator: AsyncGenerator[Any, None], source: Source, loop: asyncio.AbstractEventLoop, context: Context
+    ) -> None:
         self.error: BaseException | None = None
         self._generator = generator
         self._loop = loop
         # These three are used only on ``loop``.
-        self._wanted: asyncio.Queue[Future[bytes | None] | None] = asyncio.Queue()
+        self._may_run = asyncio.Event()
         self._stepping: asyncio.Task[Any] | None = None  # the task, during a step
         self._is_closing = False
+        self._items = ItemQueue(source)
         self.coroutine = self._run()
         self._ended = asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, self.coroutine, loop))
 
-    async def step(self) -> bytes | None:
-        wanted: Future[bytes | None] = SharedFuture()
-        self._loop.call_soon_threadsafe(self._wanted.put_nowait, wanted)
-        either: list[asyncio.Future[Any]] = [asyncio.wrap_future(wanted), self._ended]
-        await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
-        if wanted.done():
-            return wanted.result()
+    async def next_item(self) -> bytes | None:
+        if (arrival := self._items.expect_item(self._start_run)) is not None:
+            await asyncio.wait([asyncio.wrap_future(arrival), self._ended], return_when=asyncio.FIRST_COMPLETED)
+        if self._items:
+            return self._items.take()
         return self._ended.result()  # raises if the task was cancelled before it began
 
     def close(self, is_step_awaited: bool) -> None:
@@ -207,10 +222,13 @@ class TaskSteps:
         if not self._loop.is_closed():
             await asyncio.shield(self._ended)
 
+    def _start_run(self) -> None:
+        self._loop.call_soon_threadsafe(self._may_run.set)
+
     def _begin_close(self, is_step_awaited: bool) -> None:
         self._is_closing = True
-        self._wanted.put_nowait(None)
-        if is_step_awaited:
+        self._may_run.set()
+        if is_step_awaited and not self._items:  # otherwise the reader has waited for an earlier step
             self._cancel_step()
         elif self._stepping is not None:
             self._loop.call_later(STEP_GRACE_S, self._cancel_step)
@@ -221,13 +239,14 @@ class TaskSteps:
 
     async def _run(self) -> None:
         try:
-            while (wanted := await self._wanted.get()) is not None and not self._is_closing:
+            while await self._may_run.wait() and not self._is_closing:
                 self._stepping = asyncio.current_task()
                 item = await anext(self._generator, END)
                 self._stepping = None
                 if item is END:
                     break
-                wanted.set_result(_encoded(item))
+                if not self._items.put(_encoded(item)) and not self._is_closing:
+                    self._may_run.clear()
         except BaseException as error:
             if not (self._is_closing and isinstance(error, asyncio.CancelledError)):
                 self.error = error

@@ -35,6 +35,7 @@ from zmqcluster.core import (
     call_and_send,
     current_scheduler,
     never_pause,
+    reply_directly,
 )
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import CallTimeout, NoProcessError, Refusal, RemoteError, UsageError
@@ -200,6 +201,8 @@ class ServiceInstance(SystemServer):
         if self._function.is_async or self._function.takes_streams or self._scheduler.virtual:
             self._start_task(request, None)
             return True
+        if self._queue.hand_over(request):
+            return True
         try:
             self._function.runner.threads.start(partial(self._run_in_thread, request))
         except RuntimeError as error:  # no thread can start
@@ -214,12 +217,18 @@ class ServiceInstance(SystemServer):
                 self._call_on_loop(self._start_task, request, result)
                 return
             self._queue.finish(request)
-            with self._replies_lock:
-                self._replies.append((request.caller, result))
-                is_first = len(self._replies) == 1
-            if is_first:
-                self._call_on_loop(self._take_replies)
-            request = self._queue.take()
+            self._reply_from_thread(request.caller, result)
+            request = self._queue.take_or_linger()
+
+    def _reply_from_thread(self, caller: Call, outcome: Outcome) -> None:
+        is_alone = not (self._replies or len(self._queue) or self._offers.tickets)
+        if is_alone and reply_directly(caller, outcome):
+            return
+        with self._replies_lock:
+            self._replies.append((caller, outcome))
+            is_first = len(self._replies) == 1
+        if is_first:
+            self._call_on_loop(self._take_replies)
 
     def _take_replies(self) -> None:
         """The later ones wait for the loop's next iteration, behind what their functions have published."""

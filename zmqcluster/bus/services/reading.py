@@ -31,6 +31,11 @@ class ServiceReading(Reading):
         self._has_answer = asyncio.Event()  # the source is known, or the request has ended
         self._has_request_ended = asyncio.Event()
 
+    @property
+    def is_complete(self) -> bool:
+        """Whether no batch follows the last result of ``next_batch``."""
+        return self._is_complete
+
     async def open(self, caller: ServiceCaller) -> None:
         """Wait until a server has begun the stream. Raises as a request does."""
         self._caller = caller

@@ -24,6 +24,7 @@ from zmqcluster.bus.peer_wait import ANSWER_S_MAX, wait_for_peers
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.bus.services.requester import REQUESTER
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.subscriptions.subscribers import NAMES_SHOWN_MAX
 from zmqcluster.core import Balancer, PendingRequest, current_scheduler
 from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, NoMember, NoProcessError
@@ -73,7 +74,7 @@ class RequestToAll:
         now_s = asyncio.get_running_loop().time
         until_s = now_s() + self._timeout_s
         name = self._request.name
-        caller = endpoint.start_services().caller
+        caller = endpoint.start_services(Services).caller
         step_s = PREPARATION_SHARE * self._timeout_s
         prepared_s = now_s() + 2 * step_s
         caller.seek(name)

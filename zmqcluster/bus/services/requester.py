@@ -13,12 +13,11 @@ from zmqcluster.bus.checks import checked_service_name, checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.payloads import PlainDecoder
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter
 from zmqcluster.errors import CallTimeout
 
-__all__ = ["REQUESTER", "REQUEST_TIMEOUT_S"]
-
-REQUEST_TIMEOUT_S = 5.0
+__all__ = ["REQUESTER", "Requester"]
 
 
 class Requester(BaseRequester):
@@ -44,6 +43,10 @@ class Requester(BaseRequester):
                 if server.name == request.name and (method := server.method_of_caller()):
                     error.with_details(own_method=method)
             raise
+
+    def start_first(self, request: PendingRequest, attachment: BusAttachment) -> None:
+        """On the node's loop: start a request that has entered the outbox before the Bus had services."""
+        attachment.endpoint.start_services(Services).caller.start(request)
 
     def checked(self, name: object, timeout_s: object) -> str:
         """Return the name as a plain ``str``. Raises ConfigError."""

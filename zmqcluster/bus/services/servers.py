@@ -9,31 +9,28 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING
 
-from zmqcluster.bus.handlers.server_method import ServerMethod
-from zmqcluster.bus.services.caller import RequestTallies, ServiceCaller
-from zmqcluster.bus.services.function import ServiceFunction
-from zmqcluster.bus.services.function_kinds import may_be_generator
-from zmqcluster.bus.services.generator import ServiceGenerator
-from zmqcluster.bus.services.instance import ServiceInstance
-from zmqcluster.bus.services.method import ServiceMethod
+from zmqcluster.bus.services.caller import ServiceCaller
+from zmqcluster.bus.services.tallies import RequestTallies
 from zmqcluster.cluster.groups.handle import KIND as GROUPS
-from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members, start_for_node
+from zmqcluster.cluster.groups.handle import Groups, drain_member, drain_members
 from zmqcluster.cluster.groups.protocol.picker import LAST_RESORTS
 from zmqcluster.cluster.pubsub.topics import KIND as PUBSUB
 from zmqcluster.core import QueuedRequest, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.network.discovery.meetings import meet, need
-from zmqcluster.network.discovery.protocol.needs import TAKE
-from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 from zmqcluster.runtime.totals import OF_SERVERS, totals_of
 from zmqcluster.support.constants import CLEANUP_S_MAX, SERVICES_PREFIX
+
+if TYPE_CHECKING:  # a program that only makes requests does not import these; start.py does
+    from zmqcluster.bus.handlers.server_method import ServerMethod
+    from zmqcluster.bus.services.function import ServiceFunction
+    from zmqcluster.bus.services.instance import ServiceInstance
 
 __all__ = ["Server", "Services"]
 
@@ -207,45 +204,24 @@ class Services:
         self, scope: str, stop_s: float = DRAIN_SHARE * SHUTDOWN_S, tallies: RequestTallies | None = None
     ) -> None:
         self._scope = scope
-        self._groups = Groups(f"{SERVICES_PREFIX}{scope}")
-        self.caller = ServiceCaller(scope, self._groups, tallies or RequestTallies(current_scheduler()))
+        self.groups = Groups(f"{SERVICES_PREFIX}{scope}")
+        self.caller = ServiceCaller(scope, self.groups, tallies or RequestTallies(current_scheduler()))
         self._stop_s = stop_s
         self._servers: dict[Server, None] = {}
         self._is_closing = False
 
-    async def serve(
-        self,
-        name: str,
-        function: Callable[..., Any],
-        *,
-        concurrency: int = 1,
-        loop: asyncio.AbstractEventLoop | None = None,
-        cancellable: bool = False,
-        method: ServerMethod | None = None,
-    ) -> Server:
-        """Add an instance to the service ``name``. An async function runs on ``loop``, by default on the node's."""
-        served: ServiceFunction
-        if method is not None and method.kind == "call":
-            served = ServiceMethod(name, function, concurrency, loop, cancellable, method)
-        else:
-            served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
-            served = served_class(name, function, concurrency, loop, cancellable)
-        if method is not None:
-            served.declare(method.raises)
-        await start_for_node(self._groups)
-        need(current_scheduler(), TAKE, self._groups.scope, name)
-        await meet(current_scheduler())
-        instance = await start_server(ServiceInstance, (served, self._groups), {})
-        server = Server(self._scope, self._groups, served, instance, self._stop_s, method)
+    async def add(self, function: ServiceFunction, instance: Pid, method: ServerMethod | None) -> Server:
+        """Let callers find an instance that has just started. Raises UsageError if the Bus has closed meanwhile."""
+        server = Server(self._scope, self.groups, function, instance, self._stop_s, method)
         self._servers[server] = None
         server.call_when_stopped(self._servers.pop)
         self._add_to_totals(server)
         if self._is_closing:
             await server.stop()
-            raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {name!r}")
+            raise UsageError(f"the Bus {self._scope!r} is closed, so it cannot serve {function.name!r}")
         if method is not None and method.owner is not None:  # see ``drain_for_server``
-            self._groups.join(LAST_RESORTS, instance)
-        self._groups.join(name, instance)
+            self.groups.join(LAST_RESORTS, instance)
+        self.groups.join(function.name, instance)
         return server
 
     def _add_to_totals(self, server: Server) -> None:

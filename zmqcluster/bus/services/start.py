@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from typing import Any
 
 from zmqcluster.bus.handlers.binding import HandlerBinding, Start
+from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
-from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.services.servers import Server
+from zmqcluster.bus.reruns import origin_of, replace_earlier
+from zmqcluster.bus.services.function import ServiceFunction
+from zmqcluster.bus.services.function_kinds import may_be_generator
+from zmqcluster.bus.services.generator import ServiceGenerator
+from zmqcluster.bus.services.instance import ServiceInstance
+from zmqcluster.bus.services.method import ServiceMethod
+from zmqcluster.bus.services.servers import Server, Services
+from zmqcluster.cluster.groups.handle import start_for_node
+from zmqcluster.core import current_scheduler
+from zmqcluster.network.discovery.meetings import meet, need
+from zmqcluster.network.discovery.protocol.needs import TAKE
+from zmqcluster.otp.server.start import start_server
 
-__all__ = ["prepare_service"]
+__all__ = ["prepare_service", "serve"]
 
 
 def prepare_service(
@@ -20,6 +33,43 @@ def prepare_service(
     origin = origin_of(scope, "serve", name, function)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> Server:
-        return await attachment.endpoint.serve(name, function, concurrency, origin, loop, cancellable, binding.method)
+        services = attachment.endpoint.start_services(Services)
+        server = await serve(
+            services, name, function, concurrency=concurrency, loop=loop, cancellable=cancellable, method=binding.method
+        )
+        attachment.endpoint.on_server_started()
+        if origin is not None:
+            try:
+                await replace_earlier(server, origin)
+            except asyncio.CancelledError:
+                server.abandon()
+                raise
+        return server
 
     return binding.starting(start)
+
+
+async def serve(
+    services: Services,
+    name: str,
+    function: Callable[..., Any],
+    *,
+    concurrency: int = 1,
+    loop: asyncio.AbstractEventLoop | None = None,
+    cancellable: bool = False,
+    method: ServerMethod | None = None,
+) -> Server:
+    """Add an instance to the service ``name``. An async function runs on ``loop``, by default on the node's."""
+    served: ServiceFunction
+    if method is not None and method.kind == "call":
+        served = ServiceMethod(name, function, concurrency, loop, cancellable, method)
+    else:
+        served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
+        served = served_class(name, function, concurrency, loop, cancellable)
+    if method is not None:
+        served.declare(method.raises)
+    await start_for_node(services.groups)
+    need(current_scheduler(), TAKE, services.groups.scope, name)
+    await meet(current_scheduler())
+    instance = await start_server(ServiceInstance, (served, services.groups), {})
+    return await services.add(served, instance, method)

@@ -17,6 +17,7 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.services.requester import REQUESTER
+from zmqcluster.bus.services.servers import Services
 from zmqcluster.core import REQUEST_GRACE_S, PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
 from zmqcluster.support.constants import CLEANUP_S_MAX
@@ -34,7 +35,7 @@ class StreamBlock:
     def __init__(self, attachment: BusAttachment, request: PendingRequest) -> None:
         self.portal = attachment.portal
         self.items: deque[bytes] = deque()
-        self.is_complete = False
+        self.is_complete = False  # no batch follows ``items``
         self._limit_s = REQUESTER.limit_s(request)
         self._request = request
         self._reading = ServiceReading(request)
@@ -44,7 +45,7 @@ class StreamBlock:
         self._pending: PortalCall[Any] | None = opening  # and later the call for the next batch
 
     async def _open(self, attachment: BusAttachment) -> None:
-        await self._reading.open(attachment.endpoint.start_services().caller)
+        await self._reading.open(attachment.endpoint.start_services(Services).caller)
         self.portal.call_at_end(self._reading.close_soon)
 
     def wait(self) -> None:
@@ -87,8 +88,9 @@ class StreamBlock:
             self._error = error
             raise
         if batch is not None:
+            is_complete = not batch or self._reading.is_complete
             self.items = deque(batch)  # an interrupt after ``extend`` would have it taken twice
-            self.is_complete = not batch
+            self.is_complete = is_complete
         self._pending = None
 
     def close(self, error_type: object) -> Future[None] | None:
@@ -198,7 +200,7 @@ class ServiceStream(GuardedBlock, BaseServiceStream):
         if not block.items and not block.is_complete:
             block.portal.check_may_block()
             block.wait()
-        if block.is_complete:
+        if not block.items:
             raise StopIteration
         return REQUESTER.decoder.decode(block.items.popleft())
 
@@ -237,6 +239,6 @@ class AsyncServiceStream(BaseServiceStream):
         block = self._current_block()
         if not block.items and not block.is_complete:
             await block.wait_in_task()
-        if block.is_complete:
+        if not block.items:
             raise StopAsyncIteration
         return REQUESTER.decoder.decode(block.items.popleft())

@@ -74,7 +74,7 @@ class Announcer:
         self._is_polling = False
         self._is_stopped = False
         self._quiet_until_s = -inf
-        self._outbox.call_before_flush(self._announce_deferred)
+        self._outbox.call_before_flush(self._announce_deferred, self._deferred)
 
     # --- in the appender's thread
 

@@ -23,6 +23,7 @@ from typing import Any
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.callbacks import Running
+from zmqcluster.bus.handlers.handler import Handlers
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, HandlerStopped, ServerFailure
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
@@ -88,7 +89,7 @@ def prepare_consumer(
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> StoredQueueConsumer:
         queues = queues_of(attachment).of_node
         await options.store_queue(queues)
-        handlers = attachment.endpoint.start_handlers(attachment.outbox.flush)
+        handlers = attachment.endpoint.start_handlers(Handlers, attachment.outbox.flush)
         consumer = StoredQueueConsumer(attachment, queues, options, binding, loop)
         await handlers.start(consumer, origin)
         return consumer

@@ -137,8 +137,8 @@ class BackPressure:
             self._give_room()
 
     def _tell_if_overfull(self) -> None:
-        """Consumers that keep joining, filling up and leaving would hand everything over to the one that stays."""
-        is_overfull = not self.filters and self._backlog.paced[1] > OVERFULL_SHARE * self._backlog.bytes_max
+        """Short scripts send before they know that it is full, and consumers that leave hand their messages over."""
+        is_overfull = self._backlog.paced[1] > OVERFULL_SHARE * self._backlog.bytes_max
         if is_overfull != self._is_overfull:
             self._is_overfull = is_overfull
             self._waiting.clear()

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
 from zmqcluster.core import BaseBacklog, Delivery, Gap, ReentrantLock
+from zmqcluster.support.constants import REPLAY_S
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.callbacks import BusCallback
 
-__all__ = ["BACKLOG_MAX", "READ_BACKLOGS", "REPLAY_S", "AwaitedReader", "Backlog", "backlogs_of_caller"]
+__all__ = ["BACKLOG_MAX", "READ_BACKLOGS", "AwaitedReader", "Backlog", "backlogs_of_caller"]
 
 BACKLOG_MAX = 250_000  # messages, by default
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024
-REPLAY_S = 10.0  # by default
 
 SAME_GAP_S = 1.0  # a full backlog drops one message at a time; a pause of this length ends its gap
 
@@ -123,6 +123,8 @@ class Backlog(BaseBacklog):
         self.merged_into = merged_into
         self.replay_s = replay_s
         self.past_s = past_s
+        self.earlier_positions: dict[str, int] | None = None
+        self.earlier_s = 0.0
         self.gaps = GapCounts()
         self.last_rejection: RejectedMessage | None = None
 
@@ -130,6 +132,18 @@ class Backlog(BaseBacklog):
     def labels(self) -> tuple[str, str, str]:
         """Those of its metrics."""
         return self.scope, self.topic, self.queue or ""
+
+    def resume(self, positions: dict[str, int], earlier_s: float) -> None:
+        """Before its subscription: continue one that has begun ``earlier_s`` ago, and has read up to ``positions``."""
+        self.earlier_positions = positions
+        self.earlier_s = earlier_s
+        self.past_s = 0.0
+
+    def put_item(self, item: Delivery | Gap) -> None:
+        if isinstance(item, Gap):
+            self.put_gap(item)
+        else:
+            self.put(item)
 
     def set_alarm(self, size_bytes: int) -> None:
         self.alarm_bytes = size_bytes

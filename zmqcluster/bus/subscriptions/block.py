@@ -40,7 +40,7 @@ class SubscriptionBlock:
 
     def on_gap(self, gap: Gap) -> Lagged:
         if self._on_lagged is None:  # which learns all that is known about it
-            self._log.add_gap(self.backlog.topic, gap, advice=self._advice())
+            self._log.add_gap(self.backlog.topic, gap, queue=self.backlog.queue, advice=self._advice())
         return self._lagged(gap)
 
     def _advice(self) -> str:

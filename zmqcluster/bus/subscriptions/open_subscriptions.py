@@ -25,7 +25,7 @@ from zmqcluster.bus.subscriptions.consumers import AckState, Consumer, Consumers
 from zmqcluster.bus.subscriptions.queue_receiver import DRAIN_S_MAX, QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import current_scheduler
+from zmqcluster.core import Delivery, Gap, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
@@ -86,6 +86,30 @@ class OpenSubscriptions:
         if not backlog.is_closed:
             receiver.count_as(self._program)
 
+    def has_retained_values(self) -> bool:
+        """Return whether this node or a connected one has retained a value in this scope."""
+        links = self._topics.addressing.links.values()
+        return self._retainer.is_used or any(self._topics.scope in link.retained.scopes for link in links)
+
+    def is_connected(self, publisher: str) -> bool:
+        return publisher == current_scheduler().node or publisher in self._topics.addressing.links
+
+    def is_present(self, publisher: str) -> bool:
+        """Return whether a publisher is connected, or is expected back."""
+        return self._topics.driver is None or self._topics.driver.recoveries.is_present(publisher)
+
+    async def beginning_of(self, backlog: Backlog) -> list[Delivery | Gap]:
+        """Subscribe briefly, and return what has arrived once the retained values and the past are complete."""
+        receiver = TopicReceiver(self._topics, backlog, self._retainer, 0.0)
+        receiver.attach()
+        try:
+            await receiver.begin()
+            await receiver.until_complete()
+        finally:
+            backlog.observe(None)
+            receiver.detach()
+        return backlog.take_all()
+
     async def unsubscribe(
         self, backlog: Backlog, ack_state: AckState = AckState.HANDLED, limit_s: float | None = None
     ) -> None:
@@ -110,12 +134,6 @@ class OpenSubscriptions:
         elif receiver is not None:
             backlog.close()
             self._remove(backlog, receiver)
-
-    def on_publish_stalled(self) -> None:
-        """A call of ``publish`` on this Bus waits for room, and has not moved for a while."""
-        for backlog in self._consumers:
-            if isinstance(receiver := self._receivers[backlog], QueueReceiver):
-                receiver.on_publish_stalled()
 
     def has_member_elsewhere(self, backlog: Backlog) -> bool:
         """Return whether the subscription is in a queue group that also has a member on another node."""

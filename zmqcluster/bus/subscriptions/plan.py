@@ -7,10 +7,11 @@ from typing import Any, TypedDict
 
 from zmqcluster.bus.checks import check_flag, check_on_lagged, checked_filters, checked_name, checked_seconds
 from zmqcluster.bus.handlers.callbacks import BusCallback
-from zmqcluster.bus.subscriptions.backlog import REPLAY_S, Backlog
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError
+from zmqcluster.support.constants import REPLAY_S
 
 __all__ = ["SubscriptionOptions", "SubscriptionPlan"]
 
@@ -56,7 +57,7 @@ class SubscriptionPlan:
             queue = checked_name(queue, "the name of a queue")
             self._check_queue(queue, latest=latest, wants_replay=replay_s is not REPLAY_S or past_s != 0)
         self._replay_s = checked_seconds(replay_s, "replay_s")
-        self._past_s = checked_seconds(past_s, "past_s")
+        self.past_s = checked_seconds(past_s, "past_s")
         if backlog_max is not None and (type(backlog_max) is not int or not 1 <= backlog_max < 2**32):
             raise ConfigError(f"backlog_max is a number of messages, at least 1, not {backlog_max!r:.100}")
         check_on_lagged(on_lagged)
@@ -66,6 +67,7 @@ class SubscriptionPlan:
         self._latest = latest
         self.queue = queue
         self._backlog_max = backlog_max
+        self.backlog_options = (latest, backlog_max, self._replay_s)
 
     def new_backlog(self, callback: BusCallback | None = None) -> Backlog:
         return Backlog(
@@ -77,7 +79,7 @@ class SubscriptionPlan:
             queue=self.queue,
             backlog_max=self._backlog_max,
             replay_s=self._replay_s,
-            past_s=self._past_s,
+            past_s=self.past_s,
             callback=callback,
         )
 

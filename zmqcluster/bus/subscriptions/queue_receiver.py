@@ -17,6 +17,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
 
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState
@@ -31,12 +32,14 @@ from zmqcluster.runtime.broadcasts.protocol.consumer_window import COUNT_MIN, Co
 from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, GivenBack, QueueMember
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.support.abandoned import report_abandoned
 
 __all__ = ["QueueReceiver"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 DRAIN_S_MAX = 5.0  # for a blocked publisher, and again for a busy reader or a full link to the other members
+REPORT_INTERVAL_S = 0.05  # between the reports of handled messages, while nothing depends on them
 RETURNED_BYTES_MAX = 64 * 1024  # in one notice, unless one message is longer
 
 
@@ -48,11 +51,13 @@ class QueueReceiver(Receiver):
         self._unread: deque[Delivery | Gap] = deque()  # once it is leaving
         self._lost_count = 0
         self._window = None if backlog.has_own_bound else ConsumerWindow(backlog.count_max)
-        self._is_read_afterwards = False  # its program publishes first, and reads later
+        self._is_in_cycle = False
         self._marks: dict[str, asyncio.Future[None]] = {}  # by publisher, done when that knows that it is leaving
         self._is_waiting_for_marks = False
         self._returned: dict[str, asyncio.Future[None] | None] = {}  # by publisher, done when that has passed them on
         self._read = backlog  # that of the readers, also after ``stop_reading``
+        self._reported_s = -inf
+        self._report_timer: asyncio.TimerHandle | None = None
         # These are guarded by the lock of the backlog.
         self._dropped: Counter[str] = Counter()  # by publisher, since the last gap that was read
         self._handled: Counter[str] = Counter()  # by publisher, those of which it has not been told
@@ -93,7 +98,8 @@ class QueueReceiver(Receiver):
     def window_count_for(self, node: str) -> int:
         """A program that feeds its own group, as a crawler does, would deadlock with a small window."""
         members = self._addressing.table.members_of(self.scope, self.queue)
-        if self._window is None or self._is_read_afterwards or any(each.node == node for each in members):
+        feeds_own_group = any(each.node == node and each.notice.topic == self._notice.topic for each in members)
+        if self._window is None or self._is_in_cycle or feeds_own_group:
             return self._read.count_max
         self._window.on_progress(*self._read.work_until(self._topics.now_s()))
         others = [each for each in self._addressing.credits.publishers_in(self.scope) if each != node]
@@ -101,16 +107,10 @@ class QueueReceiver(Receiver):
         link = self._addressing.links.get(node)
         return self._window.count_for(0.0 if link is None else link.connection.round_trip_s, sharing_count)
 
-    def on_publish_stalled(self) -> None:
-        """Its program waits for room, and has not begun to read what is here. So this may be the cause of that wait.
-
-        A script that reads its results after it has published all tasks needs the large window, also for later batches.
-        A stage in the middle of a pipeline reads before it publishes, so it keeps the small one.
-        """
-        read = self._read
-        if not self._is_read_afterwards and read.callback is None and read.read_count == 0 and read.protected_count:
-            self._is_read_afterwards = True
-            self._addressing.credits.on_window_grown(self)
+    def widen_window(self) -> bool:
+        was_small = self._window is not None and not self._is_in_cycle
+        self._is_in_cycle = True
+        return was_small
 
     def on_dropped(self, dropped: Sequence[Delivery]) -> None:
         super().on_dropped(dropped)
@@ -125,6 +125,25 @@ class QueueReceiver(Receiver):
 
     def _tell_publishers(self) -> None:
         super()._tell_publishers()
+        delay_s = self._reported_s + REPORT_INTERVAL_S - self._scheduler.loop.time()
+        if delay_s <= 0 or self._is_report_urgent():
+            self._report_handled()
+        elif self._report_timer is None:
+            self._report_timer = self._scheduler.loop.call_later(delay_s, self._report_handled)
+            self._addressing.table.watchers[self] = self._tell_soon  # a second member may join meanwhile
+
+    def _is_report_urgent(self) -> bool:
+        """Publishers need the reports to choose among members, to wait for tasks, and when a member leaves."""
+        is_leaving = self.backlog is not self._read
+        has_rival = len(self._addressing.table.members_of(self.scope, self.queue)) > 1
+        return is_leaving or has_rival or bool(self._addressing.credits.publishers_in(self.scope))
+
+    def _report_handled(self) -> None:
+        self._reported_s = self._scheduler.loop.time()
+        if self._report_timer is not None:
+            self._report_timer.cancel()
+            self._report_timer = None
+            del self._addressing.table.watchers[self]
         with self.backlog.lock:
             handled = self._handled
             self._handled = Counter()
@@ -171,6 +190,7 @@ class QueueReceiver(Receiver):
             self._tell_publishers()
             stays_outstanding = not self._tell_of_gap()  # its publisher may know a member that this node has not met
             log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
+            report_abandoned()
         with self.backlog.lock:
             while self._read.has_unacked:
                 self._read.finish()
@@ -206,6 +226,7 @@ class QueueReceiver(Receiver):
             if lost_count:
                 text = "a member of the queue %r has left %d unread messages, which no other member could take"
                 log.warning(text, self.queue, lost_count)
+                report_abandoned()
 
     def _take_last(self) -> bool:
         """The reader gets nothing further. Return whether all is handed over."""

@@ -12,7 +12,7 @@ The core puts each message into the backlog: see native/bus/sinks.pxi.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 
 from zmqcluster.bus.subscriptions.back_pressure import BackPressure
@@ -56,6 +56,8 @@ class Receiver(BacklogSink):
         self.scope = topics.scope
         self.replay_s = backlog.replay_s
         self.past_s = backlog.past_s
+        self.positions: Mapping[str, int] | None = backlog.earlier_positions
+        self.earlier_s = backlog.earlier_s
         self.reader: Hashable = backlog.merged_into or backlog
         self.program: str | None = None  # the name that ``bus.subscribers`` gives it, from its beginning to its end
         self.back_pressure: BackPressure | None = None
@@ -108,6 +110,10 @@ class Receiver(BacklogSink):
     def window_count_for(self, node: str) -> int:
         """Return how many messages with ``wait=True`` it holds of a publisher on ``node``."""
         return self.first_window_count
+
+    def widen_window(self) -> bool:
+        """It is part of a cycle of waiting publishers. Return whether it holds more of their messages from now on."""
+        return False
 
     def window_state_for(self, node: str) -> str:
         """Return what a waiting publisher on ``node`` is told of this subscription."""

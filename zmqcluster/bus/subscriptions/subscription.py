@@ -12,17 +12,18 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
 from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
-from zmqcluster.bus.lifecycle.callers import is_server_calling
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.lifecycle.signals import forget_block, leave_at_sigterm
+from zmqcluster.bus.lifecycle.signals import forget_block, is_terminating
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, GeneratorReader
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError
+from zmqcluster.support.abandoned import is_under_up, report_abandoned
 from zmqcluster.support.interrupts import GuardedBlock
 
 __all__ = ["AsyncSubscription", "Subscription"]
@@ -33,6 +34,17 @@ R = TypeVar("R", bound=Reader)
 log = logging.getLogger("zmqcluster.bus")
 
 UNREAD = "the subscription to %r ends with %d unread messages that were published with wait=True"
+TERMINATED = "SIGTERM ends the subscription to %r with %d unread messages. A handler of `on` would finish them first"
+
+
+def _report_unread(backlog: Backlog) -> None:
+    """Unread messages are a loss if their publisher relies on them, or if SIGTERM has ended the loop."""
+    if unread_count := backlog.protected_count:
+        log.warning(UNREAD, backlog.topic, unread_count)
+        report_abandoned()
+    elif is_terminating() and not backlog.latest and (unread_count := len(backlog)):
+        log.warning(TERMINATED, backlog.topic, unread_count)
+        report_abandoned()
 
 
 class BaseSubscription(Generic[R]):
@@ -56,10 +68,6 @@ class BaseSubscription(Generic[R]):
         if self._reader is not None:
             raise UsageError(f"this subscription is open already. For another one, {self._usage()}")
 
-    def _leaves_at_sigterm(self, attachment: BusAttachment) -> bool:
-        """Only a consumer in a queue group has messages to hand over. A server cannot end its program."""
-        return self._plan.queue is not None and not attachment.portal.is_virtual and not is_server_calling()
-
     def _prepare(self, attachment: BusAttachment, reader_class: type[R]) -> PortalCall[None]:
         """Make its reader, and return the call that subscribes."""
         plan = self._plan
@@ -80,8 +88,8 @@ class BaseSubscription(Generic[R]):
         ack_state = AckState.HANDLED
         if self._consumers is not None:
             ack_state = self._consumers.ack_state(current_consumer(), may_fail=error_type is not None)
-        if self._consumers is None and (unread_count := block.backlog.protected_count):
-            log.warning(UNREAD, block.backlog.topic, unread_count)
+        else:
+            _report_unread(block.backlog)
         reader.end()
         self._has_ended = True
         subscriptions = block.attachment.endpoint.subscriptions
@@ -127,8 +135,8 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
         attachment = self._lifetime.attachment()
         self._check_unused()
         try:
-            if self._leaves_at_sigterm(attachment):
-                leave_at_sigterm(self)
+            if self._plan.queue is not None or is_under_up():
+                attachment.leave_at_sigterm(self)
             self._prepare(attachment, ThreadReader).result()
         except BaseException:
             self._reader = None
@@ -187,8 +195,8 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
         attachment = await self._lifetime.attachment_to_receive()
         self._check_unused()
         try:
-            if self._leaves_at_sigterm(attachment):
-                leave_at_sigterm(self, asyncio.current_task())
+            if self._plan.queue is not None or is_under_up():
+                attachment.leave_at_sigterm(self, asyncio.current_task())
             await self._prepare(attachment, TaskReader).outcome()
         except BaseException:
             self._reader = None

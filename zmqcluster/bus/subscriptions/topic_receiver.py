@@ -23,10 +23,13 @@ from zmqcluster.bus.subscriptions.receiver import Receiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.barrier import Barrier
+from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, JOINING, OPEN, RetainedWanted
 from zmqcluster.runtime.broadcasts.replay.recoveries import replay_own_past
+from zmqcluster.runtime.broadcasts.replay.recovery import begins_in_past
+from zmqcluster.runtime.fairness import wait_until
 
 __all__ = ["TopicReceiver"]
 
@@ -34,6 +37,7 @@ log = logging.getLogger("zmqcluster.bus")
 
 UNCONFIRMED = "the handler of %r stops, and may miss the last messages of %s, which has not answered in time"
 
+PAST_S_MAX = 5.0  # for the replay of ``past_s`` in ``until_complete``
 ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
 
 
@@ -49,6 +53,7 @@ class TopicReceiver(Receiver):
         self._own_window_state = self._window_state = JOINING  # for this node, and for the others
         self._asked_s = -inf
         self._has_asked = False
+        self._answers: dict[Link, asyncio.Future[None]] = {}  # to the open questions
         # These are guarded by the lock of the backlog.
         self._answered: WeakSet[PeerAccount] = WeakSet()  # since the last gap
         self._gaps_count = 0
@@ -59,9 +64,13 @@ class TopicReceiver(Receiver):
         topics = self._topics
         began_s = topics.histories.time_at(topics.now_s())
         await topics.take_effect(*self.filters)
-        if self.past_s and not self.backlog.is_closed and not self._takes_only_own:
+        if begins_in_past(self) and not self.backlog.is_closed and not self._takes_only_own:
             await replay_own_past(self, topics.history, self._scheduler.node, began_s)
-            self.past_s += topics.histories.time_at(topics.now_s()) - began_s  # these waits do not shorten the past
+            waited_s = topics.histories.time_at(topics.now_s()) - began_s  # these waits do not shorten the past
+            if self.past_s:
+                self.past_s += waited_s
+            else:
+                self.earlier_s += waited_s
         if self.backlog.is_closed or self._takes_only_own:
             return
         self.is_in_effect = True
@@ -71,6 +80,19 @@ class TopicReceiver(Receiver):
         self._ask_all()
         if self._window_state == JOINING:
             self._set_window_states(own=OPEN, others=OPEN)
+
+    async def until_complete(self) -> None:
+        """After ``begin``: wait for the retained values and the past messages, unless a publisher is blocked."""
+        answers = {link: answer for link, answer in self._answers.items() if not link.marks.is_overdue}
+        if answers:
+            await asyncio.wait(answers.values(), timeout=CONFIRMATION_S_MAX)
+        if (driver := self._topics.driver) is not None:
+            is_blocked = any(link.marks.is_overdue for link in self._addressing.links.values())
+            limit_s = CONFIRMATION_S_MAX if is_blocked else PAST_S_MAX
+            await wait_until(lambda: not (self.past_s and driver.recoveries.is_replaying_to(self)), limit_s)
+        for link, answer in answers.items():
+            if not answer.done():
+                self._addressing.on_overdue(link)
 
     def window_state_for(self, node: str) -> str:
         return self._own_window_state if node == self._scheduler.node else self._window_state
@@ -155,6 +177,7 @@ class TopicReceiver(Receiver):
             if link.account in self._answered or self._is_asking_again:
                 return
             on_answered = partial(self._on_answered, link, self._gaps_count)
+        self._answers.setdefault(link, self._scheduler.loop.create_future())
         filters = backlog.filters
         *earlier, last = [RetainedWanted(self.scope, self.number, each.text, each.is_pattern) for each in filters]
         for wanted in earlier:
@@ -163,6 +186,8 @@ class TopicReceiver(Receiver):
 
     def _on_answered(self, link: Link, gaps_count: int) -> None:
         """This is also called when the session ends."""
+        if link in self._answers:
+            self._answers.pop(link).set_result(None)
         with self.backlog.lock:
             if gaps_count == self._gaps_count and self._addressing.links.get(link.node) is link:
                 self._answered.add(link.account)

@@ -1,7 +1,7 @@
 """The path of a Bus's messages in the core, from ``publish`` to the reader's loop. _core.pyx includes these files.
 
-    any thread    publish ── encodes once ──> Delivery ──> outbox ──┐    a task on the loop skips an empty outbox
-                                                                    │
+    any thread    publish ── encodes once ──> Delivery ──> outbox ──┐    a task on the loop skips an empty outbox,
+                                                                    │    and so does a direct send
     node's loop   history <── gets its number <── route <───────────┘
                                                     ├──> sinks on this node
                                                     └──> links: to all, to one member of each queue, or conflated
@@ -22,8 +22,10 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     quick_coroutine.pxi   a coroutine that costs little unless it has to wait
     signal_pipe.pxi       wakes the sleeping main thread for a signal handler
     waiting.pxi           how threads and tasks wait for the loop, and when a task yields
+    loop_activity.pxi     counts the callbacks of the host thread's loop, and wakes threads at their end
     publisher.pxi         the caller's side of ``publish``
     outbox.pxi            the queue from the callers to the node's loop
+    direct_sends.pxi      lets a caller send a message, a request or a reply itself while the loop is idle
     routing.pxi           takes a message to its links and sinks
     history.pxi           the recent messages of each scope, and the first broadcasts of a node
     queue_members.pxi     gives a message to one member of each queue

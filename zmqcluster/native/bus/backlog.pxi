@@ -3,7 +3,7 @@
 #    the node's loop ──put──> m4 m5 gap m9 m10 ──take──> a reader, which decodes the bytes
 #                             └─ when it is full, its publishers wait; or the oldest are dropped, and a gap counts them
 #
-# An item of the ring is a Delivery or a Gap. With ``latest``, a topic stands in place of its newest Delivery.
+# An item of the ring is a Delivery or a Gap. With ``latest``, the Newest of a topic stands in place of its Delivery.
 # The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
 #
 # A *protected* message was published with ``wait=True``. It is never dropped, and counts towards no bound here, because
@@ -21,6 +21,8 @@
 cdef enum:
     BACKLOG_ENTRY_BYTES = 120           # the memory of a message, without its payload
     UNREAD_COUNT = 3                    # so many arrivals without a ``take`` make a backlog unread
+    UNREAD_SLACK_DIVISOR = 512          # see ``on_bound_exceeded``
+    POSITIONS_MAX = 10_000              # publishers. Beyond that, the one that was read longest ago is forgotten
     UNTOLD_DIVISOR = 8                  # see ``may_tell_later``
 
 cdef uint64_t NEVER_RESUMED = sys.maxsize
@@ -53,6 +55,13 @@ cdef class CreditAccount:
 
 cdef inline bint is_credit_due(CreditAccount account) noexcept:
     return account.freed_count >= account.due_count or account.freed_bytes >= account.due_bytes
+
+
+@cython.final
+@cython.no_gc
+cdef class Newest:
+    """The place of one topic in a backlog with ``latest``. Each later message replaces the one that waits there."""
+    cdef Delivery message
 
 
 cdef class BaseBacklog:
@@ -92,7 +101,8 @@ cdef class BaseBacklog:
     cdef Ring items, spared
     cdef size_t droppable_bytes         # of all messages that are not protected
     cdef readonly size_t protected_bytes
-    cdef dict newest                    # with ``latest``: by topic
+    cdef dict newest                    # with ``latest``: a Newest for each topic
+    cdef Newest last_newest             # the one that was last written, while it waits: a burst needs no lookups
     cdef Delivery huge                  # the newest huge message, while it waits
     cdef size_t messages_count
     cdef size_t live_count              # retained values do not count, or one subscription could never get them all
@@ -103,6 +113,9 @@ cdef class BaseBacklog:
     cdef Totals finished                # by publisher, the messages that were handled; None without any
     cdef size_t finished_count          # the sum of those
     cdef BacklogSink observer
+    cdef dict taken_numbers             # see ``positions``. None unless they are tracked
+    cdef str taken_publisher            # its entry in that dict is outdated by ``taken_number``
+    cdef uint64_t taken_number
 
     def __init__(self, topic, bint is_pattern, bint latest, queue, size_t count_max, size_t bytes_max,
                  ReentrantLock shared_lock=None):
@@ -169,6 +182,13 @@ cdef class BaseBacklog:
         with self.lock:
             return sum([(<CreditAccount>account).held_count for account in self.accounts.values()])
 
+    @property
+    def positions(self):
+        """After ``track_positions``: by publisher, the greatest number that a reader has taken."""
+        with self.lock:
+            store_position(self)
+            return self.taken_numbers.copy()
+
     def work_until(self, double now_s):
         """In a queue group: return how many messages were handled, and for how long its readers were busy."""
         with self.lock:
@@ -204,7 +224,24 @@ cdef class BaseBacklog:
                 self.is_closed = True
             wake_readers(self)
 
+    def wake(self):
+        """End the present waits, so that a reader notices its own end."""
+        with self.lock:
+            wake_readers(self)
+
     # --- for the node
+
+    def track_positions(self):
+        """Before the first message: keep ``positions``, and let a reader put its last item back."""
+        self.taken_numbers = {}
+
+    def put_gap_first(self, Gap gap not None):
+        """The last message that a reader has taken is lost."""
+        with self.lock:
+            self.missed_count += gap.count
+            unspare(self)
+            ring_push_front(&self.items, gap)
+            wake_readers(self)
 
     def observe(self, BacklogSink observer):
         with self.lock:
@@ -354,6 +391,8 @@ cdef inline object take_oldest(BaseBacklog backlog, object wake):
             free_protected(backlog, <Delivery>item)
         if backlog.last_messages is not None:
             note_taken(backlog.last_messages, <Delivery>item)
+        if backlog.taken_numbers is not None:
+            note_position(backlog, <Delivery>item)
         return item
     finally:
         backlog.lock.release()
@@ -388,14 +427,34 @@ cdef int tell_observer(BaseBacklog backlog) except -1:
     return 0
 
 
-cdef int put_back_unacked(BaseBacklog backlog, Delivery delivery) except -1:
-    """Undo the last ``take`` of a queue group's only reader, unless that message has been reported as a gap."""
+cdef int put_back_item(BaseBacklog backlog, object item) except -1:
+    """Undo the last ``take`` of the only reader."""
     with backlog.lock:
-        if backlog.unacked.used:
-            steal(ring_pop(&backlog.unacked))
-            unspare(backlog)
-            ring_push_front(&backlog.items, delivery)
-            add_to_counts(backlog, delivery)
+        unspare(backlog)
+        if type(item) is Delivery:
+            put_back_message(backlog, <Delivery>item)
+        else:
+            ring_push_front(&backlog.items, item)
+    return 0
+
+
+cdef int put_back_message(BaseBacklog backlog, Delivery delivery) except -1:
+    cdef CreditAccount account
+    if backlog.queue is not None:
+        if backlog.unacked.used == 0:   # it has been reported as a gap
+            return 0
+        steal(ring_pop(&backlog.unacked))
+    elif backlog.latest and delivery.topic in backlog.newest:
+        return 0
+    elif is_protected_in(backlog, delivery):
+        hold_protected(backlog, delivery)
+        account = account_of(backlog, delivery.publisher)
+        account.freed_count -= 1
+        account.freed_bytes -= backlog_bytes_of(delivery)
+    ring_push_front(&backlog.items, add_newest(backlog, delivery) if backlog.latest else <object>delivery)
+    add_to_counts(backlog, delivery)
+    if 0 < delivery.number == backlog.taken_number:
+        backlog.taken_number -= 1
     return 0
 
 
@@ -410,6 +469,24 @@ cdef int forget_wake(BaseBacklog backlog, object wake) except -1:
 
 
 # --- the callers of these hold the lock
+
+cdef inline int note_position(BaseBacklog backlog, Delivery delivery) except -1:
+    if delivery.publisher is not backlog.taken_publisher:
+        store_position(backlog)
+        backlog.taken_number = backlog.taken_numbers.pop(delivery.publisher, 0)
+        backlog.taken_publisher = delivery.publisher
+    if delivery.number > backlog.taken_number:
+        backlog.taken_number = delivery.number
+    return 0
+
+
+cdef int store_position(BaseBacklog backlog) except -1:
+    if backlog.taken_publisher is not None:
+        backlog.taken_numbers[backlog.taken_publisher] = backlog.taken_number
+        if len(backlog.taken_numbers) > POSITIONS_MAX:
+            del backlog.taken_numbers[next(iter(backlog.taken_numbers))]
+    return 0
+
 
 cdef int end_busy_time(BaseBacklog backlog) except -1:
     if backlog.observer is not None:
@@ -465,20 +542,33 @@ cdef int note_gap_read(BaseBacklog backlog) except -1:
         backlog.last_messages.current_place = backlog.put_count - backlog.messages_count
         return 0
     backlog.last_messages.current_place = backlog.put_count
-    for delivery in backlog.newest.values():
-        note_current(backlog.last_messages, <Delivery>delivery)
+    for newest in backlog.newest.values():
+        note_current(backlog.last_messages, (<Newest>newest).message)
+    return 0
+
+
+cdef inline Newest add_newest(BaseBacklog backlog, Delivery delivery):
+    cdef Newest newest = Newest.__new__(Newest)
+    newest.message = delivery
+    backlog.newest[delivery.topic] = newest
+    return newest
+
+
+cdef inline int replace_newest(BaseBacklog backlog, Delivery delivery) except -1:
+    if backlog.last_newest is None or backlog.last_newest.message.topic is not delivery.topic:
+        backlog.last_newest = <Newest>backlog.newest.get(delivery.topic)
+    if backlog.last_newest is None:
+        ring_push(&backlog.items, add_newest(backlog, delivery))
+    else:
+        subtract_from_backlog(backlog, backlog.last_newest.message)
+        backlog.last_newest.message = delivery
     return 0
 
 
 cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
     """Return the messages that were dropped to make room, or None."""
     if backlog.latest:
-        older = backlog.newest.get(delivery.topic)
-        if older is None:
-            ring_push(&backlog.items, delivery.topic)
-        else:
-            subtract_from_backlog(backlog, <Delivery>older)
-        backlog.newest[delivery.topic] = delivery
+        replace_newest(backlog, delivery)
     else:
         ring_push(&backlog.items, delivery)
     add_to_counts(backlog, delivery)
@@ -497,10 +587,16 @@ cdef list add_to_backlog(BaseBacklog backlog, Delivery delivery):
 
 
 cdef list on_bound_exceeded(BaseBacklog backlog):
-    if resume_holding(backlog) and paced_bytes(backlog) > backlog.alarm_bytes:
-        backlog.is_alarm_due = (
-            backlog.live_count - backlog.unpaced_count > backlog.count_max or paced_bytes(backlog) > backlog.bytes_max)
-    return shrink_backlog(backlog, backlog.count_max, backlog.bytes_max, <size_t><PyObject*>backlog.huge, backlog.holds)
+    """One that has stopped holding drops a batch. A report of each message would slow the other readers of its node."""
+    cdef size_t count_max = backlog.count_max, bytes_max = backlog.bytes_max
+    if resume_holding(backlog):
+        if paced_bytes(backlog) > backlog.alarm_bytes:
+            backlog.is_alarm_due = (
+                backlog.live_count - backlog.unpaced_count > count_max or paced_bytes(backlog) > bytes_max)
+    elif backlog.resume_count != NEVER_RESUMED:
+        count_max -= count_max // UNREAD_SLACK_DIVISOR
+        bytes_max -= bytes_max // UNREAD_SLACK_DIVISOR
+    return shrink_backlog(backlog, count_max, bytes_max, <size_t><PyObject*>backlog.huge, backlog.holds)
 
 
 cdef inline bint resume_holding(BaseBacklog backlog) noexcept:
@@ -563,8 +659,10 @@ cdef inline object pop_oldest(BaseBacklog backlog):
 
 cdef inline object pop_from(BaseBacklog backlog, Ring* ring):
     item = steal(ring_pop(ring))
-    if type(item) is str:
-        item = backlog.newest.pop(item)
+    if type(item) is Newest:
+        item = (<Newest>item).message
+        del backlog.newest[(<Delivery>item).topic]
+        backlog.last_newest = None
     if type(item) is Delivery:
         subtract_from_backlog(backlog, <Delivery>item)
     return item

@@ -109,8 +109,11 @@ cdef class Balancer:
         cdef InstanceLoad instance
         return {instance.pid: instance for instance in self.current_instances()}
 
+    cdef inline bint has_current_instances(self) except -1:
+        return self.entry is not None and self.candidates.get(self.name) is self.entry
+
     cdef inline list current_instances(self):
-        if self.entry is None or self.candidates.get(self.name) is not self.entry:
+        if not self.has_current_instances():
             self.caller.look_up(self)
         return self.instances
 

@@ -33,6 +33,8 @@ cdef class LastMessage:
 @cython.final
 cdef class LastMessages:
     cdef dict by_topic
+    cdef str recent_topic               # of the latest arrival, so that a burst needs no lookups
+    cdef LastMessage recent             # of that topic
     cdef uint64_t current_place         # the messages from this place on are current
 
     def __cinit__(self):
@@ -85,10 +87,14 @@ cdef inline LastMessage of_publisher(LastMessage last, str publisher):
 
 
 cdef int note_arrived(LastMessages table, Delivery message, uint64_t place) except -1:
-    cdef LastMessage first = table.by_topic.get(message.topic)
-    cdef LastMessage last = of_publisher(first, message.publisher)
-    if last is None:
-        last = add_last_message(table, message, first)
+    cdef LastMessage first, last = table.recent
+    if message.topic is not table.recent_topic or message.publisher is not last.publisher:
+        first = table.by_topic.get(message.topic)
+        last = of_publisher(first, message.publisher)
+        if last is None:
+            last = add_last_message(table, message, first)
+        table.recent = last
+        table.recent_topic = message.topic
     last.place = place
     last.is_numbered = message.number > 0
     if last.is_numbered:

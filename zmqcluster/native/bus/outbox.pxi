@@ -76,6 +76,10 @@ cdef class BaseOutbox:
     cdef dict limits                    # by scope, while anything is full: see allowances.pxi. None until it is open
     cdef dict held_topics               # by topic, the number of tasks that wait for an allowance
     cdef public object before_flush     # None, or a function that finishes what callers did before they added items
+    cdef public object unfinished       # None, or a collection that is empty while that function has nothing to do
+    cdef uint64_t published_ns          # these three are about the messages of other threads: see direct_sends.pxi
+    cdef uint64_t series_length
+    cdef bint was_series_long
 
     cdef bint is_open                   # the fields below are set by ``open``
     cdef readonly double opened_s
@@ -341,7 +345,10 @@ cdef inline bint is_usable(BaseOutbox outbox) except -1:
 
 
 cdef inline bint is_clear_for_task(BaseOutbox outbox) noexcept:
-    """On the loop. A process never skips the outbox: links order messages by process, and the outbox is none."""
+    """On the loop, or in a direct send.
+
+    A process never skips the outbox: links order messages by process, and the outbox is none.
+    """
     return running_id() == 0 and outbox.items.used == 0 and outbox.refusal is None
 
 
@@ -350,7 +357,7 @@ ctypedef int (*unchecked_publish)(Routes, Delivery, double) noexcept
 
 
 cdef bint route_at_once(BaseOutbox outbox, Delivery message, double now_s, bint is_last) except -1:
-    """In the thread of the running loop: route a message in the node's context, unless it has to wait.
+    """On the loop, or in a direct send: route a message in the node's context, unless it has to wait.
 
     After the last message of a task's turn, the frames are sent too.
     """
@@ -383,7 +390,9 @@ cdef bint ignore_link_busy() except -1:
 
 
 cdef inline bint offer_message(BaseOutbox outbox, Delivery message) except -1:
-    """Return whether the outbox has taken the message, without a wait."""
+    """Return whether the message is sent or the outbox has taken it, without a wait."""
+    if may_publish_directly(outbox, message) and publish_directly(outbox, message, False, None):
+        return True
     return not exceeds(outbox, message, outbox.count_max, outbox.bytes_max) and append_item(outbox, message)
 
 

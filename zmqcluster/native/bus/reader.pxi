@@ -18,7 +18,8 @@ cdef class Reader:
     cdef BaseBacklog backlog
     cdef BaseDecoder decoder
     cdef bint has_ended
-    cdef Delivery unacked               # in a queue group: the message that was read last, until the next read
+    cdef bint may_put_back
+    cdef object last_item               # if it ``may_put_back``: the message or gap that was read last
     cdef object message_class
     cdef Py_ssize_t topic_offset, value_offset, publisher_offset, retained_offset, number_offset, time_offset
     cdef Py_ssize_t headers_offset
@@ -27,6 +28,7 @@ cdef class Reader:
         self.block = block
         self.outbox = <BaseOutbox?>block.attachment.outbox
         self.backlog = <BaseBacklog?>block.backlog
+        self.may_put_back = self.backlog.queue is not None or self.backlog.taken_numbers is not None
         self.check = block.portal.check
         self.decoder = decoder
         self.message_class = message_class
@@ -43,10 +45,10 @@ cdef class Reader:
         self.has_ended = True
 
     def put_back(self):
-        """In a queue group: make the last message unread again, so that it is handed over with the other ones."""
-        if self.unacked is not None:
-            put_back_unacked(self.backlog, self.unacked)
-            self.unacked = None
+        """Make the last item unread again, for another member of its queue or the next instance of its server."""
+        if self.last_item is not None:
+            put_back_item(self.backlog, self.last_item)
+            self.last_item = None
 
 
 cdef inline bint is_message(Reader reader, object item) noexcept:
@@ -62,8 +64,8 @@ cdef object take_message(Reader reader, object wake):
         return END_OF_MESSAGES
     cdef bint was_closed = reader.backlog.is_closed
     item = take_item(reader.backlog, wake)
-    if reader.backlog.queue is not None:
-        reader.unacked = <Delivery>item if type(item) is Delivery else None
+    if reader.may_put_back:
+        reader.last_item = item
     if type(item) is Delivery:
         return message_of(reader, <Delivery>item)
     if item is not None:

@@ -1,13 +1,19 @@
 # The caller's side of ``request``: it checks and encodes in its own thread, and later decodes there.
 #
-# A task on the node's loop starts its request itself, if the outbox is empty. All other callers go through the outbox.
-# They keep the time too, because their request may wait behind messages, or for a blocked loop.
+# A task on the node's loop starts its request itself, if the outbox is empty. All other callers go through the outbox,
+# or make a direct send. They keep the time too, because their request may wait behind messages, or for a blocked
+# loop.
+#
+# In a *chain*, a thread makes each request right after the last reply, and no other request of its Bus is open. Such a
+# thread spins for its reply, because waking its core would take longer than the request: see busy_polling.pxi. It does
+# not spin under a CPU quota, where the time would be taken from the program's own work.
 
 from zmqcluster.native.codec import encode_declaring
 
 REQUEST_GRACE_S = 0.25                  # the node's own timeout should come first, because its error says more
 
 cdef enum:
+    CHAIN_PAUSE_NS_MAX = 50_000         # between a reply and the next request of a chain
     VALID_NAMES_MAX = 4096              # then the cache is emptied
 
 
@@ -48,11 +54,16 @@ cdef class BaseRequester:
     # --- for callers that go through the outbox
 
     cpdef put_in_outbox(self, PendingRequest request, attachment, wake):
-        """Return a future if the outbox is full, and else None."""
+        """Send it directly if that is possible. Return a future if the outbox is full, and else None."""
         portal = attachment.portal
         request.wake = wake
         portal.requests[request] = None
-        return (<BaseOutbox?>portal.outbox).put(attachment.start_request, (request,))
+        if request_directly(attachment.request_route, request):
+            return None
+        start_request = attachment.start_request
+        if start_request is None:
+            return (<BaseOutbox?>portal.outbox).put(self.start_first, (request, attachment))
+        return (<BaseOutbox?>portal.outbox).put(start_request, (request,))
 
     cpdef double limit_s(self, PendingRequest request) except -1:
         return INFINITY if request.timeout_s is None else request.timeout_s + REQUEST_GRACE_S
@@ -90,19 +101,32 @@ cdef PendingRequest checked_request(BaseRequester requester, object name, tuple 
 
 @cython.final
 cdef class RequestRoute:
-    """What a task on the node's loop needs of one open Bus: its Portal, and its ServiceCaller."""
+    """What the fast paths of requests need of one open Bus: its Portal, and its ServiceCaller."""
     cdef object portal
     cdef object caller
     cdef BaseOutbox outbox
     cdef dict open_requests
     cdef dict balancers
+    cdef object has_cpu_quota
+    cdef readonly BusyPoll poll         # of the threads that wait for a reply; None if they never spin
+    cdef uint64_t replied_ns            # when such a wait has last ended
 
-    def __cinit__(self, portal, caller):
+    def __cinit__(self, portal, caller, has_cpu_quota):
         self.portal = portal
         self.caller = caller
         self.outbox = portal.outbox
         self.open_requests = portal.requests
         self.balancers = caller.balancers
+        self.has_cpu_quota = has_cpu_quota
+        cdef Scheduler scheduler = self.outbox.scheduler
+        if scheduler.busy_poll is not None and not FREE_THREADED:       # the GIL guards ``poll``
+            self.poll = BusyPoll(scheduler.loop, scheduler.busy_poll.poll_ns)
+
+    cdef inline bint should_spin(self) except -1:
+        """In a thread that is about to make a request."""
+        if self.poll is None or self.open_requests or monotonic_ns() - self.replied_ns > CHAIN_PAUSE_NS_MAX:
+            return False
+        return not self.has_cpu_quota()
 
     cdef inline bint may_skip_outbox(self) except -1:
         """This does not ask for the running loop, which is a system call in Python 3.11."""
@@ -113,16 +137,23 @@ cdef class RequestRoute:
 
 cdef object wait_through_outbox(BaseRequester requester, PendingRequest request, object lifetime):
     attachment = lifetime.current
+    cdef RequestRoute route = None
     if runs_in_other_thread(attachment):
+        route = attachment.request_route
         check = attachment.portal.check
     else:
         attachment = lifetime.attachment()
         check = attachment.portal.check_of_wait()
     cdef ThreadWaiter waiter = ThreadWaiter.__new__(ThreadWaiter)
+    cdef bint spins = route is not None and route.should_spin()
     queued = None
     try:
         queued = requester.put_in_outbox(request, attachment, waiter.wake)
+        if spins:
+            waiter.spin(route.poll)
         waiter.wait(requester.limit_s(request), check)
+        if route is not None:
+            route.replied_ns = monotonic_ns()
     finally:
         requester.withdraw(request, attachment.portal, queued)
     return decode_payload(requester.decoder, request.result())

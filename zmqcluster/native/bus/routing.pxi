@@ -40,6 +40,7 @@ cdef inline int publish_on_route(Routes routes, Route route, Delivery message, d
     message.is_retained = False
     if publisher is not None:
         publisher.published_s = now_s
+        publisher.has_paced |= message.can_wait
         send_numbered(publisher, routes, route, message, is_heard_here)
         note_published(publisher, routes, route, message.size_bytes, is_heard_here)
     else:

@@ -142,10 +142,12 @@ cdef class ServiceTask:
             caller = self.request.caller
             self.queue.finish(self.request)
             self.request = None
-            if type(outcome) is bytes:
+            if type(outcome) is not bytes:
+                reply_with_error(caller, outcome)
+            elif self.queue.running or self.queue.waiting:      # their replies may share the frame
                 caller.reply(outcome)
             else:
-                reply_with_error(caller, outcome)
+                call_and_send(self.queue.scheduler, caller.reply, outcome)
             context = PyContext_CopyCurrent()
             is_unchanged = not cancelling() and zc_are_contexts_equal(<PyObject*>context, <PyObject*>first_context)
             if is_async and is_unchanged and clock_s(self.queue.scheduler) < until_s:

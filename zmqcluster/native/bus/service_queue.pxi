@@ -11,6 +11,7 @@ from cpython.pythread cimport PyThread_get_thread_ident
 
 cdef Py_ssize_t ARGUMENT_OVERHEAD_BYTES = 48    # the memory of an argument beside its content
 cdef double DURATION_SMOOTHING = 0.25           # the weight of the latest request in the mean duration
+cdef double LINGER_S = 0.05                     # then a thread without a request returns to its pool
 cdef double EXPIRY_S_MIN = 0.02                 # between two searches for expired requests
 cdef double REQUEST_S_MIN = 0.0001              # the limit of the first bucket of durations; each next is twice as long
 
@@ -86,7 +87,7 @@ cdef inline bint lacks_room_for_result(Call call) except -1:
 
 @cython.final
 cdef class ServiceQueue(Runnable):
-    """``take``, ``finish`` and ``len`` are for any thread, and the other methods for the node's loop.
+    """``take``, ``take_or_linger``, ``finish`` and ``len`` are for any thread, and the others for the node's loop.
 
     Args:
         on_released: called on the loop when further requests may be taken.
@@ -108,6 +109,8 @@ cdef class ServiceQueue(Runnable):
     cdef ReentrantLock lock             # for the following fields
     cdef object waiting                 # a deque
     cdef dict running                   # the oldest first
+    cdef ThreadWaiter lingering         # of the thread that waits for ``hand_over``, or None
+    cdef QueuedRequest handed_over      # to that thread
     cdef Py_ssize_t waiting_bytes
     cdef uint64_t added_count
     cdef uint64_t released_count
@@ -225,6 +228,36 @@ cdef class ServiceQueue(Runnable):
             return None
         finally:
             self.lock.release()
+
+    def take_or_linger(self):
+        """``take`` for a thread of the pool. If the instance is idle, the thread waits briefly for ``hand_over``."""
+        cdef QueuedRequest request = self.take()
+        if request is not None:
+            return request
+        cdef ThreadWaiter waiter = ThreadWaiter.__new__(ThreadWaiter)
+        with self.lock:
+            if self.lingering is not None or self.running:      # a running request may wait in the pool for this thread
+                return None
+            self.lingering = waiter
+        waiter.acquire(LINGER_S)
+        with self.lock:
+            request = self.handed_over
+            self.lingering = self.handed_over = None
+        return request
+
+    def hand_over(self, QueuedRequest request not None):
+        """Return whether a lingering thread has got the request. Unlike the pool, this can use a late wake."""
+        with self.lock:
+            waiter = self.lingering
+            if waiter is None or self.handed_over is not None:
+                return False
+            self.handed_over = request
+        begin_collecting_wakes()
+        try:
+            waiter.wake()
+        finally:
+            end_collecting_wakes()
+        return True
 
     cdef inline bint may_begin_next(self) except -1:
         if len(self.running) >= self.concurrency or len(self.waiting) == 0:

@@ -8,6 +8,15 @@
 
 import threading
 
+from cpython.pythread cimport (
+    NOWAIT_LOCK, PyThread_acquire_lock, PyThread_allocate_lock, PyThread_free_lock, PyThread_release_lock,
+    PyThread_type_lock,
+)
+
+cdef extern from "Python.h" nogil:
+    int PyThread_acquire_lock_timed(PyThread_type_lock, long long microseconds, bint is_interruptible)
+    enum: PY_LOCK_ACQUIRED, PY_LOCK_INTR
+
 cdef object current_loop = asyncio.get_running_loop
 
 cdef double CHECK_S = 0.25
@@ -21,46 +30,95 @@ cdef double PROBE_S = 0.001
 @cython.final
 cdef class ThreadWaiter:
     """One wait of a thread. Any thread or signal handler may wake it, also in advance."""
-    cdef object held_lock               # until the wake
+    cdef PyThread_type_lock held_lock   # until the wake. Unlike a threading.Lock, it can be used without the GIL
+    cdef bint is_released               # or about to be. ``pipe_lock`` guards it
     cdef object condition               # only in the test kit
     cdef Mutex pipe_lock                # either ``wake`` sees the pipe, or the sleep sees ``is_woken``
     cdef SignalPipe pipe                # while the main thread sleeps
     cdef bint is_woken
 
     def __cinit__(self):
-        self.held_lock = threading.Lock()
-        self.held_lock.acquire()
+        self.held_lock = PyThread_allocate_lock()
+        if self.held_lock == NULL:
+            raise MemoryError
+        PyThread_acquire_lock(self.held_lock, NOWAIT_LOCK)
+
+    def __dealloc__(self):
+        if self.held_lock != NULL:
+            PyThread_free_lock(self.held_lock)
 
     cdef int renew(self) except -1:
         """Prepare another wait. Nobody may still call ``wake`` for the last one."""
-        self.held_lock.acquire(False)
         self.is_woken = False
         self.condition = None
         return 0
 
     def wake(self, _=None):
         lock(&self.pipe_lock)
-        self.is_woken = True
+        cdef bint was_released = self.is_released
+        self.is_woken = self.is_released = True
         if self.pipe is not None:
             self.pipe.wake()
         unlock(&self.pipe_lock)
-        try:
-            self.held_lock.release()
-        except RuntimeError:            # it was woken before
-            return
+        if not was_released:
+            self.release()
         if self.condition is not None:
             with self.condition:
                 self.condition.notify()
+
+    cdef inline int release(self) except -1:
+        if collecting_thread == current_thread():       # see loop_activity.pxi
+            late_wakes.append(self)
+        else:
+            PyThread_release_lock(self.held_lock)
+        return 0
 
     cpdef bint wait(self, double left_s, check) except -1:
         """Return whether it was woken in time. Only a wait for a virtual loop has no ``check``."""
         if check is None:
             return self.wait_in_test(left_s)
         while left_s > 0 and not self.is_woken:
-            if not self.held_lock.acquire(True, min(left_s, CHECK_S)) and not check() and left_s > CHECK_S:
+            if self.acquire(min(left_s, CHECK_S)):      # the release may be that of the wait before ``renew``
+                continue
+            if not check() and left_s > CHECK_S:
                 left_s -= self.sleep(min(left_s - CHECK_S, SLEEP_S_MAX))
             left_s -= CHECK_S
         return self.is_woken
+
+    cdef int spin(self, BusyPoll poll) except -1:
+        """Before ``wait``: poll for the wake, unless ``poll`` backs off or another thread is using it."""
+        if self.is_woken or poll.until_ns or not poll.try_begin(1):
+            return 0
+        cdef uint64_t until_ns = poll.until_ns
+        cdef bint is_acquired = False
+        with nogil:
+            while not is_acquired and monotonic_ns() <= until_ns:
+                sched_yield()
+                is_acquired = PyThread_acquire_lock(self.held_lock, NOWAIT_LOCK)
+        if is_acquired:
+            self.note_acquired()
+        poll.end_poll()
+        return 0
+
+    cdef bint acquire(self, double limit_s) except -1:
+        """Return whether it has got ``held_lock`` in time. Signal handlers run meanwhile."""
+        cdef uint64_t now_ns = monotonic_ns()
+        cdef uint64_t until_ns = now_ns + <uint64_t>(limit_s * 1e9)
+        cdef int status = PY_LOCK_INTR
+        while status == PY_LOCK_INTR and now_ns <= until_ns:
+            with nogil:
+                status = PyThread_acquire_lock_timed(self.held_lock, (until_ns - now_ns + 999) // 1000, True)
+            if status == PY_LOCK_INTR:
+                PyErr_CheckSignals()
+                now_ns = monotonic_ns()
+        if status == PY_LOCK_ACQUIRED:
+            self.note_acquired()
+        return status == PY_LOCK_ACQUIRED
+
+    cdef inline void note_acquired(self) noexcept:
+        lock(&self.pipe_lock)
+        self.is_released = False
+        unlock(&self.pipe_lock)
 
     cdef double sleep(self, double limit_s) except -1:
         """Return for how long it has slept. A signal ends the sleep early."""
@@ -69,7 +127,7 @@ cdef class ThreadWaiter:
             self.sleep_on_pipe(limit_s)
             PyErr_CheckSignals()
         else:
-            self.held_lock.acquire(True, limit_s)
+            self.acquire(limit_s)
         return monotonic_ns() * 1e-9 - began_s
 
     cdef int sleep_on_pipe(self, double limit_s) except -1:

@@ -176,7 +176,9 @@ cdef inline Gate gate_of(BaseOutbox outbox, Delivery message, object queue):
 
 
 cdef bint offer_booked(BaseOutbox outbox, Delivery message, object queue) except -1:
-    """Return whether the outbox has taken a message for which all subscriptions have room."""
+    """Return whether a message for which all subscriptions have room is sent, or the outbox has taken it."""
+    if may_publish_directly(outbox, message) and publish_directly(outbox, message, True, queue):
+        return True
     cdef Gate gate = gate_of(outbox, message, queue)
     if gate is None or exceeds(outbox, message, outbox.count_max, outbox.bytes_max):
         return False
@@ -196,7 +198,7 @@ cdef bint offer_booked(BaseOutbox outbox, Delivery message, object queue) except
 
 
 cdef bint route_booked_at_once(BaseOutbox outbox, Delivery message, object queue, double now_s) except -1:
-    """``offer_booked`` in the thread of the running loop, where the message skips the outbox."""
+    """``offer_booked`` on the loop or in a direct send, where the message skips the outbox."""
     cdef Gate gate = gate_of(outbox, message, queue)
     if gate is None or outbox.is_in_context or not is_clear_for_task(outbox):
         return False

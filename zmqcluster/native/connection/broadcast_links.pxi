@@ -72,6 +72,7 @@ cdef class Publisher:
     cdef public bint has_visible_peer
     cdef public double published_s
     cdef public double heard_here_s     # when a broadcast last had a receiver on this node
+    cdef readonly bint has_paced            # it has sent a message whose publisher can wait: see bus/allowances.pxi
     cdef public bint has_published_alone    # a broadcast has reached nobody, and no node has connected since
     cdef public bint is_reviewing       # broadcasts wait, so the pace of the links is reviewed
     cdef readonly dict refused          # the callbacks of the publishers that got LinkBusy, and will try again

@@ -13,6 +13,8 @@
 # whole time slice, whereas a loop that sleeps is woken at once. When a poll ends far too late, polling is therefore
 # suspended for a while. A slow handler has the same effect.
 #
+# A thread that makes a chain of requests polls for its replies by the same rules: see bus/requester.pxi.
+#
 # Source: the scheduler busy wait of BEAM; halt polling of Linux, which backs off in the same way.
 
 cdef extern from "<sched.h>" nogil:
@@ -38,6 +40,7 @@ cdef class BusyPoll:
     cdef uint64_t rests_until_ns    # no poll begins before this time
     cdef uint32_t skipped_count     # calls that still sleep
     cdef uint32_t backoff_count     # calls that sleep after the next unsuccessful poll
+    cdef readonly uint64_t polls_count
 
     def __init__(self, loop, uint64_t poll_ns):
         self.poll_ns = poll_ns
@@ -55,13 +58,18 @@ cdef class BusyPoll:
         self.has_reply = self.chained_count = self.received_count = 0
         return 0
 
-    cdef int begin_poll(self, uint32_t calls_count) except -1:
+    cdef bint try_begin(self, uint32_t calls_count) noexcept:
+        """Return False while it backs off. After True, the caller polls until ``until_ns``, and calls ``end_poll``."""
         cdef uint64_t now_ns = monotonic_ns()
         if self.skipped_count or now_ns < self.rests_until_ns:
             self.skipped_count -= min(calls_count, self.skipped_count)
-            return 0
+            return False
         self.until_ns = now_ns + self.poll_ns * min(max(calls_count // POLL_CALLS, <uint32_t>1), POLLS_MAX)
-        if not self.is_scheduled:
+        self.polls_count += 1
+        return True
+
+    cdef int begin_poll(self, uint32_t calls_count) except -1:
+        if self.try_begin(calls_count) and not self.is_scheduled:
             self.is_scheduled = True
             self.call_soon(self.poll, context=self.context)
         return 0

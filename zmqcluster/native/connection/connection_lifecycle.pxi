@@ -46,6 +46,7 @@ cdef int connection_up(Scheduler scheduler, PeerConnection connection, FrameSend
         raise InternalError(f"epoch {epoch} is in use")
     connection.status = UP
     connection.frame_sender = frame_sender
+    frame_sender.run_callback = partial(call_or_postpone, scheduler)
     connection.epoch = epoch
     connection.source = source
     connection.incarnation = incarnation

@@ -392,7 +392,7 @@ cdef inline int note_traffic(Scheduler scheduler) except -1:
     """Wake a node that rests, because its ticks send acknowledgements and notice those that are overdue."""
     if scheduler.on_traffic is not None:
         wake, scheduler.on_traffic = scheduler.on_traffic, None
-        wake()
+        call_or_postpone(scheduler, wake)
     return 0
 
 

@@ -12,6 +12,7 @@ cdef int begin_batch(Scheduler scheduler) except -1:
     scheduler.turn_requested = 1
     scheduler.batch_has_starts = 0
     scheduler.batch_began_ns = 0 if scheduler.virtual else monotonic_ns()
+    begin_collecting_wakes()
     return PyContext_Enter(scheduler.context)
 
 
@@ -47,6 +48,7 @@ cdef int end_batch(Scheduler scheduler) except -1:
         drain(scheduler)
         return 0 if scheduler.busy_poll is None else scheduler.busy_poll.end_batch()
     finally:
+        end_collecting_wakes()
         PyContext_Exit(scheduler.context)
 
 

@@ -221,6 +221,12 @@ cdef inline Route fresh_route(Routes routes, object key):
     return route
 
 
+cdef inline bint is_fresh(Routes routes, Route route) noexcept:
+    """Whether ``fresh_route`` would return a route of a Bus as it is."""
+    return (route.links_version == links_version_of(routes.scheduler) and route.receivers is not None
+            and route.queues_version == routes.addressing.table.version)
+
+
 cdef inline tuple receivers_of(Routes routes, Route route):
     if route.receivers is None:
         route.sinks = tuple([<Sink?>sink for sink in routes.find_sinks(route.key)])

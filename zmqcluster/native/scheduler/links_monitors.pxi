@@ -101,11 +101,10 @@ cdef int deliver_exit(Process process, object sender, object reason, bint linked
         return deliver(process, message)
     if type(reason) is Normal and (linked or sender != process.pid()):
         return 0
-    if type(reason) is Shutdown and is_durable(process) and is_stopper(process, sender) \
-            and begin_drain(process, reason, linked):
-        return 0
     if not linked and is_stopper(process, sender):
         process.flags |= HAS_STOPPER
+    if type(reason) is Shutdown and is_stopper(process, sender) and begin_graceful_stop(process, reason, linked):
+        return 0
     return begin_exit(process, reason)
 
 

@@ -142,6 +142,8 @@ def reset_after_fork():
         (<Scheduler>scheduler).is_inherited = 1
     OPEN_SCHEDULERS.clear()
     LAST_FOUND.clear()
+    forget_host_activity()
+    forget_direct_sends()
 
 
 def get_node_local(key):

@@ -172,6 +172,8 @@ cdef int run_some(Scheduler scheduler, uint32_t* total) except -1:
     while scheduler.ready.used:
         runnable = steal(ring_pop(&scheduler.ready))
         (<Runnable>runnable).queued = 0
+        if collecting_thread != NULL and type(runnable) is not PendingRequest:
+            make_late_wakes()
         total[0] += (<Runnable>runnable).run()
         if total[0] >= next_check:
             next_check = total[0] + 64

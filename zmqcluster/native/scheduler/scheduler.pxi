@@ -240,7 +240,10 @@ cdef class Scheduler(FrameReceiver):
         return 0
 
     cdef object call_hook(self, str hook, tuple arguments):
-        """Call a hook; return None when it raises."""
+        """Call a hook; return None when it raises, or if a direct send has to postpone it."""
+        if is_direct_sender():
+            postpone(self, partial(getattr(self.hooks, hook), *arguments))
+            return None
         try:
             return getattr(self.hooks, hook)(*arguments)
         except Exception as error:
@@ -596,6 +599,7 @@ cdef class Scheduler(FrameReceiver):
         """Tell every process to end, also those that trap exits. ``close`` ends by force what is left after a while."""
         for process in table_list(&self.table):
             (<Process>process).flags |= HAS_STOPPER
+            request_terminate(process)
             begin_exit(process, Shutdown("node stopped"))
 
     def close(self):

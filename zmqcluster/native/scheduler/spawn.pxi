@@ -92,6 +92,7 @@ cdef object start_server(Scheduler scheduler, Behaviour behaviour, object server
         raise
     process.current_message = promise
     process.coroutine = init_coroutine
+    note_init(process)
     table_add(&scheduler.table, process)
     process.parent = parent
     return finish_start(process, link, monitor, None, label)
@@ -118,6 +119,7 @@ cdef tuple start_child(Scheduler scheduler, Behaviour behaviour, object server, 
         wait_or_requeue(process)
         return pid, True
     process.coroutine, process.current_message = continue_init(pid, result, error)
+    note_init(process)
     enqueue(process)
     return pid, False
 

@@ -18,7 +18,7 @@ cdef inline uint64_t coarse_ns() noexcept:
     return <uint64_t>now.tv_sec * 1000000000ULL + <uint64_t>now.tv_nsec
 
 
-cdef inline uint64_t monotonic_ns() noexcept:
+cdef inline uint64_t monotonic_ns() noexcept nogil:
     cdef timespec now
     clock_gettime(MONOTONIC_CLOCK, &now)
     return <uint64_t>now.tv_sec * 1000000000ULL + <uint64_t>now.tv_nsec
@@ -66,8 +66,16 @@ cdef int arm(Runnable runnable, double delay_s) except -1:
         due = scheduler.wheel.now + 1
     add_timer(runnable, due)
     if scheduler.tick_handle is None or due < scheduler.tick_due:
-        wake_at(scheduler, due)
+        if is_direct_sender():
+            postpone(scheduler, partial(_wake_by, scheduler, due))
+        else:
+            wake_at(scheduler, due)
     return 0
+
+
+def _wake_by(Scheduler scheduler, uint64_t due):
+    if scheduler.tick_handle is None or due < scheduler.tick_due:
+        wake_at(scheduler, due)
 
 
 cdef inline void add_timer(Runnable runnable, uint64_t due) noexcept:

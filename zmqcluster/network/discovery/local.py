@@ -202,7 +202,7 @@ class Local(Discovery):
     def nobody(self) -> str:
         if any(name != self._node.name for name in self._known) or self._has_company():
             return ""
-        if strangers := list(self._entries.strangers.items())[:STRANGERS_MAX]:
+        if strangers := list(self._entries.find_strangers().items())[:STRANGERS_MAX]:
             return "; ".join(f"{name} runs on this host, but {reason}" for name, reason in strangers)
         return f"no other node has an entry in {self._entries.places}; {OTHER_USERS}" if self.expects_peers else ""
 

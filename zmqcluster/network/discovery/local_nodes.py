@@ -36,6 +36,10 @@ class LocalNodes(Protocol):
         """Return whether a live process of this host has that name."""
         ...
 
+    def shares_cookie(self, node: str) -> bool:
+        """Return whether a live process of this host has that name, and its entry shows this node's cookie."""
+        ...
+
     def is_bystander(self, node: str) -> bool:
         """Return whether this node is a Bus's, and that one runs on this host, and has never run any of its scopes.
 

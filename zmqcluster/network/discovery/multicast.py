@@ -32,6 +32,7 @@ from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.discovery.host_addresses import is_of_this_host
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport import run_directory
 from zmqcluster.network.transport.addresses import is_loopback, tcp_address, tcp_endpoint
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
@@ -124,6 +125,12 @@ class Multicast(Discovery):
         self._refused: dict[str, str] = {}  # the problem by sender, of the last few
         self._timers: list[asyncio.TimerHandle] = []
         self._has_met_other_host = False
+        self._answers_due_s = 0.0
+
+    @property
+    def is_joining(self) -> bool:
+        """The first ``find`` only sends a heartbeat, so a node also waits one round trip for those of its peers."""
+        return super().is_joining or asyncio.get_running_loop().time() < self._answers_due_s
 
     async def announce(self, host: Host) -> None:
         """Heartbeats begin with the first ``find``, so a network that is not there yet does not fail the start.
@@ -142,10 +149,12 @@ class Multicast(Discovery):
         self._heartbeat = HEADER + json.dumps(fields, separators=(",", ":")).encode()
         self._host_address = NodeName(host.name).host
         self._news = asyncio.Event()  # a Bus may start again, on another loop
+        loop = asyncio.get_running_loop()
         if getattr(host, "is_of_bus", False):
-            loop = asyncio.get_running_loop()
             self._timers = [loop.call_later(delay_s, self._news.set) for delay_s in REPEATS_S]
             self._timers.append(loop.call_later(WARNING_S, self._warn_unless_hosts_have_met))
+        elif self._crypto is not None:
+            self._answers_due_s = loop.time() + getattr(host, "timing", Timing.lan()).round_trip_ms / 1000
 
     async def withdraw(self) -> None:
         while self._timers:

@@ -76,7 +76,7 @@ class NodeEntries:
         run_dir: the run directory, instead of the user's.
         joins: whether other nodes with ``Local`` connect to the announced node.
     Attributes:
-        strangers: the Buses that the last ``find`` has left out, each with the reason.
+        strangers: the nodes that the last ``find`` has left out, each with the reason.
         is_incomplete: whether the last ``find`` may have missed programs, because the directory had just been removed.
         meetings: None unless the node connects on need.
         host_scopes: a name for each run directory that the node has used, which no directory of another host has.
@@ -196,6 +196,12 @@ class NodeEntries:
         is_wanted = self._connects_on_need if on_need else self._is_sought
         return sorted(each.name for each in running if is_wanted(each))
 
+    def find_strangers(self) -> dict[str, str]:
+        """Return ``strangers`` as of now. Such a node dials nobody, so no lookup follows its start or its exit."""
+        self.strangers = {}
+        self.running_programs()
+        return self.strangers
+
     def has_running_program(self) -> bool:
         with contextlib.suppress(OSError):
             entries = self._cache.read_all(self._directories)
@@ -236,6 +242,8 @@ class NodeEntries:
         """Two nodes that both join dial each other even with different cookies, so that their logs name the mistake."""
         both_join = self._joins and entry.joins
         if self._bus_cluster is None or entry.bus_cluster is None:
+            if self._joins and not entry.joins:
+                self.strangers[entry.name] = "has no Local topology: give it --local or topologies=[zc.Local()]"
             return both_join
         if entry.bus_cluster != self._bus_cluster:
             self.strangers[entry.name] = f"is in the cluster {entry.bus_cluster!r}"
@@ -248,6 +256,10 @@ class NodeEntries:
     def _shares_cookie(self, entry: NodeEntry) -> bool:
         own_ids = self._cookie_ids()
         return own_ids == entry.cookie_ids or not set(own_ids).isdisjoint(entry.cookie_ids)
+
+    def shares_cookie(self, node: str) -> bool:
+        entry = live_entry(self._directories, node)
+        return entry is not None and self._shares_cookie(entry)
 
     def _cookie_ids(self) -> tuple[str, ...]:
         return self._keyring.ids() if self._keyring else ()
@@ -275,6 +287,7 @@ class NodeEntries:
         self._bus_cluster = bus_cluster
         self._keyring = None if bus_cluster is None else host.keyring
         entry = NodeEntry(host.name, host.incarnation, os.getpid(), host.endpoints, True, self._joins, bus_cluster)
+        entry = replace(entry, cluster=getattr(host, "cluster", None))
         locks = NameLocks(host.name, partial(entry_directories, self._run_dirs), self._files)
         await acquire_name(locks.acquire)
         self._entry = entry

@@ -35,6 +35,7 @@ class NodeEntry:
         patterns: the topics and patterns to which it has ever subscribed, each with the hash of its scope. None if
             they are too many: then any topic of those scopes may have a subscriber.
         needs: see discovery/protocol/needs.py. None unless it is the client of a Bus that connects on need.
+        cluster: the name of its cluster, for the tools. Of the nodes of 0.9, only those of a Bus have it.
     """
 
     name: str
@@ -49,6 +50,7 @@ class NodeEntry:
     subscribed_hashes: tuple[int, ...] | None = None
     patterns: tuple[tuple[int, str], ...] | None = None
     needs: tuple[str, ...] | None = None
+    cluster: str | None = None
 
 
 def list_entries(run_dirs: RunDirectories | None = None) -> list[NodeEntry]:
@@ -107,6 +109,10 @@ def entry_directories(run_dirs: RunDirectories) -> list[Path]:
     return found
 
 
+def _text(field: object) -> str | None:
+    return None if field is None else str(field)
+
+
 def _hashes(field: Iterable[Any] | None) -> tuple[int, ...] | None:
     return None if field is None else tuple(map(int, field))
 
@@ -137,6 +143,7 @@ def read_entry(directory: Path, name: str, *, tests_lock: bool = True, must_read
             subscribed_hashes=_hashes(fields.get("subscribed_hashes")),
             patterns=_patterns(fields.get("patterns")),
             needs=None if fields.get("needs") is None else tuple(map(str, fields["needs"])),
+            cluster=_text(fields.get("cluster", fields.get("bus_cluster"))),
         )
     except OSError as error:
         if must_read and error.errno in (errno.EMFILE, errno.ENFILE):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
+import selectors
 import sys
 import threading
 from concurrent.futures import Future
@@ -13,6 +15,7 @@ from functools import cache, partial
 from typing import Protocol
 from weakref import WeakSet
 
+from zmqcluster.core import LoopActivity
 from zmqcluster.errors import UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
@@ -102,7 +105,8 @@ class HostThread:
         try:
             with LOG_RELAY.for_this_thread(), new_runner(fastest_loop()) as runner:
                 try:
-                    runner.run(self._serve())
+                    with LoopActivity(runner.get_loop(), _idle_code(runner.get_loop())):
+                        runner.run(self._serve())
                 finally:
                     self.is_ending = True  # a process may have called sys.exit(). The runner now stops the nodes
         except BaseException as error:
@@ -123,6 +127,12 @@ class HostThread:
         if not self.is_ending:
             await self._unused.wait()
         await end_tasks_and_threads(self._time or ShutdownTime(0), threads)
+
+
+def _idle_code(loop: asyncio.AbstractEventLoop) -> object:
+    """Return the code in which the thread of ``loop`` sleeps. uvloop has no interpreted code of its own."""
+    function = selectors.DefaultSelector.select if isinstance(loop, asyncio.BaseEventLoop) else asyncio.Runner.run
+    return getattr(inspect.unwrap(function), "__code__", None)
 
 
 def _warn_in_uwsgi_master() -> None:

@@ -16,6 +16,7 @@
     holders.py                    tells the publishers which subscriptions of this node make them wait
     windows.py                    the room that subscriptions have for a waiting publisher; credit.py frees it
     returns.py                    the messages with ``wait=True`` that a consumer returns when it leaves
+    handovers.py                  how far a server's subscription has read, for its next instance on any node
     base64_senders.py             the peers whose texts for bytes are Base64
     replay/                       sends a Bus's subscriptions what they have missed, from the history
     stopping.py                   the graceful shutdown: waits for receivers, says goodbye, and reports losses
@@ -35,6 +36,7 @@
     protocol/queue_table.py       the members of queues, and the choice among them
     protocol/queue_losses.py      what a queue has lost while its publisher knew no member
     protocol/consumer_window.py   how many messages with ``wait=True`` a consumer holds
+    protocol/wait_cycles.py       finds publishers with ``wait=True`` that wait for each other
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 

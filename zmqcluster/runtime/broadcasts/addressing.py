@@ -28,6 +28,7 @@ from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.runtime.broadcasts.allowances import Allowance, Allowances
 from zmqcluster.runtime.broadcasts.credit import Credits
+from zmqcluster.runtime.broadcasts.handovers import Handovers
 from zmqcluster.runtime.broadcasts.holders import Holders
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
@@ -47,6 +48,8 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Retaining,
     Room,
     RoomWanted,
+    ServerHandover,
+    Stalled,
     WindowState,
     WindowsWanted,
 )
@@ -142,6 +145,7 @@ class Addressing(BaseAddressing):
         if publishing is not None:
             publishing.use_allowances(self.allowances)
         self.holders = Holders(scheduler.node, self.links, self.tell_publisher)
+        self.handovers = Handovers(scheduler, self.links)
         self._returns: Returns | None = None  # until a member leaves, or a Bus waits for its messages
         self._scheduler = scheduler
         self._publishing = publishing
@@ -226,6 +230,7 @@ class Addressing(BaseAddressing):
             if addressee.is_retaining:
                 link.notify(Retaining(scope))
         self.holders.greet(link)
+        self.handovers.greet(link)
 
     def ask_for_room(self, allowance: Allowance) -> None:
         """A caller waits. The question follows the messages that this node has sent."""
@@ -270,7 +275,7 @@ class Addressing(BaseAddressing):
                 self.table.on_handled(link.node, subscription, handled_count)
             case WindowState() | Credit() if self.windows is not None:
                 self.windows.on_notice(link.node, notice)
-            case WindowsWanted() | CreditWanted():
+            case WindowsWanted() | CreditWanted() | Stalled():
                 self.credits.on_notice(link.node, notice)
             case Holding() | BacklogState() | Room():
                 self.allowances.on_notice(link.node, notice)
@@ -278,6 +283,8 @@ class Addressing(BaseAddressing):
                 self.holders.on_room_wanted(link.node, subscription)
             case GivenBack():
                 self.start_returns().on_returned(link.node, notice)
+            case ServerHandover():
+                self.handovers.on_notice(link, notice)
             case QueueMember():
                 self._on_member(link, notice)
             case Retaining(scope):
@@ -353,6 +360,8 @@ class Addressing(BaseAddressing):
             is_owed_work = member.has_unfinished_work or self.has_unassigned
             if is_owed_work and not is_leaving:  # the other members may not have lost that node
                 self.report_lost_work(node, member.notice)
+            if member.protected_count and not is_leaving:
+                self.start_returns().on_member_lost(member)
         cause = "unreachable" if reason in SILENT_REASONS else "lost"  # whether it has died is not known yet
         for scope, queue in sorted({(each.notice.scope, each.notice.queue) for each in members}):
             if scope in self.addressees:

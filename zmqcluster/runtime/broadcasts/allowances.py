@@ -220,6 +220,16 @@ class Allowances:
         self._review_later()
         return True
 
+    def overfull(self) -> list[tuple[Allowance, list[str]]]:
+        """Return the subscriptions of other nodes that hold far more than their limit, each with its patterns."""
+        found = []
+        for peer in [each for each in self._limited if each.node in self._links]:
+            for number, backlog in peer.by_number.items():
+                if backlog.is_overfull and peer.holds(backlog):
+                    member = self._table.find(peer.node, number)
+                    found.append((backlog, [member.notice.topic] if member else [each[0] for each in backlog.filters]))
+        return found
+
     def on_members_changed(self) -> None:
         if self._limited:
             self._update(None)

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable
 from typing import Protocol
 
-from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog, Scheduler
+from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog, CreditAccount, Scheduler
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
     JOINING,
@@ -22,9 +22,11 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     CreditWanted,
     Filter,
     PlainFilter,
+    Stalled,
     WindowState,
     WindowsWanted,
 )
+from zmqcluster.runtime.broadcasts.protocol.wait_cycles import Waiters
 from zmqcluster.support.shown_text import encodable
 
 __all__ = ["NOTICE_FILTERS_MAX", "Credits", "filters_in_parts"]
@@ -58,11 +60,14 @@ class Creditor(Protocol):
 
     def window_state_for(self, node: str) -> str: ...
 
+    def widen_window(self) -> bool: ...
+
 
 class Credits:
     """The subscriptions of one node that give credit. ``send`` takes a node, which may be this one, and a notice."""
 
     def __init__(self, scheduler: Scheduler, send: Callable[[str, WindowState | Credit], None]) -> None:
+        self.waiters = Waiters(scheduler.node)
         self._scheduler = scheduler
         self._send = send
         self._creditors: dict[str, dict[int, Creditor]] = {}  # by scope and number
@@ -96,19 +101,19 @@ class Credits:
         for node in creditor.counted_backlog.take_due():
             self._send_credit(node, creditor)
 
-    def on_window_grown(self, creditor: Creditor) -> None:
-        for node in self.publishers_in(creditor.scope):
-            self._send_credit(node, creditor)
-
     # --- publishers
 
-    def on_notice(self, node: str, notice: WindowsWanted | CreditWanted) -> None:
+    def on_notice(self, node: str, notice: WindowsWanted | CreditWanted | Stalled) -> None:
         creditors = self._creditors.get(notice.scope, {})
         if isinstance(notice, WindowsWanted):
             self._publishers.setdefault(notice.scope, {})[node] = None
             for creditor in list(creditors.values()):
                 self._introduce(node, creditor)
-        elif notice.subscription in creditors:
+        elif notice.subscription not in creditors:
+            return
+        elif isinstance(notice, Stalled):
+            self._on_stalled(node, creditors[notice.subscription], notice.nodes)
+        else:
             self._answer(node, creditors[notice.subscription], notice)
 
     def on_down(self, node: str) -> None:
@@ -149,11 +154,20 @@ class Credits:
             is_exact = node not in creditor.holds  # otherwise some messages wait for a replay, outside the backlog
             if is_exact:
                 account.set_sent(wanted.sent_count, wanted.sent_bytes)
-            is_full = account.held_count >= window_count or account.held_bytes >= CREDIT_WINDOW_BYTES
-            if is_exact and is_full:
+            if is_exact and _is_full(account, window_count):
                 account.be_due_after(1, DUE_BYTES)
                 return
         self._send_credit(node, creditor)
+
+    def _on_stalled(self, node: str, creditor: Creditor, nodes: tuple[str, ...]) -> None:
+        """See protocol/wait_cycles.py. The notice is outdated if credit for its sender is on its way."""
+        if self._scheduler.node in nodes and creditor.widen_window():
+            for publisher in self.publishers_in(creditor.scope):
+                self._send_credit(publisher, creditor)
+            return
+        account = creditor.counted_backlog.account_of(node)
+        if self._is_crowded(creditor) or _is_full(account, creditor.window_count_for(node)):
+            self.waiters.on_stalled(node, nodes, self._scheduler.loop.time())
 
     def _is_crowded(self, creditor: Creditor) -> bool:
         return creditor in self._withheld or creditor.counted_backlog.protected_bytes >= PROTECTED_BYTES_MAX
@@ -201,6 +215,10 @@ def filters_in_parts(filters: Iterable[Filter]) -> list[tuple[PlainFilter, ...]]
     """Return the filters for one or more notices."""
     plain = tuple(each.plain for each in filters if _may_match(each))
     return [plain[start : start + NOTICE_FILTERS_MAX] for start in range(0, len(plain) or 1, NOTICE_FILTERS_MAX)]
+
+
+def _is_full(account: CreditAccount, window_count: int) -> bool:
+    return account.held_count >= window_count or account.held_bytes >= CREDIT_WINDOW_BYTES
 
 
 def _state_of(creditor: Creditor, filters: tuple[PlainFilter, ...], state: str) -> WindowState:

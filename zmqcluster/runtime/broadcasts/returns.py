@@ -17,14 +17,17 @@ from collections import Counter
 from collections.abc import Callable
 
 from zmqcluster.core import Delivery, running_sender
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.notices import GivenBack
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
+from zmqcluster.support.abandoned import report_abandoned
 
 __all__ = ["Returns"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 TOO_LATE = "%d messages of the queue group %r are lost: their consumer has left after the Bus that published them"
+LOST = "up to %d messages with wait=True are lost: their consumer %s in the queue group %r was killed or cut off"
 
 
 class Returns:
@@ -49,6 +52,7 @@ class Returns:
         self._assign = assign
         self._has_bus = has_bus
         self._kept: dict[tuple[str, str], list[Delivery]] = {}  # by scope and queue
+        self._lost: dict[tuple[str, str], str] = {}  # likewise, the latest consumer that has lost messages
 
     def on_returned(self, node: str, returned: GivenBack) -> None:
         self._table.on_handled(node, returned.subscription, len(returned.messages))
@@ -59,6 +63,18 @@ class Returns:
     def on_member_joined(self, scope: str, queue: str) -> None:
         if (scope, queue) in self._kept:
             self._pass_on(scope, queue, self._kept.pop((scope, queue)), None)
+
+    def on_member_lost(self, member: QueueTableMember) -> None:
+        """Its session has ended while it had unfinished messages."""
+        notice = member.notice
+        if self._has_bus(notice.scope):
+            self._lost[notice.scope, notice.queue] = program_name(member.node)
+            log.error(LOST, member.protected_count, program_name(member.node), notice.queue)
+            report_abandoned()
+
+    def take_lost(self, scope: str, queue: str) -> str | None:
+        """Return a consumer that has lost messages since the last call, if any."""
+        return self._lost.pop((scope, queue), None)
 
     def kept_count(self, scope: str, queue: str) -> int:
         return len(self._kept.get((scope, queue), ()))

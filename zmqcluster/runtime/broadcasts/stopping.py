@@ -12,13 +12,16 @@ that is down does not prolong this, and neither does a *bystander*, which runs n
 A script that listens knows nothing of the programs on other hosts that dial it, nor how many there are. So it stays
 until it has listened for one round of connection attempts, in which each of them tries once.
 
+A script may also have sent everything before it learns that a subscription is full. So its end waits while that
+subscription is *overfull*, or a series of scripts would make the subscription overflow.
+
 A node that has sent only the best-effort copies of ``bus.enqueue`` waits at most ``OFFERS_S``, and reports nobody.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable
 from math import inf
 from typing import NamedTuple
 
@@ -133,8 +136,12 @@ class Stopping:
             return []
         self._send_held()
         close = self._new_close(self._owed([scope], opened_s), is_interrupted, is_last=False)
+
+        def awaited() -> list[str]:
+            return close.review() or ([] if is_interrupted() else self._overfull_nodes([scope], opened_s))
+
         try:
-            await wait_for(close.review)
+            await wait_for(awaited)
             facts = await close.conclude()
         finally:
             self._publishing.closes.discard(close)
@@ -160,6 +167,19 @@ class Stopping:
     def _owed(self, scopes: Iterable[str], since_s: float = -inf) -> Owed:
         topics = {scope: self._publishing.promised_topics(scope, since_s) for scope in scopes}
         return Owed(topics, self._publishing.offering_scopes, self._publishing.handed_over_s)
+
+    def _overfull_nodes(self, scopes: Container[str], since_s: float) -> list[str]:
+        """Asking for room starts the timer after which a silent peer holds nobody."""
+        if not self._publishing.has_paced:
+            return []
+        nodes = set()
+        addressing = self._peers.addressing
+        for backlog, patterns in addressing.allowances.overfull():
+            owed = self._owed([backlog.scope], since_s)
+            if backlog.scope in scopes and any(owed.matches(backlog.scope, each) for each in patterns):
+                addressing.ask_for_room(backlog)
+                nodes.add(backlog.node)
+        return sorted(nodes)
 
     # --- waiting at the stop of the node
 
@@ -192,6 +212,11 @@ class Stopping:
             if self._last_close.has_given_up or not self._last_close.admits_peers:
                 return waiting
         return waiting or (self._nodes_to_join() if self._ledger.latest_s or has_only_offered else [])
+
+    def overfull_nodes(self) -> list[str]:
+        """Return the nodes to wait for after ``unsent_nodes``: their subscriptions must first read some messages."""
+        is_interrupted = self._bus is not None and self._bus.is_interrupted()
+        return [] if is_interrupted else self._overfull_nodes(self._ledger.latest_s, -inf)
 
     def awaits_dials(self) -> bool:
         """Return whether this node has broadcast, and its first round of connection attempts is not over."""

@@ -6,6 +6,7 @@
     sends protected messages      ─────────────────>
                                   <──Credit──────── when the reader has freed a part of the window
     has to wait                   ──CreditWanted───>  credit at once, or as soon as one message is freed
+    makes no progress             ──Stalled────────>  see protocol/wait_cycles.py
 
 credit.py is the subscriber's side, and native/bus/windows.pxi has what each message needs. The subscriptions of this
 node take part in the same way, without a link. A node imports this module at its first ``publish(wait=True)``.
@@ -36,11 +37,13 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     CreditWanted,
     PlainFilter,
     QueueMember,
+    Stalled,
     WindowState,
     WindowsWanted,
 )
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
+from zmqcluster.runtime.broadcasts.protocol.wait_cycles import REPEAT_S
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 
 __all__ = ["CreditWindow", "Obstacle", "Windows"]
@@ -64,6 +67,8 @@ class CreditWindow(BaseWindow):
         self.filters: list[PlainFilter] = []
         self.asked_count: int | None = None  # its ``sent_count`` at the question that has no answer yet
         self.asked_s = -inf
+        self.stalled_nodes: tuple[str, ...] = ()  # of the latest ``Stalled``
+        self.stalled_s = -inf
         self.has_reported_loss = False
 
 
@@ -220,6 +225,19 @@ class Windows(BaseWindows):
             self._addressing.credits.on_notice(self._node, wanted)
         elif link is not None:
             link.notify(wanted, BUS_SENDER)
+
+    def tell_of_stall(self, windows: Iterable[CreditWindow]) -> None:
+        """A caller has waited for one of these windows for a while."""
+        now_s = self._now_s()
+        nodes = self._addressing.credits.waiters.names(now_s)
+        for window in windows:
+            if window.stalled_nodes == nodes and now_s < window.stalled_s + REPEAT_S:
+                continue
+            window.stalled_nodes = nodes
+            window.stalled_s = now_s
+            link = self._links.get(window.node)
+            if link is not None and link.can_wait:
+                link.notify(Stalled(window.scope, window.subscription, nodes), BUS_SENDER)
 
     # --- events
 

@@ -125,6 +125,7 @@ class DetectorDriver:
         self._on_work: Callable[[], None] = lambda: None
         self._quiet_nodes: dict[str, NodeDescription] = {}  # all quiet peers, also while they are watched like others
         self._dependants: set[str] = set()  # the peers that depend on this node to watch those
+        self._relayed: set[str] = set()  # the peers behind a tunnel, which their relays watch
         self.is_watching_all = False
         self._can_watch = can_watch
         self._epochs: dict[str, int] = {}  # by peer, while its session is up
@@ -162,7 +163,9 @@ class DetectorDriver:
     @property
     def can_rest(self) -> bool:
         """Whether the last tick has left nothing for the next one to do."""
-        return self.has_only_quiet_peers and self._quiet.is_idle and not self._lost_frames.keys
+        if self.is_watching_all or not self._quiet.is_idle or self._lost_frames.keys:
+            return False
+        return self.core.peers.keys() - self._quiet_nodes.keys() <= self._relayed
 
     # --- sessions
 
@@ -196,6 +199,7 @@ class DetectorDriver:
     def _watch_like_others(self, peer: str, node: NodeDescription, now_ms: int) -> None:
         if RELAYED in node.endpoints:  # the nodes watch it
             self.core.unwatch(peer)
+            self._relayed.add(peer)
         elif self._is_on_ring(node):
             self.watch_list.on_node_up(peer, now_ms)
         if self.watch_list.is_partial or self._quiet_nodes:
@@ -212,6 +216,7 @@ class DetectorDriver:
         self.perform(self.core.on_node_down(peer, now_ms))
         self.watch_list.on_node_down(peer, now_ms)
         self._quiet_nodes.pop(peer, None)
+        self._relayed.discard(peer)
         self._quiet.remove(peer, now_ms)
         if self._dependants == {peer} and not self.is_watching_all:
             self._release_quiet_peers(now_ms)

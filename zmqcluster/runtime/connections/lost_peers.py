@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from zmqcluster.core import Scheduler
@@ -36,6 +35,7 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import LOST_NODES_MAX, forget
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.support.constants import ACCEPTED
+from zmqcluster.support.frozen import frozen
 
 __all__ = ["LostPeers"]
 
@@ -53,7 +53,7 @@ class ReachedPeer(NamedTuple):
     is_meshed: bool
 
 
-@dataclass(slots=True, frozen=True, eq=False)
+@frozen
 class SessionLoss:
     """The end of a session. ``was_healthy``: until then neither node was silent or paused."""
 

@@ -4,8 +4,9 @@
     PeerConnections ── up, down, probes ───────┤ ──────> NodeSubscriptions, NodeMonitors       NodeUp, NodeDown
     event loop ─────── tick ───────────────────┘ ──────> PeerConnections, DetectorDriver
 
-A node that a Bus has started *rests* while all its peers are quiet and nothing waits: it ticks rarely, and publishes no
-heartbeats unless a peer asks for them. Traffic, or any input of a session, ends the rest.
+A node that a Bus has started *rests* while nothing waits, and each of its peers is quiet or behind a tunnel: it ticks
+rarely. Traffic, or any input of a session, ends the rest. While all its peers are quiet, it also publishes no
+heartbeats unless a peer asks for them.
 
 Order: a new session is up in the core, then in ``Node.nodes``, then NodeUp is in the mailboxes, then its first frame is
 read. The end of a session has the same order.
@@ -240,6 +241,8 @@ class Network:
     def _try_rest(self, rest_s: float) -> bool:
         """If nothing waits, tell each part that would take a postponed tick for a pause or a blocked loop."""
         if not self.detector.can_rest or self.connections.is_leaving or self.connections.has_attempts():
+            return False
+        if (tunnels := self.connections.relay.tunnels) and tunnels.has_unacked_frames():
             return False
         self.detector.core.health.rest(round(rest_s * 1000))
         self._transport.rest(rest_s)

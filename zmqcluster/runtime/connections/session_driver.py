@@ -25,6 +25,7 @@ from zmqcluster import telemetry
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.ids import other_spelling
+from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.failure_detector.probes import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons, session_events
@@ -69,7 +70,7 @@ PROBLEMS = {
     DialEvent.REFUSED: "nobody listens there",
     DialEvent.DISCONNECTED: "the connection broke",
     DialEvent.AUTH_FAILED: "it does not share our cookie",
-    DialEvent.HANDSHAKE_FAILED: "its handshake did not finish: it does not share our cookie, or is stopped",
+    DialEvent.HANDSHAKE_FAILED: "its handshake did not finish: it is overloaded or stopped, or has another cookie",
 }
 NEEDS_COOKIE = (
     f"{PROBLEMS[DialEvent.REFUSED]} in this user's run directory, and a node of another user, container or host "
@@ -242,6 +243,9 @@ class SessionDriver:
         elif event is DialEvent.HANDSHAKE_FAILED and peer.left_ms and self.now_ms() - peer.left_ms < DYING_MS:
             # It has just shared our cookie, and a killed process may still accept a connection.
             self.handle(peer, DialLost("its handshake did not finish"))
+        elif event is DialEvent.HANDSHAKE_FAILED and self._is_known_to_share_cookie(peer):
+            other_cause = ", or encryption= differs" if _is_over_tcp(peer) else ""
+            self.handle(peer, DialLost(f"its handshake did not finish: it is overloaded or stopped{other_cause}"))
         else:
             if event in (DialEvent.AUTH_FAILED, DialEvent.HANDSHAKE_FAILED):
                 refusal = PROBLEMS[event]
@@ -250,6 +254,10 @@ class SessionDriver:
                 peer.on_refused(refusal)
                 self._report_refusal(peer, "%s can't connect to %s: %s", WRONG_COOKIE, refusal, by_peer=True)
             self.handle(peer, DialLost(PROBLEMS[event]))
+
+    def _is_known_to_share_cookie(self, peer: PeerRecord) -> bool:
+        local_nodes = self._scheduler.node_local.get(LOCAL_NODES)
+        return local_nodes is not None and local_nodes.shares_cookie(peer.name)
 
     # --- actions: connections and frames
 

@@ -19,6 +19,7 @@ from zmqcluster.core import (
     current_scheduler,
     is_exiting,
     monitor,
+    overrides_terminate,
     receive,
     set_label,
     trap_exits,
@@ -31,6 +32,7 @@ from zmqcluster.integrations.sentry import WorkScope, scope_of_caller
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.forked_child import end_child_of_loop
+from zmqcluster.runtime.lifecycle.graceful_stop import leave_time_to_terminate
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase, shutdown_plan
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
@@ -185,11 +187,23 @@ async def stop_remaining(node: Node, first: Pid, time: ShutdownTime) -> None:
 
 
 async def wait_for_children(node: Node, first: Pid, time: ShutdownTime) -> None:
-    """Wait for the servers that the first process had started; those that do not trap exits have ended with it."""
-    scheduler = node.scheduler
-    trapping = [pid for pid in scheduler.children_of(first) if (scheduler.describe(pid) or {}).get("trap_exits")]
-    if trapping:
-        await _wait(node, time, _wait_for_end, *trapping)
+    """Wait for the servers that the first process had started, if they trap exits or have a ``terminate``."""
+    if ending := node.scheduler.context.copy().run(_stop_children, first):
+        await _wait(node, time, _wait_for_end, *ending)
+
+
+def _stop_children(first: Pid) -> list[Pid]:
+    """Return the children to wait for. A ``main`` that has returned has sent no signal that would stop a server."""
+    scheduler = current_scheduler()
+    ending = []
+    for pid in scheduler.children_of(first):
+        if (scheduler.describe(pid) or {}).get("trap_exits"):
+            ending.append(pid)
+        elif overrides_terminate(pid):
+            ending.append(pid)
+            scheduler.exit(first, pid, Shutdown("the program ends"))
+            leave_time_to_terminate(pid, FINISH_S_MAX)
+    return ending
 
 
 async def _wait(node: Node, time: ShutdownTime, wait: Callable[..., Any], *pids: Pid) -> None:

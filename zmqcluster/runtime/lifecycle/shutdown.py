@@ -220,6 +220,11 @@ async def send_broadcasts(scheduler: Scheduler, time: ShutdownTime) -> None:
             lambda: [f"the broadcasts to {node}" for node in stopping.unsent_nodes()],
             BROADCASTS_S_MAX if time.was_told else time.limit_s,
         )
+        await time.wait_until(
+            lambda: not stopping.overfull_nodes(),
+            lambda: [f"a slow subscriber in {node}" for node in stopping.overfull_nodes()],
+            0.0 if time.was_told else DRAIN_SHARE * time.left_s,
+        )
 
 
 def _named_or_counted(scheduler: Scheduler, names: list[str]) -> list[str]:

@@ -27,7 +27,7 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.loop_watchdog import is_idle
-from zmqcluster.support.forks import ForkStage, guard_forks
+from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks
 
 __all__ = ["StopSignals", "restored_handlers"]
 
@@ -128,23 +128,10 @@ def _handled_signals() -> set[signal.Signals]:
     return {each for each in SIGNALS if isinstance(getattr(signal.getsignal(each), "__self__", None), StopSignals)}
 
 
-@contextlib.contextmanager
-def _blocked_for_fork() -> Iterator[None]:
-    parent = os.getpid()
-    handled = _handled_signals()
-    blocked = handled - signal.pthread_sigmask(signal.SIG_BLOCK, handled)
-    try:
-        yield
-    finally:
-        if os.getpid() != parent:
-            _restore_defaults()
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, blocked)
-
-
 def _restore_defaults() -> None:
     for number in _handled_signals():
         signal.set_wakeup_fd(-1)
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
-guard_forks(ForkStage.SIGNALS, _blocked_for_fork)
+guard_forks(ForkStage.SIGNALS, lambda: blocked_signals(_handled_signals(), _restore_defaults))

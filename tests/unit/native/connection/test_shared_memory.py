@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.native.broadcast_ends import RecordingRoutes, RecordingSource, link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Recorder, SchedulerNetwork, outcome, start_echo
-from zmqcluster.bus.payloads import allocate_shared
+from zmqcluster.bus.publisher import allocate_shared
 from zmqcluster.core import Delivery, encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.codec import decode, encode_noted, encode_payload, viewable

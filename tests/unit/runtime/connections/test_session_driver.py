@@ -103,4 +103,4 @@ def test_failed_handshake_right_after_a_session_then_no_cookie_hint(
     assert f"connect to {B}" not in caplog.text
     cluster.loop.run_ms(DYING_MS)
     assert cluster.run(pair[0].connect(B)) is False
-    assert f"connect to {B}: its handshake did not finish: it does not share our cookie" in caplog.text
+    assert f"connect to {B}: its handshake did not finish: it is overloaded or stopped, or has" in caplog.text

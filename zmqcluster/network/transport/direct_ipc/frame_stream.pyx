@@ -51,6 +51,7 @@ cdef class StreamFrameSender(FrameSender):
 
     def __cinit__(self):
         self.fd = -1
+        self.is_compiled = True
 
     def __dealloc__(self):
         free(self.rest)
@@ -101,7 +102,7 @@ cdef class StreamFrameSender(FrameSender):
         if sent_bytes > 0:
             self.keep_rest(pieces, begin + frame_bytes, sent_bytes)
         self.blocked = True         # or the connection has ended, which the reader will notice
-        self.on_full()
+        self.notify(self.on_full)
         return sent_bytes > 0
 
     cdef int keep_rest(self, const iovec* pieces, size_t total_bytes, size_t sent_bytes) except -1:

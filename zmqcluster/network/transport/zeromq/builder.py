@@ -166,8 +166,9 @@ class TransportBuilder:
 
     def open_acceptor(self) -> DirectAcceptor:
         """Open the acceptor of the nodes of this host, which takes the place of the ROUTER for them."""
-        # Few nodes have ``direct_ipc``, and the others are spared these imports.
-        from zmqcluster.network.transport.direct_ipc import zmtp_handshake
+        # Few nodes have ``direct_ipc``, and the others are spared these imports. ``dial`` is imported at the start
+        # too, so that the first peer causes no import on the running loop.
+        from zmqcluster.network.transport.direct_ipc import dial, zmtp_handshake  # noqa: F401
         from zmqcluster.network.transport.direct_ipc.acceptor import DirectAcceptor
 
         keyring, tokens = self._security.keyring, self._security.tokens

@@ -12,11 +12,12 @@ from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.support.frozen import frozen
 
 __all__ = [
-    "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "EVERYTHING", "FIRST_USE", "FULL", "JOINED", "JOINING", "LEAVING", "LEFT",
-    "LISTED", "NOTHING", "OPEN", "OVERFULL", "UNREAD", "Attendance", "BacklogState", "ClientEnded", "Confirmed",
-    "Credit", "CreditWanted", "Departed", "Discarding", "Dropped", "Filter", "GivenBack", "Greeting", "Handled",
-    "Holding", "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember",
-    "RetainedWanted", "Retaining", "Room", "RoomWanted", "Total", "WindowState", "WindowsWanted", "is_well_formed",
+    "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "DROPPED", "ENDED", "EVERYTHING", "FIRST_USE", "FULL", "HELD", "JOINED",
+    "JOINING", "LEAVING", "LEFT", "LISTED", "NOTHING", "OPEN", "OVERFULL", "RELAYED", "UNREAD", "WANTED", "Attendance",
+    "BacklogState", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "Departed", "Discarding", "Dropped", "Filter",
+    "GivenBack", "Greeting", "Handled", "Holding", "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice",
+    "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room", "RoomWanted", "ServerHandover", "Stalled",
+    "Total", "WindowState", "WindowsWanted", "is_well_formed",
 ]
 
 
@@ -47,8 +48,15 @@ CLOSED = "closed"
 
 # The further states of a backlog that makes its publishers wait. While it is unread, it holds nobody.
 FULL = "full"
-OVERFULL = "overfull"  # a member of a queue for which publishers wait even if other members have room
+OVERFULL = "overfull"  # the end of a publisher waits for it, and so do calls even if its queue has room elsewhere
 UNREAD = "unread"
+
+# The states of a handover. After a subscription was dropped, no instance continues it.
+HELD = "held"
+WANTED = "wanted"
+ENDED = "ended"
+DROPPED = "dropped"
+RELAYED = "relayed"  # ENDED, from a node that has only heard of it
 
 # The extents of an interest: see own_interest.py.
 NOTHING = "nothing"
@@ -294,6 +302,16 @@ class Credit:
     freed_bytes: int
 
 
+@message(tag="broadcast.stalled")
+@frozen
+class Stalled:
+    """The sender has long waited for credit of a subscription. ``nodes`` are the sender and those that wait for it."""
+
+    scope: str
+    subscription: int
+    nodes: tuple[str, ...]
+
+
 @message(tag="broadcast.holding")
 @frozen
 class Holding:
@@ -338,11 +356,28 @@ class Room:
     idle_ms: int
 
 
+@message(tag="broadcast.handover")
+@frozen
+class ServerHandover:
+    """The state of the subscription ``key`` of a server that may move: see runtime/broadcasts/handovers.py.
+
+    Attributes:
+        positions: once it has ended, each publisher with the number after which the next instance continues.
+        age_ms: the time since the first instance has subscribed.
+    """
+
+    key: str
+    state: str
+    positions: tuple[tuple[str, int], ...] | None = None
+    age_ms: int = 0
+    has_gap: bool = False
+
+
 Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
     | WindowsWanted | WindowState | CreditWanted | Credit | Holding | BacklogState | RoomWanted | Room
-    | GivenBack
+    | GivenBack | Stalled | ServerHandover
 )
 
 
@@ -375,6 +410,11 @@ def is_well_formed(notice: object) -> bool:
             return True
         case GivenBack(str(), int(), str(), tuple(messages), bool()):
             return all(type(each) is tuple and tuple(map(type, each)) == (str, bytes) for each in messages)
+        case Stalled(str(), int(), tuple(nodes)):
+            return _are_texts(nodes)
+        case ServerHandover(str(), str(state), tuple() | None as positions, age_ms, bool()):
+            is_known = state in (HELD, WANTED, ENDED, DROPPED, RELAYED)
+            return is_known and _is_count(age_ms) and all(map(_is_position, positions or ()))
         case Holding(str(), tuple(filters)):
             return all(map(_is_filter, filters))
         case BacklogState(str(), int(), tuple(filters), str(state)):
@@ -400,6 +440,10 @@ def _are_texts(values: tuple[object, ...]) -> bool:
 
 def _is_filter(value: object) -> bool:
     return type(value) is tuple and tuple(map(type, value)) == (str, bool, bool)
+
+
+def _is_position(value: object) -> bool:
+    return type(value) is tuple and tuple(map(type, value)) == (str, int) and 0 <= value[1] < 2**64
 
 
 def _is_attendee(value: object) -> bool:

@@ -8,6 +8,7 @@ Source: the queue groups of NATS, which also travel with the interest of a conne
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import inf
 
 from zmqcluster.core import BaseMember, BaseQueueTable, hash64
@@ -50,9 +51,13 @@ class QueueTableMember(BaseMember):
 
 
 class QueueTable(BaseQueueTable):
-    """The members on all nodes. ``seed`` differs between publishers, so that they begin with different members."""
+    """The members on all nodes. ``seed`` differs between publishers, so that they begin with different members.
+
+    The ``watchers`` are called during each change of the members, so they may only schedule their work.
+    """
 
     def __init__(self, seed: str) -> None:
+        self.watchers: dict[object, Callable[[], None]] = {}
         self._seed = seed
         self._members: dict[tuple[str, int], QueueTableMember] = {}  # by node and subscription
         self._queues: dict[tuple[str, str], dict[QueueTableMember, None]] = {}  # those that stay, by scope and queue
@@ -84,6 +89,8 @@ class QueueTable(BaseQueueTable):
     def _on_change(self) -> None:
         self.version += 1
         self._cache.clear()
+        for watcher in self.watchers.values():
+            watcher()
 
     def remove_node(self, node: str) -> list[QueueTableMember]:
         """Forget the members on a node, and return them."""

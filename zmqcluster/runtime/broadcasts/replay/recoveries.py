@@ -31,13 +31,15 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import (
 )
 from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import Hole, Lookback
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import Lookback
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, Positions, Replayed
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import matcher_of, select_items
 from zmqcluster.runtime.broadcasts.replay.recovery import (
     Beginning,
     Recovery,
     ReplayTarget,
+    begins_in_past,
+    first_hole,
     question_for,
     take_item,
 )
@@ -88,23 +90,23 @@ class Recoveries:
             self._members[subscriber] = None
             return
         registration = max(self._interest.number_of(subscriber.scope, wanted) for wanted in subscriber.filters)
-        self.subscribers[subscriber] = Beginning(next(self._places), self._new_age(), registration)
+        self.subscribers[subscriber] = Beginning(next(self._places), self._new_age(subscriber.earlier_s), registration)
         for link in list(self._publishing.links.values()):
             recovery = self._recoveries[link.account]
             is_confirmed = self.confirmed_number(link.node, subscriber.scope) >= registration
-            if subscriber.past_s or not recovery.is_open or not is_confirmed:
+            if begins_in_past(subscriber) or not recovery.is_open or not is_confirmed:
                 recovery.add_hole(subscriber)
                 self._unconfirmed[recovery] = None
-        if subscriber.past_s:  # any other hole waits for a notice of its publisher
+        if begins_in_past(subscriber):  # any other hole waits for a notice of its publisher
             self.review()
 
-    def _new_age(self) -> Callable[[], float]:
+    def _new_age(self, earlier_s: float) -> Callable[[], float]:
         """The monotonic clock stands still while a laptop sleeps. An age that is too great loses nothing."""
         now_s = self._publishing.now_s
-        began_s = now_s()
+        began_s = now_s() - earlier_s
         if self._scheduler.virtual:
             return lambda: now_s() - began_s
-        began_wall_s = time.time()
+        began_wall_s = time.time() - earlier_s
         return lambda: max(now_s() - began_s, time.time() - began_wall_s)
 
     def remove(self, subscriber: ReplayTarget) -> None:
@@ -121,6 +123,10 @@ class Recoveries:
             subscriber.scope in account.doubted_scopes or recovery.may_replay_to(subscriber)
             for account, recovery in self._living.items()
         )
+
+    def is_replaying_to(self, subscriber: ReplayTarget) -> bool:
+        """Return whether a connected publisher may still bring a replay."""
+        return any(recovery.may_replay_to(subscriber) for recovery in self._living.values())
 
     def review(self) -> None:
         """Call this when a publisher may have confirmed a filter."""
@@ -293,7 +299,7 @@ async def replay_own_past(subscriber: ReplayTarget, history: History, node: str,
 
     The loop runs meanwhile, and a further pass brings what was then published. The last pass does not pause.
     """
-    hole = Hole(node)
+    hole = first_hole(subscriber, node)
     holes = {subscriber: hole}
     matcher = matcher_of([(wanted.text, wanted.is_pattern) for wanted in subscriber.filters])
     passes_count = 0
@@ -302,7 +308,7 @@ async def replay_own_past(subscriber: ReplayTarget, history: History, node: str,
         position = HistoryPosition(
             subscriber.scope, history.newest_number, history.newest_s, is_replayable=True, is_sent=False
         )
-        hole.locate(position, began_s, Lookback(0.0, subscriber.past_s, inf))
+        hole.locate(position, began_s, Lookback(subscriber.earlier_s, subscriber.past_s, inf))
         for index, item in enumerate(select_items(history, question_for(holes), matcher), 1):
             if item is not None:
                 take_item(item, node, holes, holes)

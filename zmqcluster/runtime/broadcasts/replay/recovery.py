@@ -46,7 +46,10 @@ from zmqcluster.runtime.broadcasts.replay.protocol.turns import plan_turns
 from zmqcluster.runtime.broadcasts.replay.protocol.unconfirmed import UnconfirmedSubscribers
 from zmqcluster.support.frozen import mutable
 
-__all__ = ["Beginning", "Recovery", "ReplayTarget", "Surroundings", "question_for", "take_item"]
+__all__ = [
+    "Beginning", "Recovery", "ReplayTarget", "Surroundings", "begins_in_past", "first_hole", "question_for",
+    "take_item",
+]
 
 HELD_BYTES_MAX = 64 * 1024 * 1024  # of one publisher. Above it, its holes are gaps
 HELD_MESSAGE_BYTES = 120  # the memory of a message, without its payload
@@ -61,6 +64,8 @@ class ReplayTarget(Protocol):
     is_member: bool
     replay_s: float
     past_s: float
+    positions: Mapping[str, int] | None  # if it continues that of a server's earlier instance: see handovers.py
+    earlier_s: float  # for so long before its own block
     holds: dict[str, Any]  # by publisher, the Recovery that holds its messages
     reader: Hashable  # subscriptions with the same reader keep the order between their topics
 
@@ -160,10 +165,11 @@ class Recovery:
         """No message precedes the opening of the first session, so there was nothing to hold until now."""
         has_earlier_past = self.link is not None and self._surroundings.has_started_after(self.link.account)
         scopes = {each.scope for each in opening.positions if has_earlier_past or not each.is_sent}
-        if not scopes:
+        if not opening.positions:
             return
         for subscriber in self._surroundings.subscribers:
-            if subscriber.scope in scopes and subscriber not in self.holes:
+            may_lack = subscriber.scope in scopes or self._node in (subscriber.positions or ())
+            if may_lack and subscriber not in self.holes:
                 self.add_hole(subscriber)
 
     def on_down(self, place: int, last_number: int) -> None:
@@ -183,10 +189,10 @@ class Recovery:
     def add_hole(self, subscriber: ReplayTarget) -> None:
         """A subscription may lack messages from before the present moment."""
         if subscriber not in self.holes:
-            self.holes[subscriber] = Hole(self._node)
+            self.holes[subscriber] = first_hole(subscriber, self._node)
         self.holes[subscriber].on_new_session()
         registration = self._surroundings.subscribers[subscriber].registration
-        self._unconfirmed.add(subscriber, registration, is_complete=self.is_open and not subscriber.past_s)
+        self._unconfirmed.add(subscriber, registration, is_complete=self.is_open and not begins_in_past(subscriber))
         if not _wants_latest(subscriber):  # a newer message makes the replay needless for it
             subscriber.holds[self._node] = self
 
@@ -295,7 +301,7 @@ class Recovery:
     def _has_earlier_past(self, subscriber: ReplayTarget) -> bool:
         """Return whether it may want messages from before this node's start, which no first broadcasts bring."""
         assert self.link is not None
-        return subscriber.past_s > 0 and self._surroundings.has_started_after(self.link.account)
+        return begins_in_past(subscriber) and self._surroundings.has_started_after(self.link.account)
 
     # --- the replay
 
@@ -432,6 +438,14 @@ class Recovery:
             if not self._holders[id(item)]:
                 del self._holders[id(item)]
                 self._held_bytes -= _size_bytes(item)
+
+
+def begins_in_past(subscriber: ReplayTarget) -> bool:
+    return subscriber.past_s > 0 or subscriber.positions is not None
+
+
+def first_hole(subscriber: ReplayTarget, publisher: str) -> Hole:
+    return Hole(publisher, (subscriber.positions or {}).get(publisher, 0))
 
 
 def _may_delay_each_other(holes: Mapping[ReplayTarget, Hole]) -> bool:

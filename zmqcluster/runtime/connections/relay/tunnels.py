@@ -65,6 +65,10 @@ class Tunnel:
     def established(self, source: bytes = b"") -> None:
         """Nothing to do."""
 
+    @property
+    def has_unacked_frames(self) -> bool:
+        return bool(self._window.unacked)
+
     def close(self) -> None:
         self.is_closed, self._window = True, SendWindow()
 
@@ -198,6 +202,10 @@ class Tunnels:
         for known in self._known.values():
             if known.tunnel is not None:
                 known.tunnel.check(known.routes)
+
+    def has_unacked_frames(self) -> bool:
+        """Return whether ``check`` may have to ask for a frame."""
+        return any(known.tunnel is not None and known.tunnel.has_unacked_frames for known in self._known.values())
 
     def _receive(self, via: str, known: Known, packet: Packet) -> None:
         if not known.received_tunnel <= packet.tunnel < 2**64:

@@ -1,0 +1,182 @@
+"""``Handovers``: how far the subscription of a server has read, for the next instance of that server on any node.
+
+    the old node ──held──> all peers           a subscription has begun
+                 ──ended, with positions──>    it has ended, and the next instance asks the publishers for the rest
+                 <──wanted──                   the next instance has begun, and knows of no end
+
+A *key* names one subscription of one server, and is the same for all instances. Each node keeps the latest notice of
+each key. A next instance that finds no positions, because the old node is lost, reports a gap.
+
+The next instance may begin on a node that has started after the end of the last one. So a node also tells each new peer
+of the subscriptions that nobody holds. Such a *relayed* notice may be outdated, and never replaces one from a holder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import NamedTuple
+
+from zmqcluster.core import Scheduler
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
+from zmqcluster.runtime.broadcasts.protocol.notices import DROPPED, ENDED, HELD, RELAYED, WANTED, ServerHandover
+from zmqcluster.runtime.fairness import wait_until
+
+__all__ = ["UNKNOWN", "Handovers", "ReadProgress"]
+
+KEYS_MAX = 100_000
+ANSWER_S_MAX = 2.0
+MOVE_S_MAX = 10.0  # after that, an instance on a node of 0.9 may have read further
+
+
+class ReadProgress(NamedTuple):
+    """What the earlier instances of a server have read.
+
+    Attributes:
+        positions: by publisher, the number after which the next instance continues. None if that is not known.
+        began_s: when the first instance has subscribed. Nothing since then was read of any other publisher.
+        has_gap: whether they have lost messages that no replay brings.
+    """
+
+    positions: dict[str, int] | None
+    began_s: float
+    has_gap: bool
+
+
+UNKNOWN = ReadProgress(None, 0.0, has_gap=True)
+
+
+class LastInstance(NamedTuple):
+    node: str | None  # None if the notice was relayed
+    progress: ReadProgress | None  # None while it holds its subscription
+    heard_s: float
+    may_move: bool
+
+
+class Handovers:
+    """Those of one node. Times are of its loop's clock."""
+
+    def __init__(self, scheduler: Scheduler, links: dict[str, Link]) -> None:
+        self._scheduler = scheduler
+        self._links = links
+        self._held: dict[str, Callable[[], None]] = {}  # by this node
+        self._last: dict[str, LastInstance] = {}
+        self._old_node_s = -inf  # when a node of 0.9 was last known to be connected
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether a connected node may run the next instance of a server."""
+        return any(map(_may_run_servers, self._links.values()))
+
+    def hold(self, key: str, on_successor: Callable[[], None]) -> None:
+        """A server that may move has subscribed. Call ``on_successor`` when an instance begins on another node."""
+        self._held[key] = on_successor
+        self._tell_all(ServerHandover(key, HELD))
+
+    def end(self, key: str, progress: ReadProgress | None) -> None:
+        """A subscription has ended. Without ``progress``, a later server of that key has missed nothing."""
+        if progress is not None:
+            self._remember(key, self._scheduler.node, progress, may_move=key in self._held)
+        if self._held.pop(key, None) is not None:
+            self._tell_all(ServerHandover(key, DROPPED) if progress is None else self._notice_of(key, progress))
+
+    async def progress_of(self, key: str, *, waits: bool) -> ReadProgress | None:
+        """Return None unless there was an earlier instance. If it ``waits``, that must end its subscription first."""
+
+        def holder() -> Link | None:
+            last = self._last.get(key)
+            return None if last is None else self._holder_of(last)
+
+        if (link := holder()) is not None:
+            if not waits:
+                return None
+            link.notify(ServerHandover(key, WANTED))
+            await wait_until(lambda: holder() is None, ANSWER_S_MAX)
+        return None if key not in self._last else self._known_progress(self._last[key])
+
+    def _known_progress(self, last: LastInstance) -> ReadProgress:
+        """An instance on a node of 0.9 tells nobody what it has read, so a replay could repeat its messages."""
+        is_doubtful = self._old_node_s >= last.heard_s and self._scheduler.loop.time() > last.heard_s + MOVE_S_MAX
+        return UNKNOWN if last.progress is None or (last.may_move and is_doubtful) else last.progress
+
+    def _holder_of(self, last: LastInstance) -> Link | None:
+        return None if last.node is None or last.progress is not None else self._links.get(last.node)
+
+    def forget(self, key: str) -> None:
+        """An instance on this node has continued."""
+        self._last.pop(key, None)
+
+    def greet(self, link: Link) -> None:
+        if _is_old_node(link):
+            self._old_node_s = self._scheduler.loop.time()
+        elif _may_run_servers(link):
+            for key in list(self._held):
+                link.notify(ServerHandover(key, HELD))
+            for key, last in list(self._last.items()):
+                if last.may_move and key not in self._held and self._holder_of(last) in (None, link):
+                    link.notify(self._notice_of(key, self._known_progress(last), RELAYED))
+
+    def on_notice(self, link: Link, notice: ServerHandover) -> None:
+        key = notice.key
+        last = self._last.get(key)
+        if notice.state == RELAYED:
+            if key not in self._held and (last is None or last.node is None):
+                earlier = None if last is None else self._known_progress(last)
+                self._remember(key, None, _merged(self._progress_in(notice), earlier))
+            return
+        if key in self._held:
+            if notice.state in (HELD, WANTED):
+                self._scheduler.loop.call_soon(self._held[key], context=self._scheduler.context.copy())
+            else:  # a duplicate has ended, whose positions no peer may use
+                self._tell_all(ServerHandover(key, HELD))
+        if notice.state == WANTED:
+            if key not in self._held:
+                own = self._known_progress(last) if last is not None and last.node == self._scheduler.node else None
+                link.notify(self._notice_of(key, own or UNKNOWN))
+        elif notice.state == HELD:
+            self._remember(key, link.node, None)
+        elif last is not None and last.node == link.node:
+            del self._last[key]
+            if notice.state == ENDED:
+                self._remember(key, link.node, self._progress_in(notice))
+
+    def _progress_in(self, notice: ServerHandover) -> ReadProgress:
+        positions = None if notice.positions is None else dict(notice.positions)
+        return ReadProgress(positions, self._scheduler.loop.time() - notice.age_ms / 1000, notice.has_gap)
+
+    def _remember(self, key: str, node: str | None, progress: ReadProgress | None, *, may_move: bool = True) -> None:
+        now_s = self._scheduler.loop.time()
+        if progress is not None and any(map(_is_old_node, self._links.values())):
+            self._old_node_s = now_s
+        self._last.pop(key, None)
+        self._last[key] = LastInstance(node, progress, now_s, may_move)
+        forget_oldest(self._last, KEYS_MAX)
+
+    def _notice_of(self, key: str, progress: ReadProgress, state: str = ENDED) -> ServerHandover:
+        if progress.positions is None:
+            return ServerHandover(key, state, has_gap=True)
+        age_ms = int((self._scheduler.loop.time() - progress.began_s) * 1000) + 1
+        return ServerHandover(key, state, tuple(progress.positions.items()), age_ms, progress.has_gap)
+
+    def _tell_all(self, notice: ServerHandover) -> None:
+        for link in list(filter(_may_run_servers, self._links.values())):
+            link.notify(notice)
+
+
+def _merged(one: ReadProgress, other: ReadProgress | None) -> ReadProgress:
+    """Two peers may have heard of different instances. No message that either instance has read may be repeated."""
+    if other is None:
+        return one
+    if one.positions is None or other.positions is None:
+        return UNKNOWN
+    positions = {**one.positions, **{node: max(n, one.positions.get(node, 0)) for node, n in other.positions.items()}}
+    return ReadProgress(positions, max(one.began_s, other.began_s), one.has_gap or other.has_gap)
+
+
+def _is_old_node(link: Link) -> bool:
+    return not (link.reads_handovers or link.is_of_bus or link.is_client or link.is_hidden)
+
+
+def _may_run_servers(link: Link) -> bool:
+    return link.reads_handovers and not (link.is_client or link.is_hidden)
