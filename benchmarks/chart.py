@@ -1,6 +1,7 @@
 """The README's bar chart of the Bus beside its peers, as a plain SVG. figures.py gives it the recorded figures.
 
-A *panel* shows one figure, with a bar for each contender. Whether the Bus wins or loses decides the panel's section.
+A *panel* shows one figure, with a bar for each contender. Whether the Bus wins or loses with its default settings
+decides the panel's section. The bar for ``direct_ipc`` has no part in that.
 The picture has its own background, so that it is legible on a light page and on a dark one.
 """
 
@@ -10,18 +11,24 @@ from html import escape
 from typing import NamedTuple
 
 OURS = "Bus"
+DIRECT_IPC = "direct_ipc"
 PEERS = ("pyzmq", "Zenoh", "NATS")
 TITLE = "The Bus beside pyzmq and Zenoh"
 AHEAD, BEHIND, ABSENT = "The Bus is ahead or level", "The Bus is behind", "Not measured"
-OUR_COLOUR, PEER_COLOUR, INK, FAINT_INK, RULE = "#0969da", "#afb8c1", "#1f2328", "#59636e", "#d1d9e0"
+LEGEND = (
+    "Bus: the default settings, which decide the section. "
+    "direct_ipc: the Bus with this option, which does not apply to encrypted links."
+)
+PEER_COLOUR, INK, FAINT_INK, RULE = "#afb8c1", "#1f2328", "#59636e", "#d1d9e0"
+OUR_COLOURS = {OURS: "#0969da", DIRECT_IPC: "#80ccff"}
 
 # in pixels
 MARGIN = 20
 COLUMNS_COUNT = 3
 PANEL_WIDTH = 270
 WIDTH = 2 * MARGIN + COLUMNS_COUNT * PANEL_WIDTH
-TITLE_HEIGHT, HEADING_HEIGHT, PANEL_TITLE_HEIGHT, PANEL_GAP = 62, 40, 40, 14
-NAME_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT, BAR_STEP = 52, 130, 13, 18
+TITLE_HEIGHT, HEADING_HEIGHT, PANEL_TITLE_HEIGHT, PANEL_GAP = 78, 40, 40, 14
+NAME_WIDTH, BAR_WIDTH_MAX, BAR_HEIGHT, BAR_STEP = 68, 120, 13, 18
 
 
 class Bar(NamedTuple):
@@ -40,7 +47,8 @@ class Panel(NamedTuple):
         """The Bus is behind if any peer is better."""
         if not self.bars:
             return ABSENT
-        best = (max if self.is_more_better else min)(bar.value for bar in self.bars)
+        values = [bar.value for bar in self.bars if bar.contender != DIRECT_IPC]
+        best = max(values) if self.is_more_better else min(values)
         return AHEAD if self.bars[0].value == best else BEHIND
 
 
@@ -70,7 +78,8 @@ def panel_elements(panel: Panel, left: int, top: int) -> list[str]:
     for number, bar in enumerate(panel.bars):
         y = top + PANEL_TITLE_HEIGHT + number * BAR_STEP
         width = max(1, round(BAR_WIDTH_MAX * bar.value / max(each.value for each in panel.bars)))
-        colour, weight = (OUR_COLOUR, "bold") if bar.contender == OURS else (PEER_COLOUR, "normal")
+        colour = OUR_COLOURS.get(bar.contender, PEER_COLOUR)
+        weight = "bold" if bar.contender == OURS else "normal"
         elements += [
             text(left, y + 11, bar.contender, weight=weight),
             f'<rect x="{x}" y="{y}" width="{width}" height="{BAR_HEIGHT}" fill="{colour}"/>',
@@ -80,7 +89,11 @@ def panel_elements(panel: Panel, left: int, top: int) -> list[str]:
 
 
 def draw(panels: list[Panel], caption: str) -> str:
-    elements = [text(MARGIN, 32, TITLE, 19, weight="bold"), text(MARGIN, 52, caption, 12, FAINT_INK)]
+    elements = [
+        text(MARGIN, 32, TITLE, 19, weight="bold"),
+        text(MARGIN, 52, caption, 12, FAINT_INK),
+        text(MARGIN, 68, LEGEND, 12, FAINT_INK),
+    ]
     top = TITLE_HEIGHT
     for heading, own in sections_of(panels).items():
         elements.append(text(MARGIN, top + 22, heading, 16, weight="bold"))

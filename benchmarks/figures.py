@@ -212,12 +212,13 @@ def our_title(rows: list[Row]) -> str:
 
 
 def panel_of(name: str, rows: list[Row]) -> Any:
-    """Return the chart's panel for one figure: our bar and one for each peer, or no bars if it was not recorded."""
+    """Return the chart's panel for one figure: our bars and one for each peer, or no bars if it was not recorded."""
     figures = {}
     if own := [row for row in rows if row["name"] == name]:
         best_rows = {peer: best_of_peer(peer, own) for peer in chart.PEERS}
         if peers := {peer: row["baseline"] for peer, row in best_rows.items() if row}:
-            figures = {chart.OURS: own[0]["value"], **peers}
+            direct = {row["baseline_name"]: row["baseline"] for row in own if row["baseline_name"] == chart.DIRECT_IPC}
+            figures = {chart.OURS: own[0]["value"], **direct, **peers}
     bars = [chart.Bar(contender, value, rounded(value)) for contender, value in figures.items()]
     return chart.Panel(*CHARTED[name], is_rate(name), bars)
 

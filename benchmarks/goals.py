@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from benchmarks.harness.contender import serve
-from benchmarks.plan import AGES, BACKLOGS, BUSY, GROWTH, HANDLER_GOALS, MEASURES, PACING_GOALS, STORES
+from benchmarks.plan import AGES, BACKLOGS, BUSY, CRASH_GOALS, GROWTH, HANDLER_GOALS, MEASURES, PACING_GOALS, STORES
 
 INDEX_GOALS = {
     "backfill_memory": 1.5,
@@ -15,6 +15,7 @@ INDEX_GOALS = {
 MACHINE_GOALS = {  # for the two cores of the recorded runs
     "bus.crowd_idle_cpu": 4.2,
     "bus.crowd_script_cpu_ms": 278.0,
+    **CRASH_GOALS,
     "queues.postgres_enqueue_many": 63_000.0,
     "queues.sqlite_drain_10": 41_000.0,
     "queues.sqlite_enqueue_many": 104_000.0,

@@ -113,6 +113,11 @@ MEASURES += [  # a user's dataclass over encrypted TCP, from asyncio tasks. The 
 BROKERLESS = ("zenoh", "pyzmq")
 WITH_REQUESTS = ("nats", "zenoh")
 LIMIT = "no_bus"
+DIRECT_IPC = "direct_ipc"
+WITH_DIRECT_IPC = (  # the rows of the README's chart, except for the encrypted ones, whose links use TCP
+    *("bursts", "bursts_queue", "bursts_latest", "steady", "frames", "flood"),
+    *("request", "request_100", "script", "idle"),
+)
 COSTS = ("cpu_us", "p50_us", "p99_us")
 CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "bursts": 0.75,
@@ -134,8 +139,10 @@ PIPELINE_GOALS = {  # over pyzmq
     "pipeline_slow": 0.95,
     "pipeline_large": 0.95,
     "pipeline_plain": 0.95,
+    "pipeline_distant_queue": 0.7,  # nine tenths of what 0.9.0 reaches with its window of 8 MiB
 }
-PIPELINES = (*PIPELINE_GOALS, "pipeline_distant", "pipeline_distant_queue")
+COMPUTING_GOALS = {"computing": 2, "computing_queue": 2, "computing_waiting": 2}  # of the median latency, over pyzmq
+PIPELINES = (*PIPELINE_GOALS, "pipeline_distant")
 VIEW_GOALS = {"views": 0.6, "views_4": 0.3}  # of CPU time, over pyzmq
 REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
@@ -145,6 +152,8 @@ def shape(
     name: str, baselines: tuple[str, ...], figures: tuple[str, ...] = COSTS, kind: str = TIME, unit: str = "us"
 ) -> Measure:
     names = tuple(f"bus.{name}_{figure}" for figure in figures)
+    if name in WITH_DIRECT_IPC:
+        baselines = (*baselines, DIRECT_IPC)
     return Measure(f"bus.{name}", kind, unit, baselines, names, needs="Linux", row_s=20.0)
 
 
@@ -155,6 +164,7 @@ def idle_shape(name: str, baseline: str, figures: tuple[str, ...]) -> Measure:
 
 MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, WITH_LIMIT.get(name, BROKERLESS)) for name in CPU_GOALS),
+    *(shape(name, ("pyzmq",), ("p50_us", "p99_us")) for name in COMPUTING_GOALS),
     *(shape(name, (*BROKERLESS, "iceoryx2")) for name in VIEW_GOALS),
     *(shape(name, BROKERLESS, ("rate",), RATE, "messages/s") for name in FLOOD_GOALS),
     *(shape(name, ("pyzmq",), ("rate",), RATE, "messages/s") for name in PIPELINES),
@@ -162,6 +172,8 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
     shape("request", WITH_REQUESTS),
     shape("request_thread", WITH_REQUESTS),
+    shape("stream", BROKERLESS),
+    shape("stream_short", BROKERLESS),
     shape("tcp_bursts", BROKERLESS),
     shape("tcp_frames", BROKERLESS),
     shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
@@ -178,6 +190,10 @@ HANDLER_GOALS = {  # a receiver's CPU time, over that of a loop over a subscript
 }
 
 MEASURES += [Measure(name, TIME, "x", ("goal",), row_s=15.0) for name in HANDLER_GOALS]
+
+CRASH_GOALS = dict.fromkeys(("crashes.handle", "crashes.init", "crashes.singleton"), 5_000.0)
+
+MEASURES += [Measure(name, RATE, "messages/s", ("goal",)) for name in CRASH_GOALS]
 
 PACING_GOALS = {"pacing.beside_viewer": 0.97, "pacing.beside_unread": 0.97, "pacing.late_workers": 1.2}
 
@@ -533,11 +549,14 @@ GOALS: dict[Pair, float] = {
     **{(name, "empty_store"): goal for name, goal in GROWTH_GOALS.items()},
     **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in VIEW_GOALS.items()},
     **{(f"bus.{name}_rate", "pyzmq"): goal for name, goal in PIPELINE_GOALS.items()},
+    **{(f"bus.{name}_p50_us", "pyzmq"): goal for name, goal in COMPUTING_GOALS.items()},
+    ("bus.steady_blocking_p50_us", "pyzmq"): 1.4,
     ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,
     ("bus.request_p50_us", "nats"): 0.7,
     ("bus.request_thread_p50_us", "nats"): 0.7,
-    ("bus.request_thread_p50_us", "zenoh"): 1,
+    **{(f"bus.{name}_p50_us", "zenoh"): 0.7 for name in ("request", "request_thread")},
+    **{(f"bus.{name}_cpu_us", "zenoh"): 0.9 for name in ("request", "request_thread")},
     ("bus.script_cpu_ms", "nats"): 1.6,
     ("bus.idle_cpu", "zenoh"): 1,
     **{(f"channels.{name}_cpu_us", "redis"): goal for name, goal in LAYER_GOALS.items()},

@@ -6,13 +6,14 @@ import os
 import secrets
 import sys
 import tempfile
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 import zmqcluster as zc
 from benchmarks.bus import roles
 from benchmarks.bus.driver import Library, System
-from benchmarks.bus.roles import FEED, SERVICE, Role
+from benchmarks.bus.roles import FEED, SERVICE, Role, Shape
 from benchmarks.harness.contender import SMALL
 from benchmarks.messages.loads import Tick, run_on_best_loop
 
@@ -73,9 +74,20 @@ async def async_echo(value: Tick) -> Tick:
     return value
 
 
+def repeat(count: int, value: Tick) -> Iterator[Tick]:
+    for _ in range(count):
+        yield value
+
+
+def read_stream(bus: zc.Bus, shape: Shape, value: Tick) -> Tick:
+    with bus.stream(SERVICE, value) as items:
+        return roles.last_of_stream(shape, items)
+
+
 def run_blocking(role: Role) -> None:
     with zc.Bus(SCOPE, **options_of(role)) as bus:
-        if role.job == "publish" and role.shape.payload_bytes and not role.shape.is_plain:
+        is_waiting = role.shape.is_waiting or (role.shape.payload_bytes and not role.shape.is_plain)
+        if role.job == "publish" and is_waiting:
             for burst in roles.bursts(role.shape):
                 for value in burst:
                     bus.publish(FEED, value, wait=True)
@@ -90,9 +102,11 @@ def run_blocking(role: Role) -> None:
                 for message in messages:
                     take(message.value)
         elif role.job == "serve":
-            bus.serve(SERVICE, echo)
+            bus.serve(SERVICE, partial(repeat, role.shape.items_count) if role.shape.items_count else echo)
             roles.report_ready()
             bus.wait()
+        elif role.shape.items_count:
+            roles.call_blocking(partial(read_stream, bus, role.shape))
         else:
             roles.call_blocking(partial(bus.request, SERVICE))
 

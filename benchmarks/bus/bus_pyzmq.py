@@ -114,6 +114,12 @@ def serve(role: Role) -> None:
     receive = socket.recv
     more = int(zmq.SNDMORE)
     roles.report_ready()
+    while role.shape.items_count:
+        caller = receive()
+        tick = decode_tick(receive())
+        for _ in range(role.shape.items_count):
+            send(caller, more)
+            send(encode_tick(tick))
     while True:
         caller = receive()
         request = receive()
@@ -140,7 +146,14 @@ def call(role: Role) -> None:
             replies[reply[:REQUEST_ID_BYTES]] = reply[REQUEST_ID_BYTES:]
         return decode_tick(replies.pop(request_id))
 
-    run_on_best_loop(roles.call_in_tasks(request, role.shape.callers_count))
+    def read_stream(tick: Tick) -> Tick:
+        send(encode_tick(tick))
+        return roles.last_of_stream(role.shape, [decode_tick(receive()) for _ in range(role.shape.items_count)])
+
+    if role.shape.items_count:
+        roles.call_blocking(read_stream)
+    else:
+        run_on_best_loop(roles.call_in_tasks(request, role.shape.callers_count))
 
 
 JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import zenoh
@@ -49,7 +50,7 @@ def uses_low_latency(shape: Shape) -> bool:
     """That transport neither batches messages nor splits large ones."""
     if shape.load == "frames":
         return uses_shared_memory(shape)
-    return shape.load not in ("bursts", "flood") and shape.callers_count == 1
+    return shape.load not in ("bursts", "flood") and shape.callers_count == 1 and not shape.items_count
 
 
 def uses_shared_memory(shape: Shape) -> bool:
@@ -99,6 +100,13 @@ def open_session(role: Role) -> zenoh.Session:
 def echo(query: zenoh.Query) -> None:
     with query:
         query.reply(query.key_expr, encode_tick(decode_tick(query.payload.to_bytes())))
+
+
+def repeat(count: int, query: zenoh.Query) -> None:
+    with query:
+        key, tick = query.key_expr, decode_tick(query.payload.to_bytes())
+        for _ in range(count):
+            query.reply(key, encode_tick(tick))
 
 
 def key_of(number: int) -> str:
@@ -153,9 +161,10 @@ def subscribe(session: zenoh.Session, role: Role) -> None:
 
 def serve(session: zenoh.Session, role: Role) -> None:
     queries = session.declare_queryable(key_of(role.number), complete=True)
+    answer = partial(repeat, role.shape.items_count) if role.shape.items_count else echo
     roles.report_ready()
     for query in queries:
-        echo(query)
+        answer(query)
 
 
 def call(session: zenoh.Session, role: Role) -> None:
@@ -175,7 +184,13 @@ def call(session: zenoh.Session, role: Role) -> None:
         await asyncio.sleep(0)  # the other callers send theirs
         return decode_tick(replies.recv().ok.payload.to_bytes())
 
-    if role.shape.callers_count == 1:
+    def read_stream(tick: Tick) -> Tick:
+        replies = next(queriers).get(payload=encode_tick(tick))
+        return roles.last_of_stream(role.shape, [decode_tick(reply.ok.payload.to_bytes()) for reply in replies])
+
+    if role.shape.items_count:
+        roles.call_blocking(read_stream)
+    elif role.shape.callers_count == 1:
         roles.call_blocking(request)
     else:
         run_on_best_loop(roles.call_in_tasks(async_request, role.shape.callers_count))

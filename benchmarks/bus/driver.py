@@ -35,6 +35,7 @@ SCRIPTS_COUNT = 3
 PROXY_BYTES_PER_S = 125e6  # 1 Gbit/s
 BURSTS = Shape("bursts", parts_count=2, bursts_count=15, burst_size=500, pause_s=0.01)
 STEADY = Shape("steady", bursts_count=250, pause_s=0.002)
+COMPUTING = Shape("computing", bursts_count=100, compute_s=0.003, pause_s=0.002, is_blocking=True)
 FLOOD = Shape("flood", bursts_count=1, burst_size=scaled(100_000), is_blocking=True)  # fits into a default backlog
 PIPELINE = Shape("flood", bursts_count=1, burst_size=scaled(200_000), payload_bytes=100, is_blocking=True)
 FRAMES = Shape("frames", parts_count=2, bursts_count=4, pause_s=0.05)
@@ -49,6 +50,9 @@ SHAPES = {
     "steady_bystanders": replace(STEADY, bystanders_count=14),
     "steady_blocking": replace(STEADY, is_blocking=True),
     "direct_steady": replace(STEADY, is_direct=True),
+    "computing": COMPUTING,
+    "computing_queue": replace(COMPUTING, is_queue=True),
+    "computing_waiting": replace(COMPUTING, is_waiting=True),
     "frames": FRAMES,
     "frames_4": replace(FRAMES, subscribers_count=4),
     "views": replace(FRAMES, has_views=True),
@@ -66,6 +70,8 @@ SHAPES = {
     "request_100_servers": replace(REQUESTS, servers_count=3),
     "request": Shape("requests"),
     "request_thread": Shape("requests", is_blocking=True),
+    "stream": Shape("requests", items_count=1_000, is_blocking=True),
+    "stream_short": Shape("requests", items_count=10, is_blocking=True),
     "tcp_bursts": replace(BURSTS, is_encrypted=True),
     # These frames come less often, so that one core can encrypt each before the next.
     "tcp_frames": Shape("frames", bursts_count=5, pause_s=0.12, is_encrypted=True),
@@ -247,6 +253,15 @@ def message_rounds(system: System) -> Iterator[Figures]:
             yield figures_of(cpu_s / messages_count, latencies_s)
 
 
+def computing_rounds(system: System) -> Iterator[Figures]:
+    """Only the latencies, because nearly all CPU time is the publisher's own computing."""
+    publisher, subscribers = start_topic(system)
+    publish_part(publisher, subscribers)  # warms up
+    while True:
+        latencies_s = publish_part(publisher, subscribers)
+        yield {f"p{rank}_us": percentile(latencies_s, rank) * 1e6 for rank in (50, 99)}
+
+
 def flood_rounds(system: System) -> Iterator[Figures]:
     """The time is from the first ``publish`` until the subscriber has decoded the last message."""
     publisher, subscribers = start_topic(system)
@@ -311,6 +326,7 @@ def crowd_rounds(system: System) -> Iterator[Figures]:
 
 ROUNDS = {
     **dict.fromkeys(("bursts", "steady", "frames"), message_rounds),
+    "computing": computing_rounds,
     "flood": flood_rounds,
     "requests": request_rounds,
     "script": script_rounds,

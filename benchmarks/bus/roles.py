@@ -11,7 +11,7 @@ import itertools
 import sys
 import time
 import zlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -37,21 +37,24 @@ decode_tick = msgspec.msgpack.Decoder(Tick).decode
 class Shape:
     """The programs of a row and their load. A burst is what the publisher sends between two pauses."""
 
-    load: str  # bursts, steady, flood, frames, requests, script, idle or crowd
+    load: str  # bursts, steady, computing, flood, frames, requests, script, idle or crowd
     parts_count: int = 1  # of a round; a part begins when the last one has arrived, so that no queue overflows
     bursts_count: int = 0  # of a part
     burst_size: int = 1
+    compute_s: float = 0.0  # for so long a blocking publisher computes in Python after each burst, before its pause
     pause_s: float = 0.0
     subscribers_count: int = 1
     bystanders_count: int = 0
     starting_max: int = 16  # so many subscribers and bystanders start at once
     callers_count: int = 1
     servers_count: int = 1
+    items_count: int = 0  # the service answers with a stream of so many dataclasses
     payload_bytes: int = 0  # of a pipeline, whose messages are a number and these bytes, and whose publisher waits
     work: str = ""  # what the subscriber does with each message: see WORK
     round_trip_s: float = 0.0  # of a proxy between the programs
     is_bytes: bool = False  # a message is 64 bytes, and not a dataclass
     is_plain: bool = False  # the publisher of a pipeline does not pass wait=True
+    is_waiting: bool = False  # the publisher passes wait=True, although this is no pipeline
     is_queue: bool = False  # the subscriber is the only member of a queue
     is_latest: bool = False  # the subscriber needs only the newest message
     has_views: bool = False  # the subscribers of zmqcluster pass copy=False
@@ -136,6 +139,7 @@ def bursts(shape: Shape) -> Iterator[list[Any]]:
         for burst in itertools.islice(source, shape.bursts_count):
             times_s.append(time.monotonic())
             yield burst
+            compute(shape.compute_s)
             time.sleep(shape.pause_s)
         if shape.is_latest:  # ZMQ_CONFLATE can lose the newest message if that arrives during a read
             yield burst[-1:]
@@ -156,10 +160,15 @@ async def async_bursts(shape: Shape) -> AsyncIterator[list[Any]]:
         report(times_s)
 
 
-def spin(_: tuple[int, bytes]) -> None:
-    until_s = time.perf_counter() + SPIN_S
+def compute(duration_s: float) -> None:
+    """Keep the GIL busy."""
+    until_s = time.perf_counter() + duration_s
     while time.perf_counter() < until_s:
         pass
+
+
+def spin(_: tuple[int, bytes]) -> None:
+    compute(SPIN_S)
 
 
 def checksum(value: tuple[int, bytes]) -> None:
@@ -225,6 +234,14 @@ def call_blocking(request: Callable[[Tick], object]) -> None:
             latencies_s.append(now_s - start_s)
             start_s = now_s
         report(latencies_s)
+
+
+def last_of_stream(shape: Shape, items: Iterable[Tick]) -> Tick:
+    """Raises RuntimeError if an item is missing."""
+    ticks = list(items)
+    if len(ticks) != shape.items_count:
+        raise RuntimeError(f"a stream has ended after {len(ticks)} of {shape.items_count} items")
+    return ticks[-1]
 
 
 async def call_in_tasks(request: Callable[[Tick], Awaitable[object]], callers_count: int) -> None:
