@@ -16,7 +16,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page, expect, sync_playwright
 
-FACTORY = Path(__file__).parents[2] / "examples/factory/start.py"
+FACTORY = Path(__file__).parents[2] / "examples/factory/Procfile"
 OPTIONS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-component-update"]
 WIDTH = 1100
 MARGIN = 16
@@ -56,7 +56,7 @@ def main(path: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="zc-") as folder:
         os.environ["ZMQCLUSTER_RUN_DIR"] = folder  # so that no other node of this host is in the picture
         with (
-            running(str(FACTORY)),
+            running("-m", "zmqcluster", "up", "-f", str(FACTORY), "--scale", "consumer=3,grader=2"),
             running("-m", "zmqcluster", "dashboard", "--port", "0") as address,
             sync_playwright() as playwright,
         ):

@@ -146,7 +146,7 @@ def _function_entry(name: str, kind: str, function: Any) -> Entry:
         result = ast.unparse(stub.returns) if stub.returns else ""
         is_async = isinstance(stub, ast.AsyncFunctionDef)
         return Entry(name, kind, _text(function), _stub_parameters(stub), result, is_async)
-    result = str(function.__annotations__.get("return", ""))
+    result = _shown(str(function.__annotations__.get("return", "")))
     awaited = re.fullmatch(r"Coroutine\[Any, Any, (.*)\]", result)
     is_async = bool(awaited) or inspect.iscoroutinefunction(function)
     return Entry(name, kind, _text(function), _parameters(function), awaited[1] if awaited else result, is_async)
@@ -173,10 +173,15 @@ def _parameters(function: Any) -> tuple[str, ...]:
         if each.kind is each.KEYWORD_ONLY and not any(earlier.startswith("*") for earlier in written):
             written.append("*")
         stars = {each.VAR_POSITIONAL: "*", each.VAR_KEYWORD: "**"}.get(each.kind, "")
-        annotation = f": {each.annotation}" if isinstance(each.annotation, str) else ""
+        annotation = f": {_shown(each.annotation)}" if isinstance(each.annotation, str) else ""
         default = "" if each.default is each.empty else f" = {_default(each.default)}"
         written.append(f"{stars}{each.name}{annotation}{default}")
     return tuple(written[1:] if written[:1] in (["self"], ["cls"]) else written)
+
+
+def _shown(annotation: str) -> str:
+    """Return an annotation without the module through which ``Bus`` imports its types."""
+    return annotation.replace("features.", "")
 
 
 def _field(field: dataclasses.Field[Any]) -> str:
