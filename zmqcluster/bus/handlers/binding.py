@@ -7,6 +7,7 @@ Any other handler stays as it is. The binding also tells ownership.py when the r
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from contextlib import suppress
@@ -60,8 +61,12 @@ USES = {
     "serve": (("call", "stream"), None),
 }
 UNDECORATED = (
-    "%s is a handler of a Bus, but has no decorator. It therefore runs concurrently with the server's calls, and a "
-    "durable server does not commit its changes. Add @zc.call to the method, which fixes both"
+    "%s is a handler of a Bus, but has no decorator. It therefore runs concurrently with the server's calls. "
+    "Add @zc.call to the method"
+)
+NOT_COMMITTED = (
+    "{use} cannot take {name} without a decorator, because the durable server would not commit the method's changes. "
+    "Write `@zc.{kind}` above `def {method}`"
 )
 WAITING = "A handler of a Bus is waiting for its server, and keeps trying. %s"
 COPY_FOR_EACH_NODE = (
@@ -110,12 +115,17 @@ class HandlerBinding:
         self.process = None if self._origin is None else self._origin.process
         inner = _without_partials(function)
         self.name = self.method.name if self.method else str(getattr(inner, "__qualname__", type(inner).__qualname__))
-        self._is_undecorated = isinstance(inner, MethodType) and is_server_state(inner.__self__)
+        self._is_undecorated = _is_undecorated(inner)
 
     def _add_method(self, use: str, function: Callable[..., Any]) -> ServerMethod | None:
         inner = _without_partials(function)
         if isinstance(inner, CallMethod | CastMethod):
             raise ConfigError(f"{inner.function.__qualname__} needs a server: pass the method of self or of a handle")
+        if _is_undecorated(inner) and getattr(inner.__self__, "_durable", None) is not None:
+            method_name = getattr(inner, "__name__", "method")
+            name = f"{type(inner.__self__).__qualname__}.{method_name}"
+            kind = "stream" if inspect.isasyncgenfunction(inner) or inspect.isgeneratorfunction(inner) else "call"
+            raise ConfigError(NOT_COMMITTED.format(use=use, name=name, kind=kind, method=method_name))
         method = server_method_of(inner)
         if method is None or (inner is not function and method.owner is None):
             return None
@@ -292,6 +302,10 @@ class HandlerBinding:
 
 def _now_ms() -> int:
     return int(asyncio.get_running_loop().time() * 1000)
+
+
+def _is_undecorated(function: object) -> bool:
+    return isinstance(function, MethodType) and is_server_state(function.__self__)
 
 
 def _without_partials(function: Any) -> Any:

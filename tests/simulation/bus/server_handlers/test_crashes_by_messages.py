@@ -563,10 +563,13 @@ def test_worker_that_is_stopped_after_a_crash_stays_stopped(world, shards):
     assert len(world.servers) == 2
 
 
-@pytest.mark.parametrize("method", ["note", "undecorated"])
-def test_workers_in_shards_follow_a_node_that_joins(world, method):
+@pytest.mark.parametrize("is_method", [True, False])
+def test_workers_in_shards_follow_a_node_that_joins(world, is_method):
+    async def note(message):
+        world.seen.append((None, message.value))
+
     workers = zc.Workers(DurableTill, shards=8)
-    world.in_init = lambda till, bus: bus.on("t", getattr(till, method))
+    world.in_init = lambda till, bus: bus.on("t", till.note if is_method else note)
     world.supervise("b", workers)
     world.run("b", workers.start_many, "klmnopqr")
     world.supervise("c", workers)

@@ -1,11 +1,12 @@
 """Which registrations end with the server that has made them, and what becomes of their work."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.server_world import TILL, Till
+from tests.support.bus.server_world import TILL, DurableTill, Till
 
 
 def crash(world, till, after_s=0):
@@ -129,9 +130,35 @@ def test_lambda_from_init_ends_with_its_server(world, caplog):
     assert world.seen == [(2, "x")]
 
 
-@pytest.mark.parametrize("method", ["note", "undecorated"])
-def test_worker_stays_awake_while_it_owns_a_registration(world, method):
-    till = world.register("worker's self", lambda till, bus: bus.on("t", getattr(till, method)))
+@pytest.mark.parametrize(
+    "register",
+    [
+        lambda till, bus: bus.on("t", till.undecorated),
+        lambda till, bus: bus.on("t", till.note, on_lagged=till.undecorated),
+        lambda till, bus: bus.consume("t", till.undecorated, queue="q"),
+        lambda till, bus: bus.serve("s", partial(till.undecorated)),
+        lambda till, bus: bus.watch_programs(partial(till.undecorated)),
+    ],
+)
+def test_undecorated_method_of_a_durable_server_is_refused(world, register):
+    world.in_init = register
+    with pytest.raises(zc.StartFailed, match=r"ConfigError.*Write `@zc.call` above `def undecorated`"):
+        world.run("b", lambda: DurableTill.start(name="k"))
+
+
+def test_refusal_of_an_undecorated_generator_names_the_decorator_of_streams(world):
+    class Counter(DurableTill, durable="owned_handlers.counters"):
+        async def numbers(self):
+            yield self.total
+
+    world.in_init = lambda till, bus: bus.serve("s", till.numbers)
+    with pytest.raises(zc.StartFailed, match=r"Write `@zc.stream` above `def numbers`"):
+        world.run("b", lambda: Counter.start(name="k"))
+
+
+@pytest.mark.parametrize("is_method", [True, False])
+def test_worker_stays_awake_while_it_owns_a_registration(world, is_method):
+    till = world.register("worker's self", lambda till, bus: bus.on("t", till.note if is_method else lambda _: None))
     world.pass_s(70)
     assert is_alive(world, world.servers[0])
     world.run("b", till.stop_after, 0)
