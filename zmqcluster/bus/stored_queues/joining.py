@@ -41,11 +41,11 @@ UNFINISHED = ("waiting", "delayed", "running")
 OUTAGE = "Bus(%r): join() of the stored queue %r cannot read its store, and keeps trying: %s"
 UNKNOWN = (
     "Bus(%r): the stored queue %r does not know %s of the ids of join(), such as %r, so they count as finished. "
-    "They were never enqueued to a topic of this queue, or their messages are no longer retained"
+    "They were never enqueued, or their messages are no longer retained"
 )
 UNMATCHED = (
-    "join() cannot wait for {:,} of its ids, because no queue has matched their messages. For example, {!r} has the "
-    "topic {!r}, and the stored queue {!r} has the topics {}. The messages stay in the store"
+    "join() cannot wait for {:,} of its ids, because its queue has not matched their messages. For example, {!r} has "
+    "the topic {!r}, and the stored queue {!r} has the topics {}. The messages stay in the store"
 )
 STOPPED = (
     "Bus(%r): join() returns before its messages have finished (%s), because a dead letter has stopped the ordered "

@@ -48,8 +48,8 @@ class PageProgress(NamedTuple):
     Attributes:
         counts: The number of messages for each field of ``QueueCounts``.
         queued_ids: The ids of the messages that are still in the queue, including dead letters.
-        unknown_ids: The ids for which the store has no message in any topic of the queue.
-        unmatched: The topics of further such ids, which have a message that no queue has matched.
+        unknown_ids: The ids for which the store has no message.
+        unmatched: A topic for each id that has only messages which this queue has not matched.
     """
 
     counts: Counter[str]
@@ -69,14 +69,14 @@ async def examine_page(
     unmatched: dict[int, str] = {}
     for status, topic, encoded_positions in rows:
         positions = json.loads(encoded_positions)
-        if status == "unmatched":
+        is_foreign = status == "done" and not any(matches(pattern, topic) for pattern in queue.topics)
+        if status == "unmatched" or is_foreign:
             unmatched |= dict.fromkeys(positions, topic)
             continue
         if status != "done":
             counts[status] += len(positions)
             queued.update(positions)
-        if status != "done" or any(matches(pattern, topic) for pattern in queue.topics):
-            unknown.difference_update(positions)
+        unknown.difference_update(positions)
     return PageProgress(
         counts,
         [ids[each] for each in sorted(queued)],

@@ -43,14 +43,22 @@ def test_dead_letter_that_is_retried_during_the_join_is_awaited_again(world):
     assert world.handled()[-1] == "bad"
 
 
-def test_unknown_ids_and_those_of_other_queues_count_as_finished(world, caplog):
+def test_unknown_ids_count_as_finished(world, caplog):
     world.consume("b")
-    world.consume("b", topic="u", queue="other")
-    world.enqueue("foreign", topic="u")
     world.enqueue("known")
-    assert join(world, ids=["known", "foreign", "unknown"]) == (0, 0, 0, 0)
+    assert join(world, ids=["known", "expired", "unknown"]) == (0, 0, 0, 0)
     [warning] = [each for each in caplog.messages if "join()" in each]
-    assert "does not know 2 of the ids of join(), such as 'foreign'" in warning
+    assert "does not know 2 of the ids of join(), such as 'expired'" in warning
+
+
+def test_message_of_another_queue_raises(world):
+    world.consume("b")
+    world.consume("b", takes(100), topic="u", queue="other")
+    world.enqueue("foreign", "in both", topic="u")
+    world.enqueue("in both")
+    assert join(world, ids=["in both"]) == (0, 0, 0, 0)
+    with pytest.raises(zc.ConfigError, match=r"for 1 of its ids.*'foreign' has the topic 'u'.*\['t'\]"):
+        join(world, ids=["in both", "foreign"])
 
 
 def test_message_that_no_queue_has_matched_raises(world):
