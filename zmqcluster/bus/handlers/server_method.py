@@ -119,6 +119,7 @@ class ServerMethod:
         self.is_worker = target.call_worker is not None
         self.has_wrong_node = False
         self.send_notice: Callable[[tuple[Any, ...]], Awaitable[Any]] = self._send_packed
+        self._class_name = target.server_class.__name__
         self._bound = bound
         self._declared = declared
         self.raises = getattr(declared, "raises", ())
@@ -154,8 +155,8 @@ class ServerMethod:
         if is_for_messages and self.kind == "call" and call.once_key is None:
             self._direct_call = call._with(dest, self._direct_name, timeout_s, None)
         self.has_wrong_node = _is_of_bus(scheduler) and not isinstance(dest, Pid | tuple)
-        is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
-        if is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
+        self._is_local = type(dest) is str or (type(dest) is Pid and dest.node == scheduler.node)
+        if self._is_local and self._durable is None and not scheduler.copy_messages:  # nothing will encode a Message
             is_direct = self._direct_call is not self._plain_call
             self.send_notice = self._call._send_directly if is_direct else self._plain_call._send_for_bus
         if self.kind == "stream" and self.owner is not None:
@@ -316,8 +317,9 @@ class ServerMethod:
             return type(sent) is Call and error.dest in (self.dest, sent.destination())
         if isinstance(error, NoSuchMethod):  # during a deploy, the server's node may still run another version
             return error.method in (self._call.name, self._hidden_name, self._direct_name)
-        has_init_failed = isinstance(error, StartFailed) and self.owner is not None  # after it had registered
-        return (has_init_failed or isinstance(error, NOT_TAKEN)) and not isinstance(error, self.raises)
+        if isinstance(error, StartFailed) and self._is_local:  # only then is a refusal of the method marked as such
+            return error.server == self._class_name  # the call has waited in the mailbox during a failed ``init``
+        return isinstance(error, NOT_TAKEN) and not isinstance(error, self.raises)
 
     def _advice(self, cause: object) -> str:
         scheduler = current_scheduler()
