@@ -12,8 +12,8 @@ A job's step numbers its calls, and the number is part of their keys. With such 
 key has a reply for other arguments, the step's node holds the job: see jobs/reused_keys.py.
 
 A Bus adds a key to each stored message that it passes to a method. The method has not asked for that key, so it may
-still return an action, or call ``saved()`` before its first change. If it hits a capacity limit, the message waits for
-room, as a letter does.
+return any action that replies, or call ``saved()`` before its first change. If it hits a capacity limit, the message
+waits for room, as a letter does.
 
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows.
 """
@@ -97,6 +97,11 @@ DEFERRED = (
     "{0}() of {1} {2!r} has run for a job's step, and has deferred its reply, which is therefore not stored. If the "
     "call is repeated, as after a failover, it raises UsageError instead of running twice. Return the reply, or send "
     "it as a signal to zc.wait; if the method only waits, make it read_only=True"
+)
+DEFERRED_FOR_QUEUE = (
+    "{}() cannot defer its reply to a stored message, because a redelivery would repeat its changes. Nothing was "
+    "committed. Return when the message is handled, and start a job for later work; if the method only waits, make "
+    "it read_only=True"
 )
 NOT_COMPARABLE = (
     ". The call did not run: a call with an idempotency key, as each call in a step is, needs sendable arguments"
@@ -326,10 +331,9 @@ def _keep_action(state: SavedState, call: OnceCall, action: Any, is_letter: bool
 
 
 def _keep_stored(state: SavedState, call: OnceCall, reply: Any) -> Any:
-    """Record that a stored message is handled. A deferred reply may still become a failure, so it records nothing."""
-    is_deferred = isinstance(reply, NoReply) or (isinstance(reply, Continue) and not reply.has_reply)
-    if is_deferred:
-        return reply
+    """Record that a stored message is handled. A deferred reply may still become a failure, so it is refused."""
+    if isinstance(reply, NoReply) or (isinstance(reply, Continue) and not reply.has_reply):
+        raise UsageError(DEFERRED_FOR_QUEUE.format(call.method))
     _keep(state, call, None)
     return with_reply(reply) if isinstance(reply, ServerAction) else None
 

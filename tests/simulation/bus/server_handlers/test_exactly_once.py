@@ -32,7 +32,18 @@ class Ledger(zc.GenServer, durable="exactly_once.ledgers"):
             raise ZeroDivisionError
         if payment.value == "defer":
             asyncio.get_running_loop().call_later(1, zc.reply, zc.caller(), None)
-        return {"stop": zc.Stop(), "reply": zc.Reply(1), "defer": zc.NoReply()}.get(payment.value)
+        if payment.value == "reply early":
+            zc.reply(zc.caller(), None)
+        deferred = {"defer": zc.NoReply(), "reply early": zc.NoReply(), "continue": zc.Continue(None)}
+        return {"stop": zc.Stop(), "reply": zc.Reply(1), **deferred}.get(payment.value)
+
+    def handle_continue(self, value):
+        self.total += 1
+
+    @zc.call(read_only=True)
+    def wait(self, payment):
+        asyncio.get_running_loop().call_later(1, zc.reply, zc.caller(), None)
+        return zc.NoReply()
 
     @zc.call
     def leave(self, payment):
@@ -116,7 +127,7 @@ def test_key_is_stable_and_differs_for_every_other_message():
     assert len({key(), key(scope="x"), key(queue="x"), key(topic="x"), key(message_id="x"), key(time_s=1.002)}) == 6
 
 
-@pytest.mark.parametrize("value", ["plain", "saved", "stop", "reply", "defer", "crash"])
+@pytest.mark.parametrize("value", ["plain", "saved", "stop", "reply", "crash"])
 def test_method_may_do_what_any_call_does(world, value):
     world.supervise("b", ledgers)
     consume(world, ledgers["main"].book, retries=int(value in ("crash", "saved")))
@@ -132,6 +143,24 @@ def test_saved_cannot_commit_a_change_without_the_key_of_its_message(world, capl
     world.pass_s(5)
     assert (list(world.store.tasks()), world.run("b", ledgers["main"].read)) == (["saved late"], 0)
     assert "zc.after_commit" in caplog.text
+
+
+@pytest.mark.parametrize("value", ["defer", "reply early", "continue"])
+def test_deferred_reply_cannot_commit_a_change_without_the_key_of_its_message(world, caplog, value):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].book, retries=1, timeout_s=3)
+    world.enqueue(value)
+    world.pass_s(20)
+    assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({value: "failed"}, 0)
+    assert "book() cannot defer its reply" in caplog.text
+
+
+def test_read_only_method_may_defer_its_reply(world):
+    world.supervise("b", ledgers)
+    consume(world, ledgers["main"].wait, retries=0)
+    world.enqueue("x")
+    world.pass_s(5)
+    assert world.store.tasks() == {}
 
 
 def test_read_only_method_and_explicit_key_keep_their_meaning(world):
