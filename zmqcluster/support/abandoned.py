@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-__all__ = ["ABANDONED_VARIABLE", "is_under_up", "report_abandoned"]
+__all__ = ["ABANDONED_VARIABLE", "is_under_up", "name_under_up", "report_abandoned"]
 
 ABANDONED_VARIABLE = "_ZMQCLUSTER_ABANDONED"  # the program's name, a colon, and the path of the file
 
@@ -19,6 +19,11 @@ _is_reported = False
 def is_under_up() -> bool:
     """Return whether ``up`` has started this process, or one of its ancestors."""
     return ABANDONED_VARIABLE in os.environ
+
+
+def name_under_up() -> str | None:
+    """Return the name, such as ``work.3``, under which ``up`` has started this process or one of its ancestors."""
+    return os.environ.get(ABANDONED_VARIABLE, "").partition(":")[0] or None
 
 
 def report_abandoned() -> None:

@@ -130,6 +130,14 @@ with open("seen", "w") as file, zc.Bus("job").subscribe("ticks") as ticks:
             print("ready")
             time.sleep(600)
 """
+NAMED = """
+import os, sys
+import zmqcluster as zc
+
+with zc.Bus(os.environ["PS"], **({"name": sys.argv[1]} if sys.argv[1:] else {})) as bus:
+    bus.serve("status", lambda: None)
+    print(bus.request_all("status", min_count=1, timeout_s=30)[0].program)
+"""
 TWO_POLITE = "a: python polite.py a\nb: python polite.py b"
 PIPELINE = "read: python read.py $COUNT\nwork: python work.py\nwrite: python write.py"
 
@@ -387,6 +395,16 @@ def test_stop_unwinds_plain_scripts_and_reports_unread_messages(folder, feed, la
         assert ("with 2 unread messages" in system.output()) == bool(status)
         assert "crashed" not in system.output() and "Traceback" not in system.output()
     assert [(here / name).read_text(encoding="utf-8") for name in ("fed", "seen")] == ["all", "012"[: last + 1]]
+
+
+def test_bus_without_a_name_is_named_after_its_program(folder):
+    long = "x" * 60
+    here = folder(f"work: python named.py\nown: python named.py camera\n{long}: python named.py")
+    (here / "named.py").write_text(NAMED, encoding="utf-8")
+    with up(here) as system:
+        assert system.wait() == 0, system.output()
+        assert (system.lines_of("work.1"), system.lines_of("own.1")) == (["work.1"], ["camera"])
+        assert system.lines_of(f"{long}.1")[0].startswith("client-")
 
 
 def test_abandoned_messages_fail_a_job_whose_programs_exit_with_0(folder):

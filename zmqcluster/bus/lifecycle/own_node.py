@@ -26,6 +26,7 @@ from zmqcluster.program.running_node import completed_options
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
+from zmqcluster.support.abandoned import name_under_up
 
 __all__ = [
     "BusOptions",
@@ -80,7 +81,9 @@ def own_node(given: BusOptions) -> Node:
 
 
 def _client_node(given: NodeOptions, health: str | None) -> Node:
-    label = given.pop("name", None)
+    label = given.pop("name", None) or name_under_up()
+    if label is not None and not LABEL.fullmatch(label):  # the name of a Procfile's entry may be too long
+        label = None
     options, _ = client_options(given, label)
     options = _with_local_buses(options)
     if health:
