@@ -21,10 +21,17 @@ from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands.topics import Tables
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.prometheus import exposition
-from zmqcluster.tools.monitoring.traffic.collect import measure
+from zmqcluster.tools.monitoring.traffic.collect import collect, measure
 from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.program_names import program_names
-from zmqcluster.tools.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic, Subscribed
+from zmqcluster.tools.monitoring.traffic.report import (
+    HAS_LEFT,
+    NO_INSPECTOR,
+    Count,
+    NodeTraffic,
+    ScopeTraffic,
+    Subscribed,
+)
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.summary import summarize
@@ -95,6 +102,16 @@ def test_links_show_the_share_of_each_member_of_a_queue(cluster: Simulation) -> 
     assert findings(summary) == []
     assert summary.topics[0].bytes_per_s == pytest.approx(10_000, rel=0.1)
     assert [each.per_s for each in summary.links] == pytest.approx([5, 5], rel=0.1)
+
+
+@pytest.mark.parametrize(("name", "reason"), [("client-7-abcdef", HAS_LEFT), ("plain", NO_INSPECTOR)])
+def test_client_without_its_inspector_is_ending_and_needs_no_zc_run(name: str, reason: str) -> None:
+    with Simulation(seed=1, nodes=["a", name]) as simulation:
+        simulation.start("a", zc.forever)
+        simulation.start(name, zc.forever)
+        simulation.run_ms(2_000)
+        full_name = simulation.full_name(name)
+        assert simulation.run_on("a", lambda: collect([full_name])).silent == {full_name: reason}
 
 
 def test_looking_subscribes_to_nothing(cluster: Simulation) -> None:

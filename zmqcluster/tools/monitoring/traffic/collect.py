@@ -179,8 +179,8 @@ async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeo
             await connect_to(name, timeout_s, known_to=known_to)
         snapshot.reports[name], snapshot.details[name] = await traffic_at(name, timeout_s)
         return [link.node for link in snapshot.reports[name].links]
-    except NoProcessError:
-        snapshot.silent[name] = NO_INSPECTOR
+    except NoProcessError:  # a client has an inspector until it closes
+        snapshot.silent[name] = HAS_LEFT if is_client_name(name) else NO_INSPECTOR
     except CallTimeout:
         snapshot.silent[name] = _local_reason(name) or f"it is blocked or stopped: no answer within {timeout_s:g} s"
     except NoConnectionError:
