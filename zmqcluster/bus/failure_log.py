@@ -72,6 +72,8 @@ class LossLog:
             why = EXPLANATIONS[gap.cause].format(gap.publisher or "a publisher")
             if queue is not None and gap.publisher is None and gap.cause in MEMBER_CAUSES:
                 why = f"another consumer of the queue group {queue!r}, or a publisher, was lost and may have held some"
+            elif queue is not None and gap.cause == "lost":  # messages for a queue group are never sent again
+                why = f"a consumer of {queue!r} was lost with messages from {gap.publisher}, or none could take them"
             elif gap.cause == "slow":
                 why += advice
             log.warning("Bus(%r): the subscription to %r has lagged, and %s: %s", self._scope, topic, loss, why)

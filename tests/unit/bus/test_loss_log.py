@@ -12,11 +12,12 @@ from zmqcluster.core import Gap
     ("queue", "publisher", "blamed"),
     [
         ("workers", None, "another consumer of the queue group 'workers'"),
-        ("workers", "feed@host", "feed@host could not send them again"),
+        ("workers", "feed@host", "a consumer of 'workers' was lost with messages from feed@host"),
+        (None, "feed@host", "feed@host could not send them again"),
         (None, None, "a publisher could not send them again"),
     ],
 )
-def test_gap_of_a_queue_group_without_a_publisher_names_a_consumer(queue, publisher, blamed, caplog):
+def test_gap_of_a_queue_group_names_a_consumer(queue, publisher, blamed, caplog):
     async def main():
         LossLog("shop", asyncio.get_running_loop()).add_gap("orders", Gap(0, "lost", publisher), queue=queue, advice="")
 

@@ -321,6 +321,18 @@ def test_gap_after_the_loss_of_a_member_names_the_queue(cluster: Simulation) -> 
     assert "because another member of the queue 'workers', or a publisher, was lost" in text
 
 
+def test_gap_that_the_publisher_reports_to_a_queue_group_blames_no_replay(cluster: Simulation) -> None:
+    cluster.spawn("a", lambda: read("heat", pause_s=FOREVER_S, queue="workers"))
+    cluster.spawn("b", lambda: read("heat", queue="workers"))
+    cluster.run_ms(100)
+    cluster.spawn("c", publish, "heat")
+    cluster.run_ms(2_000)
+    cluster.crash("a")
+    cluster.run_ms(20_000)
+    [text] = [each.text for each in findings(look(cluster)) if each.kind == "gaps"]
+    assert "a consumer of 'workers' was lost with messages from c" in text and "send again" not in text
+
+
 def test_reader_that_has_caught_up_has_had_one_gap(cluster: Simulation) -> None:
     cluster.spawn("b", lambda: read("heat", pause_s=0.5, backlog_max=1))
     cluster.spawn("a", publish_after, [1, *[0.01] * 10])

@@ -167,6 +167,8 @@ def _reason(summary: Summary, row: SubscriptionRow, gaps: Gaps) -> str:
     if row.now.queue is not None and gaps.publisher is None and gaps.cause in MEMBER_CAUSES:
         return f"another member of the queue {row.now.queue!r}, or a publisher, was lost and may have held messages"
     publisher = "a publisher" if gaps.publisher is None else summary.programs[gaps.publisher]
+    if row.now.queue is not None and gaps.cause == "lost":  # messages for a queue group are never sent again
+        return f"a consumer of {row.now.queue!r} was lost with messages from {publisher}, or none could take them"
     return CAUSES.get(gaps.cause, "messages of {} were lost").format(publisher)  # a later release may have more causes
 
 
