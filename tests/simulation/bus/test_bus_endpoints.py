@@ -512,7 +512,7 @@ def test_last_member_says_what_it_leaves_unread(world, caplog):
     world.subscribe("b", queue="q")
     world.publish(1, 2)
     world.cluster.run_on("b", world.of["b"].close)
-    assert "has left 2 unread messages" in caplog.text
+    assert "has left 2 unread messages" in caplog.text and "A handler of `on`" in caplog.text
 
 
 @pytest.mark.parametrize("event", ["member dies", "publisher is blocked"])

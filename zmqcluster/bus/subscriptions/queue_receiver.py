@@ -225,6 +225,8 @@ class QueueReceiver(Receiver):
             lost_count = self._lost_count + len(self._unread) + len(self.backlog)
             if lost_count:
                 text = "a member of the queue %r has left %d unread messages, which no other member could take"
+                if self._read.callback is None:
+                    text += ". A handler of `on` would finish them first"
                 log.warning(text, self.queue, lost_count)
                 report_abandoned()
 
