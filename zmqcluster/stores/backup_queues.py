@@ -106,7 +106,7 @@ def has_queue_tables(store: object, tables: Collection[str], applied_count: int)
 
 def require_queues(store: object, present: Iterable[Any], items: Iterable[Item]) -> Iterator[Item]:
     """Yield the items of a backup. Then raise ConfigError if they lack one of the ``present`` rows of QUEUES."""
-    lacking = {BackupQueue._make(row).definition for row in present}
+    lacking = {queue.definition for queue in map(BackupQueue._make, present) if queue.topics != "[]"}  # or deleted
     for item in items:
         if isinstance(item, BackupQueue):
             lacking.discard(item.definition)

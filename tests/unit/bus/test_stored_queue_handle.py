@@ -172,12 +172,18 @@ def test_messages_of_an_unfinished_backfill_do_not_come_back(bus: zc.Bus, store:
     assert drained(bus) == ""
 
 
-def test_delete_says_that_the_messages_come_back(bus: zc.Bus, store: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_deleted_queue_does_not_repeat_its_messages(bus: zc.Bus, store: str) -> None:
     enqueue(bus, "ab")
-    assert command(["queues", "--store", store, "--queue", "q", "--delete"]) == 0
-    remark = capsys.readouterr().err
-    assert "runs all of them" in remark and "--purge" in remark
     assert drained(bus) == "ab"
+    assert command(["queues", "--store", store, "--queue", "q", "--delete"]) == 0
+    with pytest.raises(zc.ConfigError, match=r"has no stored queue 'q'.*It has none"):
+        bus.stored_queue("q").counts()
+    with pytest.raises(zc.ConfigError, match=r"'q' was deleted.*--queue=q '--topic=>' --no-ordered"):
+        drained(bus)
+    assert command(["queues", "--store", store, "--queue=q", "--topic=>", "--no-ordered"]) == 0
+    enqueue(bus, "c")
+    assert drained(bus) == "c"
+    assert drained(bus, "new") == "abc"
 
 
 def test_missing_file_is_not_created(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -50,6 +50,7 @@ EXPECTED = {
     "REMAINING": "messages.number tasks.queue",
     "DELETE_TASKS": "tasks.number",
     "DELETE_QUEUE": "tasks.queue",
+    "QUEUES": "tasks.queue",
     "MESSAGE_PAGE": "messages.number",
     "HAS_DUE": "messages.status",
     "NEXT_DUE": "messages.status",

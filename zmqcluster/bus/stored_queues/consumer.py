@@ -59,7 +59,7 @@ NOT_STARTED_QUIET_COUNT = 5  # so many backoffs, about 0.6 s, are usual while a 
 
 OUTAGE = "%s cannot use its store, and keeps trying. No message is lost: %s"
 RECOVERED = "%s can use its store again"
-NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. A member that starts creates it again"
+NO_QUEUE = "%s gets no messages, because its queue is no longer in the store. Stop this consumer, or restore the queue"
 STUCK = "%s takes no messages, because all its threads have outlasted timeout_s. If they hang, restart this program"
 SERVER_STUCK = (
     "%s takes no messages, because all its calls to %s have outlasted timeout_s. If that server hangs, restart it"

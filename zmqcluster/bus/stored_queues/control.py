@@ -132,7 +132,8 @@ class QueueControl:
         stored: dict[str, QueueDefinition] = {}
         if await queues.store.open(may_migrate=False):
             await queues.open(self.scope)
-            _, stored = await read_scope(queues.store.synced, self.scope)
+            _, definitions = await read_scope(queues.store.synced, self.scope)
+            stored = {name: queue for name, queue in definitions.items() if queue.topics}  # the others are deleted
         if self.name not in stored:
             existing = ", ".join(map(repr, sorted(stored))) or "none"
             raise ConfigError(

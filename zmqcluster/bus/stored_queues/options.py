@@ -21,6 +21,7 @@ from zmqcluster.runtime.backoff import RetryOn, check_retry_on, retry_pause_s
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope, waiting_count
 from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.repairs import release_name
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
 
@@ -31,6 +32,10 @@ log = logging.getLogger("zmqcluster.bus")
 T = TypeVar("T")
 
 BACKFILLED = "Bus(%r): the new queue %r begins with the messages that were enqueued earlier: %d"
+DELETED = (
+    "the stored queue {!r} was deleted, and creating it again would repeat the retained messages that it has handled. "
+    "To get those messages again, use another name. To get only later messages, pass past_s=0, or run: {}"
+)
 
 
 class ConsumerOptions:
@@ -80,9 +85,13 @@ class ConsumerOptions:
         database = queues.store.synced
         await _retried(queues, lambda: queues.open(wanted.scope))
         stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
+        matches = _topic_check(wanted)
+        if not stored.topics:
+            if not await _retried(queues, lambda: release_name(database, wanted, self._past_ms, matches)):
+                raise ConfigError(DELETED.format(wanted.name, _change_command(wanted, queues.store)))
+            stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
         if stored != wanted:
             raise ConfigError(_difference(stored, wanted, queues.store))
-        matches = _topic_check(wanted)
         is_new = False
         while await _retried(queues, lambda: backfill_step(database, wanted, matches)):
             is_new = True
@@ -94,9 +103,10 @@ async def continue_backfill(database: QueueDatabase, queue: QueueDefinition) -> 
     """Run a step of a backfill that was left unfinished, as in a restored backup. Return whether the queue exists."""
     _, definitions = await read_scope(database, queue.scope)
     stored = definitions.get(queue.name)
-    if stored is not None:
-        await backfill_step(database, stored, _topic_check(stored))
-    return stored is not None
+    if stored is None or not stored.topics:
+        return False
+    await backfill_step(database, stored, _topic_check(stored))
+    return True
 
 
 def _topic_check(queue: QueueDefinition) -> Callable[[str], bool]:
@@ -120,11 +130,14 @@ async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
         raise NoConnectionError(repr(queues.store), f"{cause}. No member was started") from None
 
 
-def _difference(stored: QueueDefinition, wanted: QueueDefinition, store: QueueStore) -> str:
+def _change_command(wanted: QueueDefinition, store: QueueStore) -> str:
     change = [f"--topic={topic}" for topic in wanted.topics] + ["--ordered" if wanted.is_ordered else "--no-ordered"]
-    command = store.command(f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
+    return store.command(f"--scope={wanted.scope}", f"--queue={wanted.name}", *change)
+
+
+def _difference(stored: QueueDefinition, wanted: QueueDefinition, store: QueueStore) -> str:
     return (
         f"the queue {stored.name!r} is stored with the topics {list(stored.topics)} and ordered={stored.is_ordered}, "
         f"not {list(wanted.topics)} and ordered={wanted.is_ordered}. Use another name for a further queue, or change "
-        f"this one for later messages: {command}"
+        f"this one for later messages: {_change_command(wanted, store)}"
     )

@@ -91,7 +91,7 @@ FROM_STORE = (
 )
 ALREADY_HANDLED = (
     "%s %r: %s() skips the stored message %r, and any others that it has already handled from this queue. To handle "
-    "them again, as after `queues --delete`, consume them under a new queue name"
+    "them again, consume them under a new queue name"
 )
 DEFERRED = (
     "{0}() of {1} {2!r} has run for a job's step, and has deferred its reply, which is therefore not stored. If the "

@@ -124,7 +124,9 @@ UPDATE zmqcluster_tasks SET due_ms = 0 WHERE +queue = :queue AND +number = ANY(A
     FOR NO KEY UPDATE SKIP LOCKED
 ))
 """
-ORDERING = "SELECT is_ordered FROM zmqcluster_queues WHERE id = :queue AND backfilled >= backfill_end"
+ORDERING = """
+SELECT is_ordered FROM zmqcluster_queues WHERE id = :queue AND backfilled >= backfill_end AND topics <> '[]'
+"""
 
 # --- the fetch
 

@@ -66,7 +66,9 @@ HEARTBEATS = """
 SELECT holder, max(beat) FROM zmqcluster_tasks
 WHERE queue = :queue AND state = 'running' AND holder <> :holder GROUP BY holder
 """
-ORDERING = "SELECT is_ordered FROM zmqcluster_queues WHERE id = :queue AND backfilled >= backfill_end"
+ORDERING = """
+SELECT is_ordered FROM zmqcluster_queues WHERE id = :queue AND backfilled >= backfill_end AND topics <> '[]'
+"""
 
 # --- the fetch
 

@@ -55,7 +55,7 @@ def cancelled_scope(scope: str) -> str:
 
 
 class QueueDefinition(NamedTuple):
-    """``topics`` are topics and patterns, sorted."""
+    """``topics`` are topics and patterns, sorted. A deleted queue has none."""
 
     scope: str
     name: str

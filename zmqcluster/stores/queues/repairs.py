@@ -13,6 +13,7 @@ from zmqcluster.stores.queues.database import (
     JOIN_MESSAGE,
     LAST_NUMBER,
     MAINTENANCE,
+    NOW_MS,
     Query,
     QueueDatabase,
     Rows,
@@ -33,6 +34,7 @@ __all__ = [
     "drop_unmatched",
     "end_backoffs",
     "failed_pages",
+    "release_name",
     "retry",
     "retry_failed",
 ]
@@ -103,7 +105,8 @@ EXAMINE_AGAIN = Sql(
 
 SET_TOPICS = "UPDATE zmqcluster_queues SET topics = :topics WHERE id = :queue"
 SET_ORDERED = "UPDATE zmqcluster_queues SET is_ordered = :is_ordered WHERE id = :queue"
-CLOSE = "UPDATE zmqcluster_queues SET topics = '[]', backfilled = backfill_end WHERE id = :queue"
+CLOSE_AT = "UPDATE zmqcluster_queues SET topics = '[]', backfilled = backfill_end, since_ms = {} WHERE id = :queue"
+CLOSE = Sql(sqlite=CLOSE_AT.format(":now_ms"), postgres=CLOSE_AT.format(NOW_MS))
 CLOSED = "FROM zmqcluster_queues WHERE id = :queue AND topics = '[]'"
 # See FROM_CURSOR for why it has a cursor.
 REMAINING = f"""
@@ -117,7 +120,10 @@ DELETE_TASKS = Sql(
 )
 DELETE_QUEUE = f"DELETE {CLOSED} AND NOT EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE queue = :queue)"
 
-MESSAGE_PAGE = f"SELECT number, scope, topic, status, length(value) FROM zmqcluster_messages WHERE {PAGE}"
+EARLIEST_TO_DELETION = "SELECT {} - :past_ms, since_ms " + CLOSED
+REPLAYED_TIMES = Sql(sqlite=EARLIEST_TO_DELETION.format(":now_ms"), postgres=EARLIEST_TO_DELETION.format(NOW_MS))
+
+MESSAGE_PAGE = f"SELECT number, scope, topic, status, time_ms, length(value) FROM zmqcluster_messages WHERE {PAGE}"
 STILL_UNMATCHED = Sql(
     sqlite=f"SELECT number FROM zmqcluster_messages WHERE number IN ({SQLITE_NUMBERS}) AND {IS_UNMATCHED}",
     postgres=f"SELECT number FROM zmqcluster_messages WHERE number = ANY(:numbers) AND {IS_UNMATCHED}",
@@ -187,7 +193,10 @@ async def change_queue(
 
 
 async def delete_queue(database: QueueDatabase, queue: QueueDefinition) -> int:
-    """Return how many tasks it had. It first loses its topics and its backfill, so that it gets no further ones."""
+    """Return how many tasks it had. It first loses its topics and its backfill, so that it gets no further ones.
+
+    The queue's row stays, with the time of the deletion in ``since_ms``: see ``release_name``.
+    """
     values = {"queue": queue.id, "count": STEP_ROWS}
     await change_scope(database, queue.scope, MAINTENANCE, (CLOSE, values))
     deleted_count = 0
@@ -204,8 +213,34 @@ async def delete_queue(database: QueueDatabase, queue: QueueDefinition) -> int:
         chosen = {"queue": queue.id, "numbers": numbers}
         await database.write(MAINTENANCE, (DELETE_TASKS, chosen), (EXAMINE_AGAIN, chosen))
         deleted_count += len(numbers)
-    await change_scope(database, queue.scope, (DELETE_QUEUE, values))
     return deleted_count
+
+
+async def release_name(
+    database: QueueDatabase, wanted: QueueDefinition, past_ms: int, matches: Callable[[str], bool]
+) -> bool:
+    """Remove the row of a deleted queue, so that ``wanted`` can be created. ``matches`` takes a topic.
+
+    Return False instead if the new queue would begin with a message that the deleted one may have handled.
+    """
+    values = {"queue": wanted.id, "past_ms": past_ms}
+    [times] = await database.read((REPLAYED_TIMES, values))
+    for earliest_ms, deleted_ms in times:
+        times_ms = range(earliest_ms + 1, deleted_ms + 1)
+        if times_ms and await _has_matched_message(database, wanted.scope, times_ms, matches):
+            return False
+        await change_scope(database, wanted.scope, (DELETE_QUEUE, values))
+    return True
+
+
+async def _has_matched_message(
+    database: QueueDatabase, scope: str, times_ms: range, matches: Callable[[str], bool]
+) -> bool:
+    async for page in _pages(database, MESSAGE_PAGE):
+        for _, its_scope, topic, status, time_ms, _ in page:
+            if its_scope == scope and status != "unmatched" and time_ms in times_ms and matches(topic):
+                return True
+    return False
 
 
 async def drop_unmatched(database: QueueDatabase, scope: str, matches: Callable[[str], bool]) -> int:
@@ -214,7 +249,7 @@ async def drop_unmatched(database: QueueDatabase, scope: str, matches: Callable[
     async for page in _pages(database, MESSAGE_PAGE):
         numbers = [
             number
-            for number, its_scope, topic, status, _ in page
+            for number, its_scope, topic, status, *_ in page
             if status == "unmatched" and its_scope == scope and matches(topic)
         ]
         if numbers:

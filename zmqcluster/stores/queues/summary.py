@@ -38,7 +38,11 @@ SAMPLE_ROWS = 1_000  # the unmatched messages whose topics are read
 TOPICS_MAX = 10
 NEVER_MS = 2**62
 
-QUEUES = "SELECT scope, name, topics, is_ordered FROM zmqcluster_queues"
+QUEUES = """
+SELECT scope, name, topics, is_ordered FROM zmqcluster_queues q
+WHERE topics <> '[]' OR :with_deleted = 1
+    OR (SELECT 1 FROM zmqcluster_tasks WHERE queue = q.id ORDER BY state LIMIT 1) = 1
+"""
 IN_ORDER = "ORDER BY due_ms, number LIMIT :count"
 FIRST = f"SELECT number FROM zmqcluster_tasks WHERE queue = :queue AND state = :state {IN_ORDER}"
 CLOCK = Sql(sqlite="SELECT :now_ms", postgres=f"SELECT {NOW_MS}")
@@ -144,9 +148,9 @@ class QueuedTask(NamedTuple):
         return next((line for line in lines if line[:1].strip()), "")
 
 
-async def all_queues(database: QueueDatabase) -> list[QueueDefinition]:
-    """Return those of all scopes, sorted. One without topics is being deleted."""
-    [rows] = await database.read((QUEUES, {}))
+async def all_queues(database: QueueDatabase, *, with_deleted: bool = False) -> list[QueueDefinition]:
+    """Return those of all scopes, sorted. One without topics is being deleted, and is deleted once it has no tasks."""
+    [rows] = await database.read((QUEUES, {"with_deleted": int(with_deleted)}))
     return sorted(
         QueueDefinition(scope, name, tuple(json.loads(topics)), bool(is_ordered))
         for scope, name, topics, is_ordered in rows

@@ -73,7 +73,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     add_text("--drop-unmatched", metavar="PATTERN", help="delete these messages of --scope if no queue has them")
     add_text("--topic", action="append", help="replace the topics of --queue, for later messages; may be repeated")
     options.add_argument("--ordered", action=argparse.BooleanOptionalAction, help="change this setting of --queue")
-    add_flag("--delete", help="delete --queue; a consumer that starts creates it again, with all retained messages")
+    add_flag("--delete", help="delete --queue and its unfinished messages; --topic creates it again, for later ones")
     options.add_argument("--store", help="as in zc.Bus(..., store=...); default: from the settings")
     options.set_defaults(node=None)
 
@@ -103,7 +103,7 @@ def _perform(options: Options) -> int:
 
 
 async def _selected(database: QueueDatabase, options: Options) -> list[QueueDefinition]:
-    queues = await summary.all_queues(database)
+    queues = await summary.all_queues(database, with_deleted=options.topic is not None)
     found = [each for each in queues if options.scope in (None, each.scope) and options.queue in (None, each.name)]
     if not found and options.queue is not None:
         raise ConfigError(f"there is no such queue. The store has {_names(queues)}")
@@ -386,13 +386,8 @@ async def _delete(database: QueueDatabase, options: Options) -> None:
     deleted_count = await repairs.delete_queue(database, queue)
     print_remark(f"the queue {_names([queue])} was deleted. {deleted_count} message(s) were unfinished")
     print_remark(
-        "the messages are still retained. A consumer that starts creates the queue again and runs all of them, "
-        "including those that were already handled, unless it has past_s=0. To empty a queue for good, use --purge "
-        "instead of --delete"
-    )
-    print_remark(
-        "a method of a worker or another durable server skips the messages that it has handled from a queue of this "
-        "name. To rebuild its state from the messages, give the queue a new name"
+        "while its messages are retained, a consumer that starts raises ConfigError instead of running them again. "
+        "--topic creates the queue again, for later messages"
     )
     print_remark("this frees no space yet: a running consumer of any queue deletes messages after their keep_s")
 

@@ -7,11 +7,7 @@ from contextlib import closing
 import pytest
 
 import zmqcluster as zc
-from tests.support.bus.bus_world import SCOPE
 from zmqcluster.bus.handlers.server_method import _idempotency_key
-from zmqcluster.stores.queues.records import QueueDefinition
-from zmqcluster.stores.queues.repairs import delete_queue
-from zmqcluster.stores.queues.store import QueueStore
 
 
 class Ledger(zc.GenServer, durable="exactly_once.ledgers"):
@@ -82,13 +78,13 @@ def test_redelivery_after_a_lost_acknowledgement_changes_nothing(world, caplog):
     assert "skips the stored message" not in caplog.text
 
 
-def test_messages_that_a_deleted_queue_replays_are_skipped_with_a_warning(world, caplog):
+def test_messages_that_a_new_queue_of_the_same_name_replays_are_skipped_with_a_warning(world, caplog):
     world.supervise("b", ledgers)
     consumer = consume(world, ledgers["main"].book)
     world.enqueue("x", "y")
     world.pass_s(5)
     world.run("b", consumer.stop)
-    world.run("c", delete_queue, QueueStore(world.store).synced, QueueDefinition(SCOPE, "q", ("t",), False))
+    world.store.select("DELETE FROM zmqcluster_queues")  # as `queues --delete` of release 0.9 does
     consume(world, ledgers["main"].book)
     world.pass_s(5)
     assert (world.store.tasks(), world.run("b", ledgers["main"].read)) == ({}, 2)

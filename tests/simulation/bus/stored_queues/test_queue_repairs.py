@@ -2,6 +2,7 @@
 
 import pytest
 
+import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.queue_world import fails, takes
 from zmqcluster.stores.queues.records import QueueDefinition
@@ -53,3 +54,45 @@ def test_member_of_a_deleted_queue_warns_and_idles(world, caplog):
     world.pass_s(6)
     assert world.tries == []
     assert "its queue is no longer in the store" in caplog.text
+
+
+def deleted_after_a_message(world, **options):
+    world.consume("b")
+    world.enqueue("handled", **options)
+    world.pass_s(1)
+    operate(world, delete_queue)
+    world.pass_s(1)
+
+
+def test_consumer_that_starts_does_not_repeat_the_messages_of_a_deleted_queue(world):
+    deleted_after_a_message(world)
+    with pytest.raises(zc.ConfigError, match="the stored queue 'q' was deleted"):
+        world.consume("c")
+    world.pass_s(10)
+    assert world.handled() == ["handled"]
+
+
+def test_past_s_that_excludes_the_old_messages_creates_a_deleted_queue_again(world):
+    deleted_after_a_message(world)
+    world.enqueue("later")
+    world.consume("c", past_s=1)
+    world.pass_s(10)
+    assert world.handled() == ["handled", "later"]
+
+
+def test_deleted_queue_is_created_again_once_its_messages_have_expired(world):
+    deleted_after_a_message(world, keep_s=1, timeout_s=1)
+    world.cluster.eventually(lambda: not world.store.ids(), 200_000, step_ms=1_000)
+    world.consume("c", topic="t", queue="other")
+    world.enqueue("later")
+    world.consume("c")
+    world.pass_s(10)
+    assert world.handled() == ["handled", "later"]
+
+
+def test_deleted_queue_is_created_again_for_messages_that_it_has_never_had(world):
+    world.enqueue("unmatched", topic="u")
+    deleted_after_a_message(world)
+    world.consume("c", topic="u")
+    world.pass_s(10)
+    assert world.handled() == ["handled", "unmatched"]

@@ -190,6 +190,17 @@ def test_messages_are_only_replaced_on_request(store: str, capsys: pytest.Captur
     assert execute(store, MESSAGES) == []
 
 
+def test_a_deleted_queue_does_not_prevent_a_restore(store: str) -> None:
+    async def create() -> None:
+        async with opened(store) as database:
+            await create_queue(database, AUDIT, DAY_MS)
+
+    asyncio.run(create())
+    asyncio.run(enqueue("without.db", "a"))
+    assert command(["queues", "--store", store, "--queue", "audit", "--delete"]) == 0
+    assert command(["restore", "without.db", "--store", store]) == 0
+
+
 def test_a_queue_that_the_backup_lacks_is_only_deleted_on_request(
     store: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -225,11 +225,12 @@ def test_an_interrupted_delete_gets_no_further_messages(operator: Operator, monk
     late = operator.in_store(create_queue, WORKERS._replace(name="late"), HOUR_MS)
     with monkeypatch.context() as patches:
         patches.setattr(repairs, "REMAINING", "SELECT broken")
-        assert operator.run("--queue late --delete") != 0
+        assert operator.run("--queue late --delete") != 0 and operator.run("--queue workers --delete") != 0
     operator.in_store(append, "new.txt", "g")
     assert not operator.in_store(backfill_step, late, bool)
     assert operator.run("") == 0 and "--delete has not finished" in operator.out
-    assert operator.run("--queue late --delete") == 0 and "0 message(s)" in operator.err
+    assert operator.run("--queue workers --delete") == 0 and "6 message(s)" in operator.err
+    assert operator.run("") == 0 and "--delete has not finished" not in operator.out
 
 
 def test_only_the_named_unmatched_messages_are_dropped(operator: Operator) -> None:
