@@ -318,7 +318,7 @@ class ServerMethod:
         if isinstance(error, NoSuchMethod):  # during a deploy, the server's node may still run another version
             return error.method in (self._call.name, self._hidden_name, self._direct_name)
         if isinstance(error, StartFailed) and self._is_local:  # only then is a refusal of the method marked as such
-            return error.server == self._class_name  # the call has waited in the mailbox during a failed ``init``
+            return bool(error.server == self._class_name)  # the call has waited in the mailbox during a failed ``init``
         return isinstance(error, NOT_TAKEN) and not isinstance(error, self.raises)
 
     def _advice(self, cause: object) -> str:
