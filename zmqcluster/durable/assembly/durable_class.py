@@ -38,7 +38,7 @@ from zmqcluster.durable.server.server_state import (
     wait_until_saved,
 )
 from zmqcluster.durable.server.settled_state import SettledState
-from zmqcluster.durable.state.fields import DurableFields, claim_kind, warn_of_annotations_in_init
+from zmqcluster.durable.state.fields import DurableFields, check_annotations_in_init, claim_kind
 from zmqcluster.durable.state.state_writer import StateWriter, current_writer
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.durable.workers.waker import WAKERS
@@ -65,7 +65,8 @@ def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope
         base: GenServer.
         local: the names around the definition of the class.
     Raises:
-        ConfigError: the class has nothing to save, or its name in the store is missing or taken.
+        ConfigError: the class has nothing to save, or its name in the store is missing or taken. Or its ``init``
+            annotates an attribute that is not saved.
     """
     hints = _annotations(cls, base, local)
     collections = install_collections(cls, hints, is_durable=kind is not None)
@@ -76,6 +77,7 @@ def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope
     for each in _own_classes(cls, base):
         declare(each, local, tuple(hints))  # so the classes that its annotations name need no ``@message``
     _remove_indexes(cls, hints)
+    check_annotations_in_init(cls, hints.keys() | collections.keys())
     has_state = hints or collections or cls._has_jobs or _has_only_alarms(cls, base)
     if not has_state:
         raise ConfigError(
@@ -166,7 +168,6 @@ class DurableClass(DurableFields):
             raise ConfigError(f"{cls.__qualname__}.max_delivery_attempts is an int of at least 1, not {attempts!r}")
         if cls._has_jobs:
             warn_of_unusable_handler(cls, base)
-        warn_of_annotations_in_init(cls, self.names_set)
 
     def wrap_handlers(self, handlers: DurableHandlers) -> DurableHandlers:
         calls: dict[str, Callable[..., Any]] = {**handlers.calls, "@once": partial(call_once, handlers.calls)}

@@ -20,7 +20,7 @@ import dataclasses
 import inspect
 import logging
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -37,7 +37,7 @@ from zmqcluster.otp.server.durability import OF_HANDLES
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.support.constants import STATE_BYTES_MAX
 
-__all__ = ["IMMUTABLE", "DurableFields", "claim_kind", "convert", "warn_of_annotations_in_init"]
+__all__ = ["IMMUTABLE", "DurableFields", "check_annotations_in_init", "claim_kind", "convert"]
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -438,10 +438,10 @@ def _factory_and_value(default: Any) -> tuple[Factory | None, Any]:
 # --- annotations that look like fields
 
 
-def warn_of_annotations_in_init(cls: type[Any], names: frozenset[str]) -> None:
-    """Log each ``self.items: list = []`` in ``init`` or ``initial`` that is public and not among the fields ``names``.
+def check_annotations_in_init(cls: type[Any], names: Container[str]) -> None:
+    """Raise ConfigError for a ``self.items: list = []`` in ``init`` or ``initial`` that is public and not in ``names``.
 
-    It looks like a field, but Python drops such an annotation, so the attribute is not saved.
+    The line looks like a field, but Python drops such an annotation, so the attribute would not be saved.
     """
     for owner in cls.__mro__:
         if _is_base_class(owner):
@@ -449,10 +449,10 @@ def warn_of_annotations_in_init(cls: type[Any], names: frozenset[str]) -> None:
         for method in ("init", "initial"):
             for name, annotation in _annotated_attributes(vars(owner).get(method)):
                 if name not in names and not name.startswith("_"):
-                    log.warning(
-                        "%s.%s annotates self.%s, which is not saved. To save it, write `%s: %s = ...` in the body of "
-                        "the class, and not in %s. Else call it self._%s, or leave out the annotation",
-                        *(owner.__qualname__, method, name, name, annotation, method, name),
+                    raise ConfigError(
+                        f"{owner.__qualname__}.{method} annotates self.{name}, which would not be saved. To save it, "
+                        f"write `{name}: {annotation} = ...` in the body of {cls.__qualname__}, and not in {method}. "
+                        f"If it should not be saved, write `self.{name} = ...` or `self._{name}: {annotation} = ...`"
                     )
 
 
@@ -465,7 +465,10 @@ def _annotated_attributes(function: Any) -> Iterator[tuple[str, str]]:
         names_of_self = inspect.unwrap(function).__code__.co_varnames[:1]
     except (OSError, TypeError, SyntaxError, AttributeError):
         return
-    for node in ast.walk(tree):
+    nodes: list[ast.AST] = [tree]
+    for node in nodes:
+        if not isinstance(node, ast.ClassDef):  # the methods of a local class have another ``self``
+            nodes += ast.iter_child_nodes(node)
         if not isinstance(node, ast.AnnAssign) or not isinstance(node.target, ast.Attribute):
             continue
         if ast.unparse(node.target.value) in names_of_self:

@@ -19,7 +19,7 @@ class Till(zc.GenServer, durable=KIND):
     total: int = 0
 
     def init(self) -> None:
-        self.waiting: list[zc.Call] = []
+        self.waiting = list[zc.Call]()
 
     @zc.call
     def add(self, amount: int) -> int:

@@ -112,19 +112,31 @@ async def test_default_factory_is_called_for_each_server_and_its_value_lasts(sto
     assert await (await Cart.start_link(name="other")).add() == second
 
 
-async def test_annotation_in_init_is_reported_once(store: SlowStore, caplog: pytest.LogCaptureFixture) -> None:
-    class Cart(zc.GenServer, durable="test fields in init"):
-        total: int = 0
+def test_annotation_in_init_is_refused_with_the_line_to_write() -> None:
+    with pytest.raises(zc.ConfigError, match=r"init annotates self.items.* write `items: list\[str\] = \.\.\.` in the"):
+
+        class Cart(zc.GenServer, durable="test fields in init"):
+            total: int = 0
+
+            def init(self) -> None:
+                self.items: list[str] = []
+
+
+async def test_init_may_set_attributes_that_are_not_saved(store: SlowStore, caplog: pytest.LogCaptureFixture) -> None:
+    class Cart(zc.GenServer, durable="test fields that are not saved"):
+        total: int
 
         def init(self) -> None:
-            self.items: list[str] = []
+            class Meter:
+                def __init__(self) -> None:
+                    self.count: int = 0
+
+            self.total: int = 0
             self._cache: dict[str, int] = {}
-            self.client = None
+            self.meter = Meter()
 
     await Cart.start_link(name="one")
-    await Cart.start_link(name="other")
-    (warning,) = caplog.messages
-    assert "Cart.init annotates self.items, which is not saved. To save it, write `items: list[str] = ...`" in warning
+    assert not caplog.messages
 
 
 async def test_client_as_an_attribute_works_as_its_error_advises(store: SlowStore) -> None:
