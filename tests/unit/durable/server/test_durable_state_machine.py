@@ -17,6 +17,7 @@ from zmqcluster.otp.state_machine import (
     Entered,
     Event,
     Insert,
+    Internal,
     Keep,
     Next,
     Postpone,
@@ -466,3 +467,60 @@ async def test_state_that_a_gen_server_has_saved_is_taken_over(store: SlowStore)
     door = await Door.start_link(name="old")
     assert await zc.call(door, ("open", "1")) == "welcome"
     assert saved_fields(store, KIND, "old") == {"_state": "open", "seen": ["locked", "open"], "opened_count": 8}
+
+
+class Sale(zc.StateMachine, durable="test sales"):
+    """The reply commits the state ``paid`` before the inserted events are handled."""
+
+    obstacles: ClassVar[list[str]] = []
+    handled: list[str] = []
+
+    def initial(self) -> State:
+        return self.unpaid
+
+    def unpaid(self, event: Event) -> Result:
+        assert isinstance(event, Called)
+        inserted = Insert("pack"), Insert(Told("ship")), Insert(Elapsed("late", 1))
+        return Next(self.paid, Answer(event.caller, "thanks"), *inserted, Timeout(0, name="bill"))
+
+    async def paid(self, event: Event) -> Result:
+        if isinstance(event, Called):
+            return Keep(Answer(event.caller, self.handled))
+        match self.obstacles and self.obstacles.pop():
+            case "hang":
+                await asyncio.Event().wait()
+            case "crash":
+                raise RuntimeError("no boxes")
+            case "stop":
+                return zc.Stop()
+        self.handled.append(repr(event))
+        return None
+
+
+SALE_EVENTS = [repr(each) for each in (Internal("pack"), Told("ship"), Elapsed("late", 1), Elapsed("bill", None))]
+
+
+async def sale_events_after(obstacle: str) -> list[str]:
+    Sale.obstacles[:] = [obstacle]
+    sale = await Sale.start(name="x")
+    zc.monitor(sale.pid)
+    assert await zc.call(sale, "pay") == "thanks"
+    if obstacle == "hang":
+        zc.exit(sale.pid, zc.Kill())
+    await zc.receive(zc.Down)
+    sale = await Sale.start_link(name="x")
+    await asyncio.sleep(10)
+    return await zc.call(sale, "handled")
+
+
+async def test_inserted_events_outlive_a_restart_in_their_order(store: SlowStore) -> None:
+    assert await sale_events_after("hang") == SALE_EVENTS
+    assert saved_fields(store, "test sales", "x") == {"_state": "paid", "handled": SALE_EVENTS}
+
+
+async def test_inserted_event_whose_handler_crashes_is_retried(store: SlowStore) -> None:
+    assert sorted(await sale_events_after("crash")) == sorted(SALE_EVENTS)
+
+
+async def test_stop_drops_the_remaining_inserted_events(store: SlowStore) -> None:
+    assert await sale_events_after("stop") == SALE_EVENTS[-1:]
