@@ -8,6 +8,7 @@
     "encoded_rows"                      more rows; a row of a Log or Table also has "attribute", "key" and "value"
     "encoded_message", "message"        a letter: [id, kind and name of the sender, due time, body]
     "end": {"rows": 2, "messages": 1}   the counts of the server; with "changed": true if it changed meanwhile
+    "inconsistent": true                the kind has changed during its export. This line has no ``name``
 
 Encoded fields are the message encoding in base64. The letters of a server without a state stand alone. A field that
 an import would ignore is refused, and so is an edit that it cannot apply: see export_edits.py.
@@ -141,6 +142,8 @@ class ExportParser:
 
     def parts_of(self, line: Line) -> Iterator[Part]:
         """Raises KeyError, ValueError or TypeError."""
+        if "inconsistent" in line:
+            raise ValueError(f"{line['kind']} changed during the export: make a backup, and export that")
         if "omitted" in line:
             raise ValueError(f"it is an overview without the {line['omitted']}: {USE_ALL}")
         if "encoded_rows" not in line and "version" not in line and line.keys() & ROW_FIELDS:

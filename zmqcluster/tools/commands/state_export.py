@@ -2,7 +2,8 @@
 
 A store has no snapshots. Each commit of a server raises its revision, so its rows and its inbox belong to its state if
 the revision is the same after they were read. Different servers are read at different times: a letter may be missing
-that its sender's state counts as sent. A whole export therefore compares all revisions and letters before and after.
+that its sender's state counts as sent. The whole export of a kind therefore compares all revisions and letters before
+and after. If they differ, its last line makes an import refuse the file.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ __all__ = ["export_states", "state_line"]
 ATTEMPTS_MAX = 5  # to read a server between two of its commits
 HELD_BYTES_MAX = 1024 * 1024  # lines of a server are held back up to this size; a larger one has one attempt
 LINE_ROWS_MAX, LINE_BYTES_MAX = 500, 64 * 1024  # of a line with internal rows
-USE_BACKUP = "For one point in time, run backup, and export from its file"
+USE_BACKUP = "Run backup and export from its file, or export while the workers are idle"
 
 Line = dict[str, Any]
 
@@ -44,11 +45,15 @@ Line = dict[str, Any]
 async def export_states(store: Store, kind: str, name: str | None, is_whole: bool) -> int:
     """Print the servers of a kind, or the one with ``name``; return the exit code."""
     export = StateExport(store, await row_store_of(store), kind, name)
-    if is_whole:
+    if is_whole and name is None:
         before = await export.fingerprint()
         count = await export.print_whole()
         if await export.fingerprint() != before:
-            _tell(f"{kind} changed during the export, so a message in transit may be missing or repeated. {USE_BACKUP}")
+            print(to_json({"kind": kind, "inconsistent": True}))
+            _tell(f"{kind} changed during the export, which is inconsistent and cannot be imported. {USE_BACKUP}")
+            return FAILED
+    elif is_whole:
+        count = await export.print_whole()
     else:
         count = await export.print_overview()
     if export.omitted_count:

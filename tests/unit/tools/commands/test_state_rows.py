@@ -263,7 +263,10 @@ def test_a_store_without_rows_refuses_them(terminal: Terminal) -> None:
 
 
 @pytest.mark.parametrize("changes_count", [1, 99])
-def test_an_export_of_a_changing_worker_is_consistent_or_says_so(terminal: Terminal, changes_count: int) -> None:
+@pytest.mark.parametrize("names", [(), ("ada",)], ids=["kind", "worker"])
+def test_an_export_of_changing_workers_is_consistent_or_refused(
+    terminal: Terminal, names: tuple[str, ...], changes_count: int
+) -> None:
     store = terminal.stores["old"]
     changes, rows_of = iter(range(changes_count)), store.rows_of
 
@@ -275,11 +278,13 @@ def test_an_export_of_a_changing_worker_is_consistent_or_says_so(terminal: Termi
             yield row
 
     store.rows_of = changing_rows
-    assert terminal.run("states", KIND, "--all") == (changes_count > 1)
-    assert "a message in transit may be missing" in terminal.err
+    is_refused = changes_count > 1 or not names  # a single worker is read again
+    assert terminal.run("states", KIND, *names, "--all") == is_refused
+    assert ("cannot be imported" in terminal.err) == is_refused
     with open("export.jsonl", "w") as file:
         file.write(terminal.out)
-    assert terminal.run("states", "--import", "export.jsonl", store="new") == 2 * (changes_count > 1)
+    assert terminal.run("states", "--import", "export.jsonl", store="new") == 2 * is_refused
+    assert bool(terminal.stores["new"].rows) != is_refused
 
 
 @pytest.mark.parametrize(("stage", "target"), [(Stage.UPGRADED, Stage.NEW), (Stage.NO_ROWS, Stage.NO_ROWS)])
