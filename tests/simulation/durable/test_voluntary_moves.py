@@ -541,7 +541,7 @@ def test_one_instance_is_left_after_a_partition(move: Move, sides: tuple[str, st
 
 @pytest.mark.parametrize("name", ["join", "redistribute"])
 def test_worker_stops_when_its_old_node_loses_the_quorum(name: str) -> None:
-    with moving(name, distribution=zc.UniformQuorum()) as move:
+    with moving(name, distribution=zc.UniformQuorum(None)) as move:
         key = move.key("busy")
         outcome = move.start(lambda: move.workers[key].think.within(None)("never", 1e6), "a")
         move.begin()

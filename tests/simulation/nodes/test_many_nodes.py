@@ -31,7 +31,7 @@ LATE_MS = 2 * TIMING.tick_ms + 20  # a tick of the watcher, one of the node that
 NODES_COUNT = 22
 
 names = zc.ClusterRegistry("many names")
-children = zc.ClusterSupervisor("many children", distribution=zc.UniformQuorum())
+children = zc.ClusterSupervisor("many children", distribution=zc.UniformQuorum(None))
 
 
 class Child(zc.GenServer):

@@ -23,7 +23,7 @@ LONG_MS = 2 * TIMING.hung_ms  # all timeouts of a node are over
 OVERLAP_MS = TIMING.unreachable_ms + TIMING.beat_ms + 100  # until a minority has stopped its children
 
 agreed, fixed = (
-    zc.ClusterSupervisor("agreed", distribution=zc.UniformQuorum()),
+    zc.ClusterSupervisor("agreed", distribution=zc.UniformQuorum(None)),
     zc.ClusterSupervisor("fixed", distribution=zc.UniformQuorum(5)),
 )
 

@@ -5,7 +5,7 @@ import asyncio
 import zmqcluster as zc
 
 names = zc.ClusterRegistry("names")
-workers = zc.ClusterSupervisor("workers", distribution=zc.UniformQuorum())
+workers = zc.ClusterSupervisor("workers", distribution=zc.UniformQuorum(None))
 
 
 class Worker(zc.GenServer):

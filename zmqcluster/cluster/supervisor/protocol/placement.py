@@ -155,18 +155,18 @@ class UniformQuorum(Uniform):
     majority of the nodes runs children, and the other nodes stop theirs.
 
     Args:
-        size: The number of nodes that run this supervisor, including those that host no children. Defaults to the
+        size: The number of nodes that run this supervisor, including those that host no children. With None, it is the
             number that the nodes last agreed on. A node that starts alone is then a cluster of one, even if it is only
             cut off from the others.
     """
 
-    def __init__(self, size: int | None = None) -> None:
+    def __init__(self, size: int | None) -> None:
         if size is not None and (type(size) is not int or size < 1):
             raise ConfigError(f"the size of a quorum is the number of nodes, an int of at least 1, not {size!r}")
         self.size = size
 
     def __repr__(self) -> str:
-        return f"UniformQuorum({'' if self.size is None else self.size})"
+        return f"UniformQuorum({self.size})"
 
 
 class LeastLoaded:

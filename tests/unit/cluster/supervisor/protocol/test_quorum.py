@@ -163,3 +163,9 @@ def test_random_partitions_and_lost_messages_then_at_most_one_side_has_the_quoru
 def test_size_when_it_is_no_number_of_nodes_then_it_raises(size: object) -> None:
     with pytest.raises(ConfigError, match="the size of a quorum"):
         UniformQuorum(size)  # type: ignore[arg-type]
+
+
+def test_quorum_has_no_default_size() -> None:
+    """Without a size, a node that starts in a partition is a quorum by itself. A program must choose that."""
+    with pytest.raises(TypeError, match="size"):
+        UniformQuorum()  # type: ignore[call-arg]
