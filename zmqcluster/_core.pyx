@@ -168,6 +168,7 @@ from zmqcluster.support import constants
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.native.codec import decode, encode, encode_stored, viewable
 from zmqcluster.native.data_copies import copy_data
+from zmqcluster.native.mutability import mutability_of
 from zmqcluster.native.shapes.shape import is_partial
 from zmqcluster.native.plain_function import run_plain
 from zmqcluster.native.wire_names import wire_name

@@ -43,6 +43,7 @@ The Python of the codec:
 The Python of the core:
 
     data_copies.py       copies the messages that cannot be encoded
+    mutability.py        tells which hashable classes are mutable, for the rollback of a durable state
     declared_errors.py   the errors with which a method may refuse a call
     error_copies.py      copies declared errors for callers on other nodes
     brief_text.py        the short text of a request or a value, for errors

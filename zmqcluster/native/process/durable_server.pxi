@@ -16,8 +16,16 @@
 cdef extern from *:
     """
     #define zc_is_unhashable(object) (Py_TYPE(object)->tp_hash == PyObject_HashNotImplemented)
+    #define zc_has_heap_type(object) PyType_HasFeature(Py_TYPE(object), Py_TPFLAGS_HEAPTYPE)
+    #define zc_is_frozen_collection(object) (PyTuple_Check(object) || PyFrozenSet_Check(object))
+    #define zc_class_of(object) ((PyObject*)Py_TYPE(object))
+    #define zc_has_instance_dict(object) (Py_TYPE(object)->tp_dictoffset != 0)
     """
     bint zc_is_unhashable(PyObject* value)
+    bint zc_has_heap_type(PyObject* value)
+    bint zc_is_frozen_collection(PyObject* value)
+    bint zc_has_instance_dict(PyObject* value)
+    PyObject* zc_class_of(PyObject* value)
     int zc_visit_parts "zc_visit_referents"(object value, int (*visit)(PyObject*, void*) except -1, void* arg) except -1
 
 STATE_WRITER = "durable.state_writer"       # its key in ``node_local``
@@ -78,8 +86,41 @@ cdef bint settle_result(Process process, object message, object value) except -1
     return has_reply and (<Call>message).is_held
 
 
+cdef enum:                                      # the first three are those of native/mutability.py
+    PART_ATOMIC = 0
+    PART_FROZEN = 1
+    PART_MUTABLE = 2
+    PART_UNCLASSIFIED = 3
+
+
+cdef dict mutabilities = {}                     # by the id of a hashable class: its mutability, and the class
+
+
+cdef int known_mutability(PyObject* value) except -1:
+    """It runs no Python code."""
+    if zc_is_unhashable(value):
+        return PART_MUTABLE
+    if zc_is_frozen_collection(value):
+        return PART_FROZEN
+    if not zc_has_heap_type(value):
+        return PART_ATOMIC
+    known = mutabilities.get(<size_t>zc_class_of(value))
+    if known is None:
+        return PART_UNCLASSIFIED
+    return (<tuple>known)[0]
+
+
+cdef int classify_mutability(object cls) except -1:
+    mutabilities[<size_t><PyObject*>cls] = (int(mutability_of(cls)), cls)
+    return 0
+
+
 cdef inline bint is_mutable(object value) except -1:
-    return not is_scalar(value) and type(value).__hash__ is None
+    if is_scalar(value):
+        return False
+    if known_mutability(<PyObject*>value) == PART_UNCLASSIFIED:
+        classify_mutability(type(value))
+    return known_mutability(<PyObject*>value) == PART_MUTABLE
 
 
 cdef bint has_exclusive_state(Process process, CommitTracker state) except -1:
@@ -101,8 +142,10 @@ cdef bint has_exclusive_state(Process process, CommitTracker state) except -1:
 
 cdef struct PartSearch:
     PyObject* found                             # a set of ids
+    PyObject* unclassified                      # NULL, or a reference to a class whose mutability is not known yet
     int depth
     bint has_found                              # within the object whose parts are being visited
+    bint is_in_shared_frozen                    # whoever has that object, such as a tuple, also has its parts
 
 
 cdef enum:
@@ -111,10 +154,24 @@ cdef enum:
 
 cpdef set shared_parts(object value):
     """Return the ids of the mutable objects within ``value`` that have a second reference, and of their containers."""
-    cdef set found = set()
-    cdef PartSearch search = PartSearch(<PyObject*>found, 0, False)
-    search_parts(value, &search)
-    return found
+    cdef set found
+    cdef PartSearch search
+    while True:
+        found = set()
+        search = PartSearch(<PyObject*>found, NULL, 0, False, False)
+        search_parts(value, &search)
+        if end_search(&search):
+            return found
+
+
+cdef bint end_search(PartSearch* search) except -1:
+    """Return whether the search is complete. If not, classify the class that it has skipped."""
+    if search.unclassified == NULL:
+        return True
+    cls = <object>search.unclassified
+    Py_DECREF(cls)
+    classify_mutability(cls)
+    return False
 
 
 cdef int search_parts(object value, PartSearch* search) except -1:
@@ -131,30 +188,63 @@ cdef int visit_part(PyObject* part, void* argument) except -1:
     """It runs no Python code, so the container cannot change. It visits a shared object once, so a cycle ends."""
     cdef PartSearch* search = <PartSearch*>argument
     cdef bint has_found = search.has_found
-    if not PyObject_IS_GC(part) and not zc_is_unhashable(part):
+    if not PyObject_IS_GC(part) and not zc_is_unhashable(part) and not zc_has_heap_type(part):
         return 0
-    if Py_REFCNT(part) == 1:
-        search.has_found = False
+    search.has_found = False
+    if Py_REFCNT(part) > 1 or search.is_in_shared_frozen:
+        visit_shared_part(part, search)
+    else:
         search_parts(<object>part, search)
         if search.has_found:
             (<set>search.found).add(<size_t>part)
-        search.has_found = search.has_found or has_found
-    elif zc_is_unhashable(part):
-        if <size_t>part not in <set>search.found:
-            (<set>search.found).add(<size_t>part)
-            search_parts(<object>part, search)
-        search.has_found = True
+    search.has_found = search.has_found or has_found
     return 0
 
 
+cdef int visit_shared_part(PyObject* part, PartSearch* search) except -1:
+    """A frozen part counts only if it contains a mutable one, because constants are shared all the time."""
+    cdef bint was_in_shared_frozen = search.is_in_shared_frozen
+    cdef int mutability = known_mutability(part)
+    if mutability == PART_UNCLASSIFIED and search.unclassified == NULL:
+        search.unclassified = zc_class_of(part)
+        Py_INCREF(<object>search.unclassified)
+    if mutability == PART_UNCLASSIFIED or mutability == PART_ATOMIC:
+        return 0
+    if <size_t>part in <set>search.found:
+        search.has_found = True
+        return 0
+    (<set>search.found).add(<size_t>part)
+    search.is_in_shared_frozen = mutability == PART_FROZEN
+    search_parts(frozen_contents(<object>part) if mutability == PART_FROZEN else <object>part, search)
+    search.is_in_shared_frozen = was_in_shared_frozen
+    if mutability == PART_MUTABLE:
+        search.has_found = True
+    elif not search.has_found:
+        (<set>search.found).discard(<size_t>part)
+    return 0
+
+
+cdef object frozen_contents(object value):
+    """Return the dict with the fields of a frozen record, which is no mutable part of the record; or else ``value``."""
+    if zc_is_frozen_collection(<PyObject*>value) or not zc_has_instance_dict(<PyObject*>value):
+        return value
+    return PyObject_GenericGetDict(value, NULL) or value
+
+
 cdef bint has_shared_parts(Process process, CommitTracker state) except -1:
-    """Whether a task, a callback or another attribute has a mutable object that is nested within a field."""
+    """Whether a task, a callback or another attribute may have a mutable object that is nested within a field."""
     cdef PyObject* value
+    cdef PartSearch search
+    cdef set found
     attributes = state.hidden_attributes or process.server.__dict__
     for name in <tuple>state.fields.names:
         value = PyDict_GetItemWithError(<PyObject*>attributes, <PyObject*>name)
-        if value != NULL and PyObject_IS_GC(value) and shared_parts(<object>value):
-            return True
+        if value != NULL and PyObject_IS_GC(value):
+            found = set()
+            search = PartSearch(<PyObject*>found, NULL, 0, False, False)
+            visit_part(value, &search)
+            if not end_search(&search) or search.has_found:
+                return True
     return False
 
 
