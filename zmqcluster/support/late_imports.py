@@ -2,16 +2,21 @@
 
 A node's event loop keeps running meanwhile. Python calls signal handlers only in the main thread, so Ctrl-C cannot
 abort such an import, and a signal handler never finds a module half imported. A fork waits for the import.
+
+A signal handler or a finalizer may have interrupted another import of the main thread. That import keeps its locks, so
+only the main thread itself can import then.
 """
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from traceback import walk_stack
 from typing import TypeVar
 
 from zmqcluster.errors import UsageError
@@ -28,6 +33,11 @@ REPLACED = (
     f"this program runs zmqcluster {constants.VERSION}, but another release has been installed in its place, so it "
     "cannot load a part that it has not used before. Restart the program"
 )
+INTERRUPTED = (
+    "this signal handler or finalizer has interrupted an import that the first use of this feature needs: use the "
+    "feature once before, or set a flag and use the feature later"
+)
+LIBRARIES = {*sys.stdlib_module_names, "zmqcluster"}  # all that a late import may need
 
 
 def wait_for_import(load: Callable[[], T]) -> T:
@@ -39,6 +49,11 @@ def wait_for_import(load: Callable[[], T]) -> T:
     check_fork()
     if threading.current_thread() is not threading.main_thread():
         return _import(load)
+    if _has_interrupted_import():
+        try:
+            return _import(load)
+        except (ImportError, AttributeError) as error:  # a module is half imported
+            raise UsageError(INTERRUPTED) from error
     outcome: Future[T] = Future()
     done = new_queue()  # unlike the wait for a future, its ``get`` holds no lock that Ctrl-C could leave locked
 
@@ -56,6 +71,18 @@ def wait_for_import(load: Callable[[], T]) -> T:
 async def await_import(load: Callable[[], T]) -> T:
     """As ``wait_for_import``, for an event loop."""
     return await in_own_thread(THREAD_NAME, lambda: _import(load))
+
+
+def _has_interrupted_import() -> bool:
+    """Return whether this thread is in an import, other than in the top-level code of the program's own modules."""
+    is_safe = False  # whether the import system may call the previous frame without blocking another thread's import
+    for frame, _ in walk_stack(sys._getframe()):
+        module = str(frame.f_globals.get("__name__"))
+        if not module.startswith(("importlib._bootstrap", "_frozen_importlib")):
+            is_safe = frame.f_code.co_name == "<module>" and module.partition(".")[0] not in LIBRARIES
+        elif not is_safe:
+            return True
+    return False
 
 
 def _import(load: Callable[[], T]) -> T:

@@ -104,6 +104,29 @@ except KeyboardInterrupt:
     results.append(bus.request_all("nobody", min_count=0))
 assert results == [[], []], results
 """
+IN_IMPORT = """
+class Finder:
+    def find_spec(self, name, *_):
+        if name == "colorsys":
+            signal.raise_signal(signal.SIGUSR1)
+
+def handle(*_):
+    try:
+        print(bus.request_all("nobody", min_count=0))
+    except zc.UsageError as error:
+        print(error)
+
+signal.alarm(30)
+signal.signal(signal.SIGUSR1, handle)
+{}
+print(bus.request_all("nobody", min_count=0))
+"""
+IN_MODULE = """
+with open("tasks.py", "w") as file:
+    file.write("from __main__ import bus; bus.request_all('nobody', min_count=0)")
+steps[REQUESTS] = lambda: print(threading.current_thread() is threading.main_thread())
+import tasks
+"""
 FINALIZER = """
 import gc
 
@@ -186,6 +209,20 @@ def test_peers_and_tools_cause_no_import_on_the_loop(peer):
 
 def test_signal_handler_may_use_a_feature_during_its_import_and_raise():
     run(SIGNALS)
+
+
+def test_signal_handler_may_use_a_feature_while_python_searches_for_a_module():
+    assert run(IN_IMPORT.format("sys.meta_path.insert(0, Finder()); import colorsys")) == "[]\n[]\n"
+
+
+def test_signal_handler_gets_an_error_if_its_feature_needs_the_interrupted_import():
+    step = "steps['zmqcluster.bus.services.waiting_line'] = lambda: signal.raise_signal(signal.SIGUSR1)"
+    refusal, later = run(IN_IMPORT.format(f"{step}; import zmqcluster.bus.services.caller")).splitlines()
+    assert "has interrupted an import" in refusal and later == "[]"
+
+
+def test_first_use_at_the_top_of_a_module_still_imports_in_another_thread():
+    assert run(IN_MODULE) == "False\n"
 
 
 def test_finalizer_that_an_import_collects_may_use_another_feature():
