@@ -56,6 +56,7 @@ __all__ = [
     "is_handling",
     "is_idle_pool_thread",
     "is_importing_main",
+    "is_joining_threads",
     "is_spent",
     "items_of",
     "module_of",
@@ -342,6 +343,14 @@ def timer_in(coroutine: Any) -> tuple[Any, asyncio.Future[None]] | None:
 def is_idle_pool_thread(innermost: FrameType) -> bool:
     """Whether the innermost frame of a thread is that of a ThreadPoolExecutor which waits for work."""
     return bool(innermost.f_code is _read(concurrent.futures.thread, "_worker").__code__)
+
+
+def is_joining_threads(innermost: FrameType | None) -> bool:
+    """Whether the main thread, which has this frame, has ended its program and waits for pools or other threads."""
+    shutdown = _read(threading, "_shutdown").__code__
+    while innermost is not None and innermost.f_code is not shutdown:
+        innermost = innermost.f_back
+    return innermost is not None
 
 
 def async_generators_of(loop: asyncio.BaseEventLoop) -> list[Any]:

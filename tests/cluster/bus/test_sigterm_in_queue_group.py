@@ -186,6 +186,45 @@ def test_a_handler_finishes_its_messages_outside_of_wait(start, worker):
     assert "Traceback" not in logged
 
 
+AFTER_MAIN = {
+    "thread": "threading.Thread(target=lambda: (threading.main_thread().join(), terminate(), time.sleep(40))).start()",
+    "pool": "pool = ThreadPoolExecutor(); pool.submit(terminate_when_closed)",
+    "exit handler": "atexit.register(terminate)",
+    "close": "bus.on('orders', terminate_in_close, queue='clerks')",
+}
+
+
+@pytest.mark.parametrize("waits_for", AFTER_MAIN)
+def test_sigterm_after_the_end_of_the_main_thread_finishes_the_messages(start, waits_for):
+    source = f"""
+    from concurrent.futures import ThreadPoolExecutor
+    from zmqcluster.program.host.node_host import HOST
+    def terminate():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+    def terminate_when_closed():
+        try:
+            while pool.submit(time.sleep, 0):
+                time.sleep(0.01)
+        except RuntimeError:
+            terminate()
+            time.sleep(40)
+    def terminate_in_close(order):
+        while not HOST.is_exiting:
+            time.sleep(0.01)
+        if order.value == 0:
+            terminate()
+    sys.stdout = open(1, "w")  # with a buffer
+    bus = zc.Bus("f")
+    bus.on("orders", pack, queue="packers")
+    {AFTER_MAIN[waits_for]}
+    for number in range(5):
+        bus.publish("orders", number)
+    """
+    program = start(WORKER + source)
+    printed, logged = program.communicate()
+    assert (printed.split(), program.returncode, logged) == (list("01234"), 143, "")
+
+
 def test_a_publisher_stays_for_the_tasks_that_a_consumer_returns(start):
     first = start(f"""
         {BLOCK}

@@ -11,19 +11,25 @@ Without the second rule, SIGTERM would end the process at once, and those messag
 only the default action of SIGTERM, never a handler of the program. A second SIGTERM has the default action again.
 
 SIGTERM raises ``SystemExit`` in blocking code, and cancels a task that has begun a block. Cancelling a task does not
-end a program, so the event loop raises ``SystemExit`` when those tasks have ended.
+end a program, so the event loop raises ``SystemExit`` when those tasks have ended. Python ignores ``SystemExit`` after
+the end of the main thread, so SIGTERM then stops the nodes, and ends the process itself.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
+import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from types import FrameType
 from typing import Any
 
+from zmqcluster.program.host.node_host import HOST
+from zmqcluster.runtime.introspection import is_joining_threads
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 
 __all__ = ["call_at_signal", "forget_at_signal", "forget_block", "is_terminating", "leave_at_sigterm", "was_ctrl_c"]
@@ -130,6 +136,9 @@ def _leave_blocks(number: int, frame: FrameType | None) -> None:
         signal.raise_signal(number)
         return
     _has_had_sigterm = True
+    if not threading.main_thread().is_alive() or is_joining_threads(frame):
+        HOST.exit_early(_exit_now)
+        return
     tasks = {task for task in list(_blocks.values()) if task and task.get_loop().is_running()}
     if not tasks.issuperset(list(_blocks.values())):
         raise SystemExit(TERMINATED)
@@ -142,6 +151,14 @@ def _exit_after_last(tasks: set[asyncio.Task[Any]], task: asyncio.Task[Any]) -> 
     tasks.remove(task)
     if not tasks:
         raise SystemExit(TERMINATED)
+
+
+def _exit_now() -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a stream may block
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):  # it is None or closed, or the signal has interrupted a write
+            stream.flush()
+    os._exit(TERMINATED)
 
 
 def _handled_signals() -> set[signal.Signals]:

@@ -24,6 +24,7 @@ import atexit
 import concurrent.futures
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 
@@ -70,6 +71,8 @@ class NodeHost:
         self.has_exit_begun = False
         self.is_exiting = False
         self.has_exited = False
+        self._is_stopping_at_exit = False
+        self._end_process: Callable[[], None] | None = None
         self._leases = {}
         self._thread: HostThread | None = None
         self._ending: HostThread | None = None  # the latest one that has lost its last lease
@@ -233,7 +236,26 @@ class NodeHost:
             atexit.register(self._stop_at_exit)
             self._has_exit_hook = True
 
+    def exit_early(self, end_process: Callable[[], None]) -> None:
+        """For a signal handler after the end of the main thread: stop the nodes, and then call ``end_process``.
+
+        If the signal has interrupted that stop, this returns at once, and the stop continues.
+        """
+        self._end_process = end_process
+        if not self._is_stopping_at_exit:
+            self._stop_at_exit()
+
     def _stop_at_exit(self) -> None:
+        self._is_stopping_at_exit = True
+        try:
+            self._stop_all()
+        finally:
+            self._is_stopping_at_exit = False
+            end_process, self._end_process = self._end_process, None  # a child's ``os._exit`` calls this method again
+            if end_process is not None:
+                end_process()
+
+    def _stop_all(self) -> None:
         notice_bypass()
         with deferred_sigterm():  # a pool also terminates a spawned child that has come to ``atexit``
             LOG_RELAY.flush()  # a handler may need a Bus for these records
