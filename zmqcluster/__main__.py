@@ -47,6 +47,7 @@ def main(
 
     The command runs inside ``around(options)``, with which ``manage.py`` applies the settings of its project.
     """
+    _replace_closed_streams()
     arguments = sys.argv[1:] if arguments is None else arguments
     commands = _commands(arguments[0] if arguments else None)
     parser = _parser(commands)
@@ -69,6 +70,13 @@ def main(
     except BrokenPipeError:  # the reader, such as `head`, has closed the pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return DONE
+
+
+def _replace_closed_streams() -> None:
+    """Discard the output to a stream that the shell has closed, as with ``>&-``."""
+    for name in ("stdout", "stderr"):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.open(os.devnull, os.O_WRONLY), "w", encoding="utf-8", closefd=False))  # noqa: SIM115
 
 
 @contextlib.contextmanager

@@ -92,6 +92,23 @@ def test_typo_under_reload_waits_for_the_next_change(host: CommandHost, tmp_path
     assert parent.stop() == 0 and "restarting in" not in parent.log.read_text()
 
 
+def test_mistake_in_the_settings_under_reload_waits_for_the_next_change(host: CommandHost, tmp_path: Path) -> None:
+    def save(text: str) -> None:
+        (tmp_path / "new").write_text(text, encoding="utf-8")
+        (tmp_path / "new").replace(tmp_path / "settings.toml")
+
+    save("shutdown_s = = 5")
+    parent = host.node(f"shop@127.0.0.1:{free_port()}", "--reload", ZMQCLUSTER_CONFIG=str(tmp_path / "settings.toml"))
+    parent.await_log("waiting for a file to change")
+    save("shutdown_s = 5")
+    assert "listens at" in parent.line()
+    save("shutdown = 5")
+    parent.await_log("exited with code 2; it restarts when a file changes")
+    save("shutdown_s = 6")
+    assert "listens at" in parent.line()
+    assert parent.stop() == 0
+
+
 def test_wrong_setting_then_exit_code_2_and_no_new_start(host: CommandHost) -> None:
     parent = host.node(f"shop@127.0.0.1:{free_port()}", "--processes", "2", "--app", "json:nothing")
     assert parent.line() == "end of output" and parent.process.wait(30) == 2

@@ -352,6 +352,25 @@ def test_reload_waits_for_the_repair_of_a_typo(folder):
         assert system.wait() == 0 and len(system.pids()) == 3
 
 
+def test_reload_waits_for_the_repair_of_the_settings(folder):
+    here = folder("a: echo one")
+    (here / "zmqcluster.toml").write_text("shutdown_s = = 5", encoding="utf-8")
+    with up(here, "--reload") as system:
+        system.expect("waiting for a file to change")
+        (here / "zmqcluster.toml").unlink()
+        system.expect("a.1 has finished")
+        system.interrupt()
+        assert system.wait() == 0
+
+
+@pytest.mark.parametrize("redirection", [">&-", "<&- >&- 2>&-"])
+def test_closed_streams_discard_the_output(folder, redirection):
+    here = folder("a: echo one && echo two > ran")
+    command = ["sh", "-c", f'exec "$@" {redirection}', "sh", *UP]
+    result = subprocess.run(command, cwd=here, capture_output=True, text=True, timeout=WITHIN_S, check=False)
+    assert (result.returncode, result.stderr, (here / "ran").read_text()) == (0, "", "two\n")
+
+
 def numbers_of(system, name):
     return sorted(int(line) for line in system.lines_of(name) if line.isdecimal())
 

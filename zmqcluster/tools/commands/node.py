@@ -9,6 +9,7 @@ As with ``zc.run``, it shuts down gracefully on SIGTERM and SIGINT, and when the
 from __future__ import annotations
 
 import argparse
+import asyncio
 import logging
 import sys
 from collections.abc import Sequence
@@ -37,6 +38,7 @@ from zmqcluster.tools.commands.node_processes import (
     run_child,
     run_parent,
 )
+from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 from zmqcluster.values.converter import Misfit
 
@@ -137,6 +139,8 @@ def _arguments_of(main: Any, options: Options) -> list[Any]:
 
 
 def _run_parent(options: Options, command: Sequence[str]) -> int:
+    if options.reload:
+        asyncio.run(wait_for_valid_settings(print_remark))
     if not options.processes:
         return run_parent(command, [], None, reloads=True)
     settings = find_settings()

@@ -25,6 +25,7 @@ from zmqcluster.tools.launcher.process_group import ProgramSpec
 from zmqcluster.tools.launcher.procfile import read_procfile
 from zmqcluster.tools.launcher.protocol import LaunchPolicy, ProgramNote
 from zmqcluster.tools.launcher.shell import search_path, shell_arguments
+from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 
 __all__ = ["UP"]
 
@@ -54,6 +55,8 @@ def _perform(options: Options) -> int:
     until = frozenset(names.get(options.until, ()))
     run_dir = {"ZMQCLUSTER_RUN_DIR": str(options.run_dir.absolute())} if options.run_dir else {}
     with chdir(options.file.parent):
+        if options.reload:
+            asyncio.run(wait_for_valid_settings(print_remark))
         policy = LaunchPolicy(stop_ms=stop_time_ms(), failures_max=FAILURES_MAX, until=until, reloads=options.reload)
         try:
             output = MergedOutput([name for copies in names.values() for name in copies])

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from importlib.util import cache_from_source
 from pathlib import Path
 
-from zmqcluster.program.settings import FILE, FILE_VARIABLE
+from zmqcluster.errors import ConfigError
+from zmqcluster.program.settings import FILE, FILE_VARIABLE, find_settings
 
-__all__ = ["changed_files"]
+__all__ = ["changed_files", "wait_for_valid_settings"]
 
 POLL_S = 0.25
 SKIPPED = ("__pycache__", "node_modules", "site-packages")  # and hidden folders
@@ -20,6 +21,18 @@ SKIPPED = ("__pycache__", "node_modules", "site-packages")  # and hidden folders
 def changed_files() -> AsyncIterator[str]:
     """Return an endless iterator that names one file for each batch of changes after this call."""
     return _changes_since(_modification_times())
+
+
+async def wait_for_valid_settings(report: Callable[[str], None]) -> None:
+    """Return when the settings file has no mistake. The launcher needs the settings before it starts a program."""
+    changes = changed_files()
+    while True:
+        try:
+            find_settings({name: value for name, value in os.environ.items() if name == FILE_VARIABLE})
+            return
+        except ConfigError as error:
+            report(f"zmqcluster: {error}\nwaiting for a file to change")
+        await anext(changes)
 
 
 async def _changes_since(before: dict[str, int]) -> AsyncIterator[str]:
