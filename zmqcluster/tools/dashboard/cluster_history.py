@@ -27,13 +27,13 @@ from zmqcluster.tools.dashboard.bus_history import BusHistory
 from zmqcluster.tools.dashboard.call_history import CallHistory
 from zmqcluster.tools.dashboard.kind_history import KindHistory
 from zmqcluster.tools.dashboard.last_counts import LastCounts
-from zmqcluster.tools.dashboard.lost_programs import not_restarted
+from zmqcluster.tools.dashboard.lost_programs import successors
 from zmqcluster.tools.dashboard.merged_events import IS_UP, SAME_MS, MergedEvents, join_nodes, out_of_reach
 from zmqcluster.tools.dashboard.sentences import sentences
 from zmqcluster.tools.dashboard.view import GONE_MS, SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
 from zmqcluster.tools.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS, Event
-from zmqcluster.tools.monitoring.traffic.program_names import program_names
+from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.web.edge import Edge
 
@@ -51,6 +51,7 @@ class _Node:
     report: NodeReport | None = None  # the last one
     reported_ms: int = 0  # when that report has arrived
     seen_ms: int | None = None  # when it was last known to run
+    missed_ms: int | None = None  # when its ``GONE_MS`` began: at ``seen_ms``, or at the end of a later pause
     incarnation: int | None = None
     started_ms: int | None = None
     last_event: int = 0
@@ -80,6 +81,7 @@ class ClusterHistory:
         self._stores: dict[str, Mapping[str, Any]] = {}
         self._clock_ms = 0
         self._nodes: dict[str, _Node] = {}
+        self._earlier_starts_ms: dict[str, int] = {}  # of the successors of lost programs, from before a pause
         self._queues: dict[Pid, deque[int]] = {}
         self._calls = CallHistory()
         self._work: list[WorkRow] = []  # of the last poll
@@ -93,14 +95,20 @@ class ClusterHistory:
     def resumed(self) -> ClusterHistory:
         """Return a history for polling after a pause, without any figures. It knows what no node may remember."""
         history = ClusterHistory(self._cluster, self._last_counts)
-        missing = self._missing_programs()
+        lost = self._lost_programs()
+        starts_ms = self._starts_ms()
+        history._earlier_starts_ms = {each: starts_ms[each] for each in lost.values() if each is not None}
         for name, node in self._nodes.items():
-            if node.is_client and (node.state != "down" or name in missing):
+            if node.is_client and (node.state != "down" or name in lost):
                 history._nodes[name] = _Node(
-                    seen_ms=node.seen_ms, state=node.state, is_client=True, has_bus=node.has_bus
+                    seen_ms=node.seen_ms,
+                    missed_ms=node.missed_ms,
+                    state=node.state,
+                    is_client=True,
+                    has_bus=node.has_bus,
                 )
         for loss in self._events.since(0, "node.down"):
-            if loss.about in missing:
+            if loss.about in lost:
                 history._events.add(OWN_NAME, Event(0, loss.clock_ms, loss.kind, loss.level, loss.about, loss.text))
         return history
 
@@ -151,6 +159,9 @@ class ClusterHistory:
         self._add_unconnected({*seen, *self._running_here} - reports.keys())
         for name, node in list(self._nodes.items()):
             node.is_client = node.is_client or name in clients or is_client_name(name)
+            node.has_bus = node.has_bus or label_of(name) is not None  # only a Bus gives its client a name
+            if name in reports or name in self._running_here:
+                node.missed_ms = None
             if name in self._running_here:  # it need not have peers, and is not lost when they have given it up
                 node.seen_ms = clock_ms
                 node.has_bus = True
@@ -159,7 +170,8 @@ class ClusterHistory:
                 node.add_sample("unreachable" if name in seen else "down")
                 if node.seen_ms is None and name not in seen:
                     node.seen_ms = clock_ms
-                if self._has_left(name) or clock_ms - (node.seen_ms or clock_ms) > GONE_MS:
+                node.missed_ms = None if name in seen else node.missed_ms or max(node.seen_ms or 0, self._first_ms)
+                if self._has_left(name) or clock_ms - (node.missed_ms or clock_ms) > GONE_MS:
                     del self._nodes[name]
             else:
                 is_lost = reports[name] is None and node.seen_ms is not None and answers and name not in seen
@@ -287,7 +299,7 @@ class ClusterHistory:
         """Add the nodes that went down before the first poll, and are not ``seen`` again."""
         for event in self._events.since(self._clock_ms - GONE_MS, "node.down"):
             if event.level == "bad" and event.about not in {*self._nodes, *seen}:
-                self._nodes[event.about] = _Node(seen_ms=event.clock_ms)
+                self._nodes[event.about] = _Node(seen_ms=event.clock_ms, missed_ms=event.clock_ms)
 
     def _add_unconnected(self, names: set[str]) -> None:
         """Add the nodes that only others see, in this poll and the previous one: a new one is about to be connected."""
@@ -306,6 +318,10 @@ class ClusterHistory:
 
     def _missing_programs(self) -> set[str]:
         """Return the programs that were lost, and have not been restarted."""
+        return {name for name, successor in self._lost_programs().items() if successor is None}
+
+    def _lost_programs(self) -> dict[str, str | None]:
+        """Return the programs that were lost, each with its successor."""
         reported = self._losses()
         has_workers = self._has_workers()
         losses_ms = {
@@ -313,9 +329,17 @@ class ClusterHistory:
             for name, node in self._nodes.items()
             if node.is_client and node.state == "down" and name in reported and (node.has_bus or not has_workers)
         }
-        starts_ms = {each.about: each.clock_ms for each in self._events.since(0, "node.up")}
+        # Without a name, a client may be any script or web process, so it is a successor only while it is a program.
+        programs = {name for name, node in self._nodes.items() if node.has_bus or not has_workers}
+        programs = {name for name in programs if self._nodes[name].state != "down" or name in losses_ms}
+        starts_ms = {name: ms for name, ms in self._starts_ms().items() if label_of(name) or name in programs}
+        return successors(losses_ms, starts_ms)
+
+    def _starts_ms(self) -> dict[str, int]:
+        """Return when each client has started, whether or not it still runs."""
+        starts_ms = {each.about: each.clock_ms for each in self._events.since(0, "node.up")} | self._earlier_starts_ms
         starts_ms |= {name: node.started_ms for name, node in self._nodes.items() if node.started_ms is not None}
-        return not_restarted(losses_ms, {name: ms for name, ms in starts_ms.items() if is_client_name(name)})
+        return {name: ms for name, ms in starts_ms.items() if is_client_name(name)}
 
     def _has_workers(self) -> bool:
         return self._had_workers or bool(self._work or self._kinds.rows(str))

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from itertools import islice
 
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.overload import REASONS, describe_overload
@@ -47,7 +48,7 @@ class MergedEvents:
         if event.kind == REFUSED and alike:
             self._add_refusal(alike[0], node, event)
             return
-        for known in () if is_overload else reversed(alike):
+        for known in () if is_overload else _candidates(alike, node, event):
             if abs(event.clock_ms - known.clock_ms) < SAME_MS:
                 if event.kind == TAKEN:
                     _add_line(known, node, event.text)
@@ -61,7 +62,10 @@ class MergedEvents:
         self._events.append(merged)
         alike.append(merged)
         if len(self._events) > EVENTS_MAX:
-            self._forget(self._events[0])
+            # A flood of other events must not hide a loss, on which the headline depends.
+            oldest = islice(self._events, EVENTS_MAX // 2)
+            others = (each for each in oldest if each.kind != "node.down" or each.level != "bad")
+            self._forget(next(others, self._events[0]))
 
     def newest(self) -> list[EventRow]:
         return sorted(self._events, key=lambda event: -event.clock_ms)[:SHOWN]
@@ -99,6 +103,15 @@ class MergedEvents:
         alike.remove(event)
         if not alike:
             del self._by_subject[_subject(event)]
+
+
+def _candidates(alike: Sequence[EventRow], node: str, event: Event) -> Iterable[EventRow]:
+    """Return the events that may be the same change as this event of ``node``, the most likely first."""
+    if event.kind != "node.down" or not alike:
+        return reversed(alike)
+    nearest = min(alike, key=lambda each: abs(each.clock_ms - event.clock_ms))
+    is_other_end = node in nearest.by and nearest.level != event.level  # a graceful stop, and a kill of the next run
+    return () if is_other_end else (nearest,)
 
 
 def out_of_reach(event: EventRow) -> EventRow:

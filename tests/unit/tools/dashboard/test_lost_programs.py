@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.tools.dashboard.test_cluster_history import NAMES, add, report, summary
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
+from zmqcluster.tools.dashboard.merged_events import EVENTS_MAX
 from zmqcluster.tools.dashboard.view import GONE_MS
 from zmqcluster.tools.monitoring.recent_events import Event
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
@@ -53,7 +54,64 @@ def test_a_loss_is_remembered_over_a_pause_and_one_during_the_pause_is_found():
     poll(history, 60_000, {STEADY: 1}, killed=WORK[1:2])  # the third has ended, and has removed its entry
     assert lost(history) == WORK[:2]
     poll(history, 12_000 + GONE_MS, {STEADY: 1})
+    assert lost(history) == WORK[1:2]
+    poll(history, 61_000 + GONE_MS, {STEADY: 1})
     assert lost(history) == []
+
+
+def test_a_loss_during_a_long_pause_may_be_recent():
+    history = ClusterHistory()
+    poll(history, 10_000, {STEADY: 1, WORK[0]: 1})
+    for clock_ms in (5 * GONE_MS, 5 * GONE_MS + 1_000):
+        history = history.resumed()
+        poll(history, clock_ms, {STEADY: 1}, killed=WORK[:1])
+        assert lost(history) == WORK[:1]
+
+
+def test_a_new_program_does_not_take_a_second_place_after_a_pause():
+    history = ClusterHistory()
+    poll(history, 10_000, dict.fromkeys([STEADY, *WORK[:2]], 1))
+    poll(history, 11_000, {STEADY: 1}, killed=WORK[:2])
+    for clock_ms in (12_000, 20_000, 30_000):
+        poll(history, clock_ms, {STEADY: 1, WORK[2]: 11_500})
+        assert len(lost(history)) == 1
+        history = history.resumed()
+
+
+def test_a_script_that_has_ended_does_not_replace_a_program_without_a_name():
+    worker, script = "client-20-000000@h", "client-21-000000@h"
+    history = ClusterHistory()
+    poll(history, 10_000, {STEADY: 1, worker: 1})
+    poll(history, 12_000, {STEADY: 1, script: 11_500}, killed=[worker])
+    history = history.resumed()
+    poll(history, 20_000, {STEADY: 1, script: 11_500})
+    assert lost(history) == []
+    poll(history, 21_000, {STEADY: 1}, events={STEADY: [Event(1, 20_500, "node.down", "good", script, "left")]})
+    assert lost(history) == [worker]
+
+
+def test_a_flood_of_events_does_not_hide_a_loss():
+    history = ClusterHistory()
+    loss = Event(1, 9_000, "node.down", "bad", WORK[0], "went down: its heartbeats stopped")
+    flood = [Event(2 + number, 9_500, "node.up", "good", f"n{number}@h", "is up") for number in range(EVENTS_MAX)]
+    poll(history, 10_000, {STEADY: 1}, events={STEADY: [loss, *flood]})
+    assert lost(history) == WORK[:1]
+
+
+def test_a_named_bus_that_was_lost_before_the_first_poll_is_missing_beside_workers():
+    history = ClusterHistory()
+    loss = Event(1, 9_000, "node.down", "bad", WORK[0], "went down: its heartbeats stopped")
+    add(history, 10_000, {A: report(A, [], events=[loss])})
+    assert lost(history) == WORK[:1]
+
+
+def test_a_node_that_is_killed_right_after_its_graceful_restart_is_down():
+    history = ClusterHistory()
+    left = Event(1, 5_000, "node.down", "good", B, "left")
+    killed = Event(2, 9_000, "node.down", "bad", B, "went down: its process ended")
+    add(history, 10_000, {name: report(name, NAMES[::2], events=[left, killed]) for name in NAMES[::2]})
+    assert summary(history)[0].startswith("b went down")
+    assert [(each.level, each.times) for each in history.view().events] == [("bad", 1), ("good", 1)]
 
 
 def test_a_frozen_program_is_never_forgotten_and_its_counts_have_their_age():
