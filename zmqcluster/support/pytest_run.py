@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-__all__ = ["PYTEST_RUNS", "STORE_VARIABLE", "PytestRun", "inherited_run", "running_tests"]
+__all__ = ["PYTEST_RUNS", "STORE_VARIABLE", "PytestRun", "inherited_run", "own_run_directory", "running_tests"]
 
 STORE_VARIABLE = "ZMQCLUSTER_STORE"
 RUN_VARIABLE = "ZMQCLUSTER_PYTEST_RUN"  # a PytestRun as JSON, for the subprocesses of tests
+RUN_DIR_VARIABLE = "ZMQCLUSTER_RUN_DIR"
+RUN_DIR_PREFIX = "zmqcluster-pytest-"
 
 
 class PytestRun(NamedTuple):
@@ -47,6 +50,38 @@ def running_tests(run: PytestRun) -> Iterator[None]:
         os.environ.pop(RUN_VARIABLE, None)
         if outer is not None:
             os.environ[RUN_VARIABLE] = outer
+
+
+@contextmanager
+def own_run_directory() -> Iterator[None]:
+    """Keep this process and its subprocesses apart from the host's programs, unless the user has named a run directory.
+
+    The directory of an outer run does not count, so each worker of pytest-xdist gets its own. The first node creates
+    the directory. It is removed only at the exit, after the Buses that tests have left open.
+    """
+    outer = os.environ.get(RUN_DIR_VARIABLE)
+    if outer and not os.path.basename(outer).startswith(RUN_DIR_PREFIX):
+        yield
+        return
+    import tempfile  # slow to import
+
+    parent = "/tmp" if os.access("/tmp", os.W_OK) else tempfile.gettempdir()  # $TMPDIR may be too long for sockets
+    directory = os.path.join(parent, RUN_DIR_PREFIX + os.urandom(6).hex())
+    atexit.register(_remove_run_directory, directory, os.getpid())
+    os.environ[RUN_DIR_VARIABLE] = directory
+    try:
+        yield
+    finally:
+        os.environ.pop(RUN_DIR_VARIABLE, None)
+        if outer is not None:
+            os.environ[RUN_DIR_VARIABLE] = outer
+
+
+def _remove_run_directory(directory: str, owner_pid: int) -> None:
+    import shutil  # slow to import
+
+    if os.getpid() == owner_pid:  # a forked child inherits the exit hooks
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def inherited_run() -> PytestRun | None:

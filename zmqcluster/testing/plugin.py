@@ -17,7 +17,7 @@ A plain ``def`` test may use the fixtures too, and advances the time itself: ``c
 
 Pytest loads this module in every run of an environment that has zmqcluster. Rule: until a test uses one of its fixtures
 or its mark, the plugin imports no more of the package, and changes nothing, except that a node refuses the
-program's real store. It only reads public names of pytest.
+program's real store, and gets another run directory. It only reads public names of pytest.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ import inspect
 import os
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial, wraps
 from pathlib import Path
 from types import MethodType
@@ -34,7 +35,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 from zmqcluster.support.private_names import changed_in
-from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, running_tests
+from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, own_run_directory, running_tests
 
 if TYPE_CHECKING:
     from zmqcluster.otp.shared import Shared
@@ -63,6 +64,14 @@ ISOLATION: pytest.StashKey[IsolatedTest] = pytest.StashKey()  # in the stash of 
 VARIABLES = pytest.StashKey[dict[object, set[tuple[str, str]]]]()  # what each fixture of a wider scope has set
 FIXTURE = pytest.StashKey[str]()  # the fixture of this plugin that the test uses: node or cluster
 CLOSURE_HAS_OVERRIDDEN = pytest.version_tuple[:2] >= (9, 1)  # ``fixturenames`` has what an overridden fixture requests
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Choose the run directory before a conftest.py imports the application, whose import may start a Bus."""
+    stack = ExitStack()
+    stack.enter_context(own_run_directory())
+    early_config.add_cleanup(stack.close)
 
 
 def pytest_configure(config: pytest.Config) -> None:
