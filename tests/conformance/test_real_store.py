@@ -17,6 +17,9 @@ async def main():
 def run(**options):
     zc.run(main, **options)
 
+def run_in_production():
+    zc.run(main, store="postgresql://shop@/shop?host=/nowhere")
+
 def enqueue():
     with zc.Bus("shop", store="shop.db") as bus:
         bus.enqueue("orders", 1)
@@ -74,6 +77,9 @@ def python(*arguments):
 def test_subprocess(node, arguments):
     assert "real store, 'shop.db'" in python(*arguments).stderr
 
+def test_subprocess_with_a_url_in_the_code():
+    assert "real store, 'postgresql://" in python("-c", "import application; application.run_in_production()").stderr
+
 def test_subprocess_with_own_variable(monkeypatch):
     monkeypatch.setenv("ZMQCLUSTER_STORE", "own.db")
     assert python("-c", "import application; application.run()").returncode == 0
@@ -88,16 +94,19 @@ def test_only_a_store_that_the_test_has_chosen_is_used(pytester, monkeypatch, tm
     else:
         pytester.makefile(".toml", zmqcluster='store = "shop.db"')
     pytester.makepyfile(application=APPLICATION, test_shop=CASES)
-    pytester.runpytest_subprocess("-p", "no:django").assert_outcomes(passed=12)
+    pytester.runpytest_subprocess("-p", "no:django").assert_outcomes(passed=13)
     assert not (pytester.path / "shop.db").exists()
 
 
-def test_subprocess_is_refused_the_url_of_the_shell_and_of_the_project(tmp_path, monkeypatch):
+def test_subprocess_is_refused_the_url_of_the_shell_and_of_the_project(tmp_path, tmp_path_factory, monkeypatch):
     of_shell, of_file, of_test = (f"postgresql://app@/{name}?host=/nowhere" for name in ("shell", "file", "test"))
     (tmp_path / "zmqcluster.toml").write_text(f'store = "{of_file}"', encoding="utf-8")
     monkeypatch.chdir(tmp_path)
+    script = tmp_path_factory.mktemp("generated") / "script.py"
+    script.touch()
     with running_tests(PytestRun(str(tmp_path), str(tmp_path.parent), None, of_shell)):
-        check_store_of_subprocess(of_test)
+        for generated in ("<string>", str(script)):
+            check_store_of_subprocess(of_test, generated)
         for url in (of_shell, of_file):
             with pytest.raises(zc.UsageError, match="real store"):
                 check_store_of_subprocess(url)

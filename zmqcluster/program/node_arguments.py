@@ -70,7 +70,8 @@ class NodeArguments:
             return
         from zmqcluster.program.real_store import check_store_of_node  # only tests need it
 
-        check_store_of_node(complete(self._options)[0].get("store"))
+        code_file = self._callers[0].co_filename if "store" in self._options and self._callers else None
+        check_store_of_node(complete(self._options)[0].get("store"), code_file)
 
     def _chosen(self) -> set[str]:
         return {name for name, value in complete(self.options)[0].items() if value not in (None, [], ())}

@@ -26,25 +26,26 @@ IN_SUBPROCESS = (
 )
 
 
-def check_store_of_node(store: object) -> None:
+def check_store_of_node(store: object, code_file: str | None) -> None:
     """Raise UsageError if a node would use a store that the running test has not chosen."""
     if not PYTEST_RUNS:
-        check_store_of_subprocess(store)
+        check_store_of_subprocess(store, code_file)
     elif (address := _unchosen_address(store, PYTEST_RUNS[-1])) is not None:
         raise UsageError(IN_TEST.format(store=without_password(address), variable=STORE_VARIABLE))
 
 
-def check_store_of_subprocess(store: object) -> None:
-    """Raise UsageError if a test has started this program or command, and the store is the project's.
+def check_store_of_subprocess(store: object, code_file: str | None = None) -> None:
+    """Raise UsageError if a test has started this program or command, and has not chosen the store.
 
-    A test can pass a URL to its subprocess in ways that the subprocess cannot see, such as in a generated script. A URL
-    is therefore refused only if it comes from the shell or from the project's settings file.
+    Args:
+        code_file: the file whose code has passed ``store=``; None if the store is a setting.
     """
     run = inherited_run()
     address = None if run is None else _unchosen_address(store, run)
     if run is None or address is None or address in {each.removeprefix("--store=") for each in sys.argv}:
         return
-    if _file_of(address) is not None or address == run.store_variable or _is_in_project_settings(address, run):
+    is_url = _file_of(address) is None
+    if not is_url or address == run.store_variable or not _is_written_by_test(address, code_file, run):
         raise UsageError(IN_SUBPROCESS.format(store=without_password(address), variable=STORE_VARIABLE))
 
 
@@ -63,12 +64,13 @@ def _file_of(address: str) -> Path | None:
     return None if looks_like_address(name) else Path(name).expanduser()
 
 
-def _is_in_project_settings(address: str, run: PytestRun) -> bool:
+def _is_written_by_test(address: str, code_file: str | None, run: PytestRun) -> bool:
+    """Whether the address stands in a settings file or a script that the test has generated."""
     setting = find_settings().get("store")
-    if setting is None or setting.value != address:
-        return False
-    source = Path(setting.source)
-    return source.is_file() and not _is_temporary(source, run)
+    if setting is not None and setting.value == address and os.path.isfile(setting.source):
+        return _is_temporary(Path(setting.source), run)
+    script = code_file or sys.argv[0]  # a manage.py passes on the settings of its project
+    return script in ("<string>", "<stdin>") or (os.path.isfile(script) and _is_temporary(Path(script), run))
 
 
 def _is_temporary(file: Path, run: PytestRun) -> bool:
