@@ -17,5 +17,6 @@
     iteration.py       iterates from another thread over an async iterable of the node
     event_stream/      a stream or a followed Log as server-sent events
     lifespan.py        runs a client or a Bus during the lifespan of an ASGI application
+    last_casts.py      keeps uvicorn running for the last casts of a Django application, which has no lifespan
     web_server.py      the state of the web server that runs this process
 """

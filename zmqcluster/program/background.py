@@ -18,6 +18,7 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import sys
 import threading
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator
 from concurrent.futures import Future
@@ -34,6 +35,7 @@ from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.node_host import HOST, SECOND_NODE
 from zmqcluster.program.iteration import Iteration
+from zmqcluster.program.last_casts import LastCasts
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.run import Tree, running_with
 from zmqcluster.program.settings import complete
@@ -388,6 +390,9 @@ class Background:
             async with self._running() as node:
                 scheduler = node.scheduler
                 self._scheduler = scheduler
+                if "uvicorn" in sys.modules and (django := imported_django()) is not None:
+                    disconnect = django.after_each_request(LastCasts(scheduler, lease.shutdown_s).on_request_finished)
+                    shutdown_plan(scheduler).after_leaving.append(disconnect)
                 started.set_result(asyncio.get_running_loop())
                 with contextlib.suppress(asyncio.CancelledError):  # the loop ends, and waits for this task
                     await lease.until_released()

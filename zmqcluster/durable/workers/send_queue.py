@@ -79,6 +79,7 @@ __all__ = [
     "MAYBE_DONE",
     "NOT_DONE",
     "PAUSES_S",
+    "SEND_QUEUE",
     "Outgoing",
     "WorkerRoute",
     "bytes_of",

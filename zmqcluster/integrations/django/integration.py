@@ -20,6 +20,7 @@ from asgiref.local import Local
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.apps import apps
 from django.core.cache import caches
+from django.core.signals import request_finished
 from django.utils import timezone, translation
 
 from zmqcluster.core import current_scheduler
@@ -138,6 +139,15 @@ class DjangoIntegration:
         with suppress(UsageError):  # the loop has no node, or several
             adopt_node_context(current_scheduler().context)
             use_cache_proxies()
+
+    def after_each_request(self, receiver: Callable[..., None]) -> Callable[[], None]:
+        """Call ``receiver`` in each request's thread, after its response. Return a function that ends these calls."""
+
+        def disconnect() -> None:
+            request_finished.disconnect(receiver)
+
+        request_finished.connect(receiver, weak=False)
+        return disconnect
 
     def keeping_locale(self, step: Awaitable[T]) -> Awaitable[T]:
         """Return ``step`` in a form that restores the active language and time zone when it ends."""
