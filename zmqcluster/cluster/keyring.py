@@ -2,7 +2,7 @@
 
     await keyring.add(new)        every node accepts the new cookie too
     await keyring.use(new)        every node listens and dials with the new cookie; open connections stay
-    await keyring.remove(old)     no node accepts the old cookie for a new connection
+    await keyring.remove(old)     no node accepts the old cookie; peers that have no other are disconnected
 
 Each step reports which nodes applied it. A node that was lost without a graceful shutdown counts as failed. Steps are
 idempotent: retry one when a missing node is back, and continue only when all nodes have applied it. Give both cookies
@@ -21,6 +21,7 @@ from zmqcluster.errors import UsageError
 from zmqcluster.network.transport.security.key_derivation import derive_key
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.otp import erpc
+from zmqcluster.runtime.connections.revocation import KEYRING_STEP
 from zmqcluster.runtime.current_node import node, nodes
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.daemon_threads import in_own_thread
@@ -86,6 +87,8 @@ async def use(cookie: str | bytes) -> KeyringReport:
 async def remove(cookie: str | bytes) -> KeyringReport:
     """Make this node and all connected nodes refuse an old cookie. This is the last step of a cookie rotation.
 
+    Each node then disconnects its peers that have none of the remaining cookies.
+
     Args:
         cookie: A cookie that is no longer the primary cookie of any node.
     Returns:
@@ -123,7 +126,7 @@ async def _on_all_nodes(step: Step, cookie: str | bytes) -> KeyringReport:
     return report
 
 
-@remote(name="zmqcluster.keyring")
+@remote(name=KEYRING_STEP)
 async def _step(step: Step, cookie: str | bytes) -> tuple[str, ...]:
     keyring = _keyring()
     if step != "ids":

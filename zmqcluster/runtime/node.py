@@ -173,7 +173,7 @@ class Node:
         self._run_dirs = RunDirectories() if on_sockets else None
         if self._run_dirs:
             self._run_dirs.open()  # reports a mistake in the settings now, not at the start
-        # The cookies, or None. A change applies to the connections made after it.
+        # The cookies, or None.
         self.keyring = find_keyring(options["cookie"]) if on_sockets else None
         self._transport = self._sockets(options) if on_sockets else options["transport"]
         self._scheduler: Scheduler | None = None
@@ -334,6 +334,7 @@ class Node:
         # A node without a name is spared these imports.
         from zmqcluster.network.transport.zeromq.transport import ZmqTransport
         from zmqcluster.runtime.connections.network import Network
+        from zmqcluster.runtime.connections.revocation import watch_for_removals
 
         if self._is_listening_client and isinstance(transport, ZmqTransport):
             transport.listen_at_free_ports()
@@ -356,6 +357,8 @@ class Node:
             await network.close()
             raise
         self._network = network
+        if self.keyring is not None:
+            watch_for_removals(self.keyring, self.scheduler, network.connections)
         for service in self._options["services"]:
             self.scheduler.spawn(service())
         await self._started.start_all(self.topologies, self)

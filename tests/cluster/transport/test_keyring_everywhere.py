@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.loops import on_loop
+from tests.support.loops import eventually, on_loop
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
 from zmqcluster.cluster import keyring
@@ -89,3 +89,33 @@ async def test_step_on_a_node_without_a_cookie_then_usage_error(cluster: SocketC
     node = await cluster.start("a")
     with pytest.raises(UsageError, match="no cookie"):
         await on(node, keyring.add(NEW))
+
+
+@on_loop
+async def test_removal_disconnects_only_the_peer_that_lacks_the_new_cookie(cluster: SocketCluster) -> None:
+    """The steps do not reach a hidden node, such as a command that someone has left running."""
+    nodes = await trio(cluster, cookie=OLD)
+    hidden = await cluster.start("h", cookie=OLD, hidden=True)
+    assert await hidden.connect(str(nodes[1].name))
+    for step, cookie in ((keyring.add, NEW), (keyring.use, NEW), (keyring.remove, OLD)):
+        assert (await on(nodes[0], step(cookie))).is_complete
+    await eventually(lambda: not nodes[1].nodes("hidden") and not hidden.nodes("connected"))
+    assert not await hidden.connect(str(nodes[1].name), timeout_s=2)
+    assert str(await on(nodes[0], keyring.ids())) == "3 of 3 nodes"
+    assert not [event for letter in "ac" for event in cluster.events[letter] if event.startswith("down")]
+
+
+@pytest.mark.parametrize("encryption", ["curve", "none"])
+@on_loop
+async def test_removal_on_one_node_keeps_the_peer_with_its_own_cookie(cluster: SocketCluster, encryption: str) -> None:
+    a, old = [await cluster.start(letter, cookie=OLD, encryption=encryption, connect_all=False) for letter in "ab"]
+    foreign = await cluster.start("f", cookie="another cluster", encryption=encryption, connect_all=False)
+    a.set_cookie(str(foreign.name), "another cluster")
+    foreign.set_cookie(str(a.name), OLD)
+    assert await a.connect(str(old.name)) and await a.connect(str(foreign.name))
+    a.keyring.add(NEW)
+    a.keyring.use(NEW)
+    a.keyring.remove(OLD)
+    await eventually(lambda: not old.nodes())
+    assert not await old.connect(str(a.name), timeout_s=2)
+    assert a.nodes() == [str(foreign.name)]

@@ -24,8 +24,7 @@ KEYS_MAX = 8  # a dial may have to try them all within SETUP_MS_MAX
 class Keyring:
     """The cookies, or shared secrets, that one node accepts. Pass it as the node's ``cookie``.
 
-    The cookies can be changed at any time, and a change applies to new connections. To change them on all nodes, use
-    ``zc.keyring``.
+    The cookies can be changed at any time. To change them on all nodes, use ``zc.keyring``.
 
     Args:
         *cookies: One to eight cookies, with the primary cookie first. Deriving the keys of a cookie takes 50 ms, once
@@ -87,7 +86,7 @@ class Keyring:
         return key.id
 
     def remove(self, cookie: str | bytes) -> str:
-        """Refuse new connections that use a cookie, and return the cookie's id. Existing connections continue.
+        """Refuse a cookie, and return its id. The node then disconnects peers that have none of the remaining cookies.
 
         Args:
             cookie: The cookie.
