@@ -75,3 +75,4 @@ def test_replica_survives_repeated_invalid_messages_and_converges(
         assert len(simulation.at("b", lambda: groups.get_members("all"))) == 3
     logged = [text for text in map(logging.LogRecord.getMessage, caplog.records) if "invalid message" in text]
     assert logged and all(f"{PID.node} sent an invalid message" in text for text in logged)
+    assert all(text.rpartition(": ")[2].isidentifier() for text in logged)  # a type, and no values

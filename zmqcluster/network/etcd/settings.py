@@ -20,7 +20,8 @@ class Etcd:
         zc.Etcd(["https://etcd-0:2379", "https://etcd-1:2379", "https://etcd-2:2379"], user="app", password=secret)
 
     Args:
-        endpoints: The URLs of the etcd members, as a list or as one comma-separated string. The default scheme is http.
+        endpoints: The URLs of the etcd members, as a list or as one comma-separated string. The default scheme is
+            https if ``password`` or ``ssl`` is given, and otherwise http.
         prefix: The prefix of all keys. Clusters that share an etcd need different prefixes. Defaults to
             ``"zmqcluster/"``.
         user: The user name, if etcd requires a login.
@@ -44,7 +45,8 @@ class Etcd:
         ssl: SSLContext | None = None,
     ) -> None:
         texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self.endpoints = tuple(dict.fromkeys(map(_url, texts)))
+        scheme = "https" if password or ssl is not None else "http"
+        self.endpoints = tuple(dict.fromkeys(_url(text, scheme) for text in texts))
         if not self.endpoints:
             raise ConfigError("Etcd needs at least one endpoint, such as http://10.0.0.1:2379")
         if not isinstance(prefix, str):
@@ -64,14 +66,16 @@ class Etcd:
         return f"Etcd({list(self.endpoints)}, prefix={self.prefix!r})"
 
 
-def _url(endpoint: str) -> str:
+def _url(endpoint: str, default_scheme: str) -> str:
     """Return ``endpoint`` as scheme://host:port."""
     try:
         text = endpoint.strip()
-        url = urlsplit(text if "://" in text else f"http://{text}")
+        url = urlsplit(text if "://" in text else f"{default_scheme}://{text}")
         is_plain = url.path in ("", "/") and not url.query and not url.fragment and url.username is None
         if url.scheme in ("http", "https") and url.hostname and url.port and is_plain:
             return f"{url.scheme}://{url.netloc}"
     except (AttributeError, ValueError):
         pass  # not a string, or the port is not a number
+    if "@" in str(endpoint):  # it may contain a password, so it is not shown
+        raise ConfigError("an endpoint of Etcd is a URL such as http://10.0.0.1:2379, without a login: pass user=")
     raise ConfigError(f"an endpoint of Etcd is a URL such as http://10.0.0.1:2379, not {endpoint!r}")

@@ -97,7 +97,8 @@ class CoreDriver:
         try:
             self._take_message(peer, inner, now_ms)
         except Exception:
-            self._log.exception("%s: %s sent an invalid message, ending the session: %.200r", self._name, peer, inner)
+            kind = type(inner).__name__  # its values may be states
+            self._log.exception("%s: %s sent an invalid message, ending the session: %s", self._name, peer, kind)
             self._disconnect(peer)
 
     def _take_message(self, peer: str, inner: Any, now_ms: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import sys
 from typing import Any
 
@@ -43,3 +44,14 @@ def test_it_needs_its_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "aiohttp", None)
     with pytest.raises(ConfigError, match=r"needs aiohttp: pip install 'zmqcluster\[etcd\]'"):
         Etcd("a:1")
+
+
+def test_password_and_ssl_make_https_the_default_scheme() -> None:
+    assert Etcd("a:1,http://b:1", user="app", password="secret").endpoints == ("https://a:1", "http://b:1")
+    assert Etcd("a:1", ssl=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)).endpoints == ("https://a:1",)
+
+
+def test_password_in_an_endpoint_is_not_shown() -> None:
+    with pytest.raises(ConfigError, match="without a login") as refusal:
+        Etcd("https://app:hunter2@a:1")
+    assert "hunter2" not in str(refusal.value)
