@@ -146,7 +146,8 @@ class Bus(GuardedBlock):
 
         Raises:
             NoConnectionError: Messages may be undelivered, because the bus could not reach a known subscriber, or could
-                not reach any of its configured addresses.
+                not reach any of its configured addresses. It is also raised if a queue group has not finished the
+                messages that were published with ``wait=True``.
         """
         refuse_await("bus.close()")
         self._finish(run_to_end(self._lifetime.begin_close), may_raise=True)
