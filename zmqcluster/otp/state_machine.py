@@ -281,8 +281,6 @@ class StateMachine(GenServer):
                 self._durable.release_alarm(self, alarm)
         if stop is None:
             self.__event = None
-        else:
-            self.__timers.drop_inserted()
         return stop
 
     @staticmethod
@@ -370,8 +368,7 @@ class StateMachine(GenServer):
     def __insert(self, actions: tuple[Action, ...]) -> None:
         inserted = [action.content for action in actions if isinstance(action, Insert)]
         for content in reversed(inserted):
-            event = content if isinstance(content, Event) else Internal(content)
-            self.__queue.appendleft(self.__timers.insert(event))
+            self.__queue.appendleft(content if isinstance(content, Event) else Internal(content))
 
     def __set_timers(self, actions: tuple[Action, ...]) -> None:
         for action in actions:

@@ -245,14 +245,7 @@ class StateTimers:
         """Start the timers of an earlier process; see ``SavedTimers``."""
         return []
 
-    def insert(self, event: Event) -> Event | TimeoutFired:
-        """Return what to queue for an inserted event; see ``SavedTimers``."""
-        return event
-
-    def drop_inserted(self) -> None:
-        """Forget the inserted events that have not been handled; see ``SavedTimers``."""
-
-    def find(self, fired: TimeoutFired) -> Event | None:
+    def find(self, fired: TimeoutFired) -> Elapsed | None:
         """Return the event of a timer; None if it was cancelled or replaced. The timer is cancelled after the event."""
         timer = self._running.get(fired.name)
         if timer is None or timer.serial != fired.serial:

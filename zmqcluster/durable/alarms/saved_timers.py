@@ -4,9 +4,6 @@
 
 A timeout whose handler raises, or is lost with its node, is retried as an alarm is. Unlike an alarm, each timeout has a
 timer of its own, because a machine must get its timeouts and its messages in the order in which they happened.
-
-An inserted event is saved as a timeout of 0 s, because a reply may commit the new state before the event is handled.
-Its name is INSERTED and a number, and its content is the name of its class and its fields. The highest number is first.
 """
 
 from __future__ import annotations
@@ -16,24 +13,10 @@ from typing import Any
 from zmqcluster.durable.alarms.alarms import DurableTimers
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import TIMEOUTS
-from zmqcluster.otp.state_machine_events import (
-    Called,
-    Elapsed,
-    Entered,
-    Event,
-    Internal,
-    Received,
-    StateTimers,
-    Timeout,
-    TimeoutFired,
-    Told,
-)
+from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
 from zmqcluster.runtime.process import cancel_timer, send_after
 
 __all__ = ["SavedTimers"]
-
-INSERTED = "zc.inserted."
-EVENTS: dict[str, type[Any]] = {each.__name__: each for each in (Told, Received, Internal, Elapsed, Entered)}
 
 
 class SavedTimers(StateTimers, DurableTimers):
@@ -46,13 +29,11 @@ class SavedTimers(StateTimers, DurableTimers):
         StateTimers.__init__(self)
         DurableTimers.__init__(self, state)
         self._queued_at: int | None = None  # the number of the last change when a timeout of 0 s was set
-        self._inserted_count = 0
 
     def resume(self) -> list[TimeoutFired]:
-        """Start the timers that were saved; return the messages of those that are due, in the order of events."""
+        """Start the timers that were saved; return the messages of those that are due, the earliest first."""
         due = []
-        self._inserted_count = max(map(_number_of, self._saved), default=0)
-        for name in sorted(self._saved, key=lambda name: (-_number_of(name), self._due_ms(name))):
+        for name in sorted(self._saved, key=self._due_ms):
             _, content = self._saved[name]
             fired = self._start(name, self._left_s(name), content)
             if fired:
@@ -77,27 +58,6 @@ class SavedTimers(StateTimers, DurableTimers):
         super().cancel(name)
         self._reset(name, None)
 
-    def insert(self, event: Event) -> Event | TimeoutFired:
-        if isinstance(event, Called):  # a restart fails the call, and the caller retries
-            return event
-        self._inserted_count += 1
-        name = next(name for name, cls in EVENTS.items() if isinstance(event, cls))
-        content = (name, *(getattr(event, field) for field in EVENTS[name].__match_args__))
-        fired = self.set(Timeout(0, content, f"{INSERTED}{self._inserted_count}"))
-        assert fired is not None
-        return fired
-
-    def drop_inserted(self) -> None:
-        for name in list(filter(_number_of, self._saved)):
-            self.cancel(name)
-
-    def find(self, fired: TimeoutFired) -> Event | None:
-        event = super().find(fired)
-        if isinstance(event, Elapsed) and _number_of(fired.name):
-            name, *fields = event.content
-            event = EVENTS[name](*fields)
-        return event
-
     async def admit(self, machine: Any, name: str) -> bool:
         """Return whether the machine may handle a timeout now. If not, it fires again later."""
         is_checked = self._running[name].ref is not None and self._state.may_be_stale()
@@ -118,8 +78,3 @@ class SavedTimers(StateTimers, DurableTimers):
         timer = self._running[name]
         ref = send_after(self._left_s(name), self._state.pid, TimeoutFired(name, timer.serial))
         self._running[name] = timer._replace(ref=ref)
-
-
-def _number_of(name: object) -> int:
-    """Return the number in the name of an inserted event; 0 for the name of a timeout."""
-    return int(name.removeprefix(INSERTED)) if isinstance(name, str) and name.startswith(INSERTED) else 0

@@ -17,7 +17,6 @@ from zmqcluster.otp.state_machine import (
     Entered,
     Event,
     Insert,
-    Internal,
     Keep,
     Next,
     Postpone,
@@ -472,7 +471,7 @@ async def test_state_that_a_gen_server_has_saved_is_taken_over(store: SlowStore)
 class Sale(zc.StateMachine, durable="test sales"):
     """The reply commits the state ``paid`` before the inserted events are handled."""
 
-    obstacles: ClassVar[list[str]] = []
+    declines: ClassVar[list[str]] = []
     handled: list[str] = []
 
     def initial(self) -> State:
@@ -480,47 +479,27 @@ class Sale(zc.StateMachine, durable="test sales"):
 
     def unpaid(self, event: Event) -> Result:
         assert isinstance(event, Called)
-        inserted = Insert("pack"), Insert(Told("ship")), Insert(Elapsed("late", 1))
-        return Next(self.paid, Answer(event.caller, "thanks"), *inserted, Timeout(0, name="bill"))
+        return Next(self.paid, Answer(event.caller, "thanks"), Insert(Told("charge")), Insert(Told("ship")))
 
-    async def paid(self, event: Event) -> Result:
+    def paid(self, event: Event) -> Result:
         if isinstance(event, Called):
             return Keep(Answer(event.caller, self.handled))
-        match self.obstacles and self.obstacles.pop():
-            case "hang":
-                await asyncio.Event().wait()
-            case "crash":
-                raise RuntimeError("no boxes")
-            case "stop":
-                return zc.Stop()
-        self.handled.append(repr(event))
+        assert isinstance(event, Told)
+        if event.request == "charge" and self.declines:
+            raise RuntimeError(self.declines.pop())
+        self.handled.append(event.request)
         return None
 
 
-SALE_EVENTS = [repr(each) for each in (Internal("pack"), Told("ship"), Elapsed("late", 1), Elapsed("bill", None))]
-
-
-async def sale_events_after(obstacle: str) -> list[str]:
-    Sale.obstacles[:] = [obstacle]
+async def test_inserted_event_is_never_handled_after_later_events(store: SlowStore) -> None:
+    """A retry after a pause, as for a timeout, would ship before the charge."""
+    Sale.declines[:] = ["declined", "declined"]
     sale = await Sale.start(name="x")
-    zc.monitor(sale.pid)
     assert await zc.call(sale, "pay") == "thanks"
-    if obstacle == "hang":
-        zc.exit(sale.pid, zc.Kill())
-    await zc.receive(zc.Down)
-    sale = await Sale.start_link(name="x")
+    for _ in range(3):
+        await asyncio.sleep(0.1)
+        if not zc.is_alive(sale.pid):
+            sale = await Sale.start(name="x")
+    zc.link(sale.pid)
     await asyncio.sleep(10)
-    return await zc.call(sale, "handled")
-
-
-async def test_inserted_events_outlive_a_restart_in_their_order(store: SlowStore) -> None:
-    assert await sale_events_after("hang") == SALE_EVENTS
-    assert saved_fields(store, "test sales", "x") == {"_state": "paid", "handled": SALE_EVENTS}
-
-
-async def test_inserted_event_whose_handler_crashes_is_retried(store: SlowStore) -> None:
-    assert sorted(await sale_events_after("crash")) == sorted(SALE_EVENTS)
-
-
-async def test_stop_drops_the_remaining_inserted_events(store: SlowStore) -> None:
-    assert await sale_events_after("stop") == SALE_EVENTS[-1:]
+    assert await zc.call(sale, "handled") == []
