@@ -3,6 +3,9 @@
 Django has no lifespan in which the node could stop. But uvicorn waits for unfinished requests before it exits, and
 Django sends ``request_finished`` after the response. The request that has finished last therefore stays open while
 casts are unconfirmed. No response is delayed, and only one request waits, however long an outage lasts.
+
+The requests of a keep-alive connection may share one thread, because asyncio leaks the context of a request with a
+large body into the later ones. A request therefore stops waiting when its thread has other work.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import time
 
 from zmqcluster.core import Scheduler
 from zmqcluster.program.web_server import ServerShutdown, is_asgi_view, is_uvicorn
+from zmqcluster.runtime.introspection import is_pool_thread_wanted
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.support.lazy_imports import uses_durable
 
@@ -43,7 +47,7 @@ class LastCasts:
         self._last_request = request
         shutdown = ServerShutdown()
         progress_s = time.monotonic()
-        while count and self._last_request is request:
+        while count and self._last_request is request and not is_pool_thread_wanted():
             time.sleep(POLL_S)
             count, count_before = self._count(), count
             if count < count_before or not shutdown.has_lasted(0.0):

@@ -3,7 +3,7 @@
 Neither tells a response that the server shuts down, and WSGI reports a closed connection only at a write. This module
 reads both from uvicorn and gunicorn, and changes nothing in them. It is the one place for their private names:
 
-    uvicorn     ``should_exit`` of the object that handles SIGTERM
+    uvicorn     ``should_exit`` and ``servers`` of the object that handles SIGTERM
     gunicorn    ``alive`` of the object that handles SIGTERM; the frames of ``Arbiter.setup`` and of a worker's
                 ``handle_request``, with its variables ``respiter`` and ``environ``
 
@@ -81,7 +81,9 @@ class ServerShutdown:
 
     def _has_begun(self) -> bool:
         if self._uvicorn is not None:
-            return bool(private_attribute("uvicorn", self._uvicorn, "should_exit"))
+            # After --limit-max-requests, uvicorn closes its listeners without setting the flag.
+            has_closed = any(not each.is_serving() for each in getattr(self._uvicorn, "servers", ()))
+            return bool(private_attribute("uvicorn", self._uvicorn, "should_exit")) or has_closed
         if self._gunicorn is not None:
             return not private_attribute("gunicorn", self._gunicorn, "alive")
         return False

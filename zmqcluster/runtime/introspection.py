@@ -57,6 +57,7 @@ __all__ = [
     "is_idle_pool_thread",
     "is_importing_main",
     "is_joining_threads",
+    "is_pool_thread_wanted",
     "is_spent",
     "items_of",
     "module_of",
@@ -343,6 +344,14 @@ def timer_in(coroutine: Any) -> tuple[Any, asyncio.Future[None]] | None:
 def is_idle_pool_thread(innermost: FrameType) -> bool:
     """Whether the innermost frame of a thread is that of a ThreadPoolExecutor which waits for work."""
     return bool(innermost.f_code is _read(concurrent.futures.thread, "_worker").__code__)
+
+
+def is_pool_thread_wanted() -> bool:
+    """Whether this thread belongs to a ThreadPoolExecutor in which further work is waiting."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and not is_idle_pool_thread(frame):
+        frame = frame.f_back
+    return frame is not None and not frame.f_locals["work_queue"].empty()
 
 
 def is_joining_threads(innermost: FrameType | None) -> bool:

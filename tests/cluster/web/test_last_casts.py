@@ -34,25 +34,29 @@ SERVER = """
     settings.configure(ROOT_URLCONF="__main__", ALLOWED_HOSTS=["*"])
 
     def visit():
-        connection = http.client.HTTPConnection(*listener.getsockname())
+        connection = http.client.HTTPConnection(*listener.getsockname(), timeout=20)
         for _ in range(3):  # each response comes while the casts are unconfirmed
-            connection.request("GET", "/")
+            connection.request("POST", "/", bytes(500_000))  # after such a body, the requests share a thread
             print(connection.getresponse().read().decode())
-        os.kill(os.getpid(), signal.SIGTERM)
+        if REQUESTS_MAX is None:
+            os.kill(os.getpid(), signal.SIGTERM)
     listener = socket.create_server(("127.0.0.1", 0))
-    server = uvicorn.Server(uvicorn.Config(get_asgi_application(), access_log=False))
+    config = uvicorn.Config(get_asgi_application(), loop="asyncio", access_log=False, limit_max_requests=REQUESTS_MAX)
+    server = uvicorn.Server(config)
     threading.Thread(target=visit, daemon=True).start()
     server.run([listener])
+    sys.stdout.flush()
+    os._exit(0)  # the node's own shutdown would wait for the handler
 """
 
 
-def serve(tmp_path, handler_s):
+def serve(tmp_path, handler_s, requests_max=None):
     pytest.importorskip("uvicorn")
     pytest.importorskip("django")
     with scripts(tmp_path) as start:
-        server = start(SERVER.replace("HANDLER_S", str(handler_s)))
+        server = start(SERVER.replace("HANDLER_S", str(handler_s)).replace("REQUESTS_MAX", str(requests_max)))
         printed, logged = server.communicate()
-    assert server.returncode == -signal.SIGTERM, logged
+    assert server.returncode == (0 if requests_max else -signal.SIGTERM), logged
     return printed.split(), logged
 
 
@@ -62,7 +66,8 @@ def test_uvicorn_exits_only_after_the_casts_of_its_requests(tmp_path):
     assert "may be lost" not in logged
 
 
-def test_casts_that_are_never_confirmed_are_logged_and_uvicorn_exits(tmp_path):
-    printed, logged = serve(tmp_path, 3600)
+@pytest.mark.parametrize("requests_max", [None, 3], ids=["SIGTERM", "limit of requests"])
+def test_casts_that_are_never_confirmed_are_logged_and_uvicorn_exits(tmp_path, requests_max):
+    printed, logged = serve(tmp_path, 3600, requests_max)
     assert printed == ["hello"] * 3
     assert logged.count("confirmed 3 cast(s), which may be lost") == 1, logged
