@@ -15,6 +15,7 @@ for extensions, and are used where they are needed.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import concurrent.futures.thread
 import contextlib
 import dis
@@ -62,6 +63,7 @@ __all__ = [
     "items_of",
     "module_of",
     "package_of",
+    "run_exit_functions",
     "running_frame",
     "tasks_of_group",
     "timer_in",
@@ -360,6 +362,11 @@ def is_joining_threads(innermost: FrameType | None) -> bool:
     while innermost is not None and innermost.f_code is not shutdown:
         innermost = innermost.f_back
     return innermost is not None
+
+
+def run_exit_functions() -> None:
+    """Run the functions of ``atexit`` now, and unregister them. Their exceptions are printed, as at the exit."""
+    _read(atexit, "_run_exitfuncs")()
 
 
 def async_generators_of(loop: asyncio.BaseEventLoop) -> list[Any]:

@@ -225,6 +225,30 @@ def test_sigterm_after_the_end_of_the_main_thread_finishes_the_messages(start, w
     assert (printed.split(), program.returncode, logged) == (list("01234"), 143, "")
 
 
+@pytest.mark.parametrize("waits_for", ["thread", "pool"])
+def test_sigterm_while_python_waits_for_threads_runs_the_exit_functions(start, waits_for):
+    source = f"""
+    from concurrent.futures import ThreadPoolExecutor
+    def terminate():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+    def terminate_when_closed():
+        try:
+            while pool.submit(time.sleep, 0):
+                time.sleep(0.01)
+        except RuntimeError:
+            terminate()
+            time.sleep(40)
+    atexit.register(print, "last")
+    bus = zc.Bus("f")
+    bus.on("orders", pack, queue="packers")
+    atexit.register(bus.publish, "orders", 7)
+    {AFTER_MAIN[waits_for]}
+    """
+    program = start(WORKER + source)
+    printed, logged = program.communicate()
+    assert (printed.split(), program.returncode, logged) == (["7", "last"], 143, "")
+
+
 def test_a_publisher_stays_for_the_tasks_that_a_consumer_returns(start):
     first = start(f"""
         {BLOCK}
