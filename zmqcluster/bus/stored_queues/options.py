@@ -6,7 +6,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, TypeVar
 
 from zmqcluster.bus.checks import check_callback, check_flag, checked_filters, checked_name, checked_timeout
@@ -21,7 +21,7 @@ from zmqcluster.runtime.backoff import RetryOn, check_retry_on, retry_pause_s
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope, waiting_count
 from zmqcluster.stores.queues.records import QueueDefinition
-from zmqcluster.stores.queues.repairs import release_name
+from zmqcluster.stores.queues.repairs import matched_topics, release_name, repeated_times
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
 
@@ -87,8 +87,8 @@ class ConsumerOptions:
         stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
         matches = _topic_check(wanted)
         if not stored.topics:
-            if not await _retried(queues, lambda: release_name(database, wanted, self._past_ms, matches)):
-                raise ConfigError(DELETED.format(wanted.name, _change_command(wanted, queues.store)))
+            await self._refuse_repetition(queues, matches)
+            await _retried(queues, lambda: release_name(database, wanted))
             stored = await _retried(queues, lambda: create_queue(database, wanted, self._past_ms))
         if stored != wanted:
             raise ConfigError(_difference(stored, wanted, queues.store))
@@ -97,6 +97,22 @@ class ConsumerOptions:
             is_new = True
         if is_new and (count := await _retried(queues, lambda: waiting_count(database, wanted))):
             log.warning(BACKFILLED, wanted.scope, wanted.name, count)
+
+    async def _refuse_repetition(self, queues: NodeQueues, matches: Callable[[str], bool]) -> None:
+        """Raise ConfigError if the queue would begin with a message that its deleted predecessor may have handled.
+
+        Each page has its own time limit, because the search may have to read all messages of a large store.
+        """
+        wanted = self.definition
+        database = queues.store.synced
+        times_ms = await _retried(queues, lambda: repeated_times(database, wanted, self._past_ms))
+        after = 0
+        while times_ms:
+            topics, after = await _retried(queues, partial(matched_topics, database, wanted.scope, times_ms, after))
+            if any(map(matches, topics)):
+                raise ConfigError(DELETED.format(wanted.name, _change_command(wanted, queues.store)))
+            if not after:
+                return
 
 
 async def continue_backfill(database: QueueDatabase, queue: QueueDefinition) -> bool:

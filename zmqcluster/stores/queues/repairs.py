@@ -34,12 +34,15 @@ __all__ = [
     "drop_unmatched",
     "end_backoffs",
     "failed_pages",
+    "matched_topics",
     "release_name",
+    "repeated_times",
     "retry",
     "retry_failed",
 ]
 
 STEP_ROWS = 500
+NUMBER_MAX = 2**63 - 1
 
 PAGE = "number > :after AND number <= :end ORDER BY number LIMIT :count"
 NUMBER_AND_SIZE = "number, (SELECT length(value) FROM zmqcluster_messages m WHERE m.number = t.number)"
@@ -195,7 +198,7 @@ async def change_queue(
 async def delete_queue(database: QueueDatabase, queue: QueueDefinition) -> int:
     """Return how many tasks it had. It first loses its topics and its backfill, so that it gets no further ones.
 
-    The queue's row stays, with the time of the deletion in ``since_ms``: see ``release_name``.
+    The queue's row stays, with the time of the deletion in ``since_ms``: see ``repeated_times``.
     """
     values = {"queue": queue.id, "count": STEP_ROWS}
     await change_scope(database, queue.scope, MAINTENANCE, (CLOSE, values))
@@ -216,31 +219,27 @@ async def delete_queue(database: QueueDatabase, queue: QueueDefinition) -> int:
     return deleted_count
 
 
-async def release_name(
-    database: QueueDatabase, wanted: QueueDefinition, past_ms: int, matches: Callable[[str], bool]
-) -> bool:
-    """Remove the row of a deleted queue, so that ``wanted`` can be created. ``matches`` takes a topic.
-
-    Return False instead if the new queue would begin with a message that the deleted one may have handled.
-    """
-    values = {"queue": wanted.id, "past_ms": past_ms}
-    [times] = await database.read((REPLAYED_TIMES, values))
-    for earliest_ms, deleted_ms in times:
-        times_ms = range(earliest_ms + 1, deleted_ms + 1)
-        if times_ms and await _has_matched_message(database, wanted.scope, times_ms, matches):
-            return False
-        await change_scope(database, wanted.scope, (DELETE_QUEUE, values))
-    return True
+async def repeated_times(database: QueueDatabase, wanted: QueueDefinition, past_ms: int) -> range:
+    """Return the times of the messages that both the new queue ``wanted`` and its deleted predecessor would get."""
+    [times] = await database.read((REPLAYED_TIMES, {"queue": wanted.id, "past_ms": past_ms}))
+    return next((range(earliest_ms + 1, deleted_ms + 1) for earliest_ms, deleted_ms in times), range(0))
 
 
-async def _has_matched_message(
-    database: QueueDatabase, scope: str, times_ms: range, matches: Callable[[str], bool]
-) -> bool:
-    async for page in _pages(database, MESSAGE_PAGE):
-        for _, its_scope, topic, status, time_ms, _ in page:
-            if its_scope == scope and status != "unmatched" and time_ms in times_ms and matches(topic):
-                return True
-    return False
+async def matched_topics(database: QueueDatabase, scope: str, times_ms: range, after: int) -> tuple[set[str], int]:
+    """Read a page of messages. Return the topics of those that a queue has matched, and the next ``after`` or 0."""
+    values = {"after": after, "end": NUMBER_MAX, "count": STEP_ROWS}
+    [page] = await database.read((MESSAGE_PAGE, values))
+    topics = {
+        topic
+        for _, its_scope, topic, status, time_ms, _ in page
+        if its_scope == scope and status != "unmatched" and time_ms in times_ms
+    }
+    return topics, page[-1][0] if len(page) == STEP_ROWS else 0
+
+
+async def release_name(database: QueueDatabase, queue: QueueDefinition) -> None:
+    """Remove the row of a deleted queue, so that a queue of that name can be created."""
+    await change_scope(database, queue.scope, (DELETE_QUEUE, {"queue": queue.id}))
 
 
 async def drop_unmatched(database: QueueDatabase, scope: str, matches: Callable[[str], bool]) -> int:

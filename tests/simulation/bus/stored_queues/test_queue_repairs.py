@@ -5,6 +5,8 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE
 from tests.support.bus.queue_world import fails, takes
+from zmqcluster.bus.stored_queues import options as consumer_options
+from zmqcluster.stores.queues import repairs
 from zmqcluster.stores.queues.records import QueueDefinition
 from zmqcluster.stores.queues.repairs import change_queue, delete_queue, drop_failed, retry_failed
 from zmqcluster.stores.queues.store import QueueStore
@@ -96,3 +98,13 @@ def test_deleted_queue_is_created_again_for_messages_that_it_has_never_had(world
     world.consume("c", topic="u")
     world.pass_s(10)
     assert world.handled() == ["handled", "unmatched"]
+
+
+def test_search_for_repeated_messages_may_take_longer_than_one_request(world, monkeypatch):
+    monkeypatch.setattr(repairs, "STEP_ROWS", 1)
+    monkeypatch.setattr(consumer_options, "ENQUEUE_TIMEOUT_S", 0.1)  # for 100 pages of 2 ms
+    world.enqueue(*map(str, range(100)), topic="other")
+    deleted_after_a_message(world)
+    with pytest.raises(zc.ConfigError, match="the stored queue 'q' was deleted"):
+        world.consume("c")
+    world.consume("c", topic="u")
