@@ -838,7 +838,7 @@ def test_command_finds_cancels_and_retries_the_tasks_of_one_function(tmp_path, c
 
     results = zc.run(enqueue, store=store)
     assert listed("--method", echo.module_path) == [(echo.module_path, "delayed"), (echo.module_path, "pending")]
-    jobs("--method", echo.module_path, "--cancel")
+    jobs("--method", echo.module_path, "--cancel", "--all")
     zc.run(serve, lambda statuses: statuses == ["FAILED"] * 4, store=store)
     assert listed("--status", "failed") == [(fail.module_path, "failed"), (flaky.module_path, "failed")]
     jobs("--method", flaky.module_path, "--retry", "--timeout", "0")

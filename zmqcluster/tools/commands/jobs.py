@@ -65,6 +65,7 @@ def _configure(options: argparse.ArgumentParser) -> None:
     ):
         repairs.add_argument(f"--{name}", dest="repair", action="store_const", const=name, help=about)
     repairs.add_argument("--send", metavar="SIGNAL", type=utf_8_text, help="signal the matching jobs that wait for it")
+    options.add_argument("--all", action="store_true", help="with --cancel or --send: for all workers, without a key")
     options.add_argument("--value", type=utf_8_text, help="with --send: its value, as JSON; default: null")
     options.add_argument("--from-step", metavar="STEP", type=utf_8_text, help="with --retry: the first step to run")
     options.add_argument("--repeat", action="store_true", help="with --from-step: also run steps that have succeeded")
@@ -82,6 +83,8 @@ def _perform(options: Options) -> int:
         raise ConfigError("--value needs --send SIGNAL")
     if options.repair != "retry" and (options.force or options.from_step is not None):
         raise ConfigError("--from-step and --force need --retry")
+    if options.all and options.key is not None:
+        raise ConfigError("--all means all workers: leave out --all or the key")
     if options.repeat and options.from_step is None:
         raise ConfigError("--repeat needs --retry and --from-step")
     return run_with_store(partial(_with_store, _filter(options)), options, only_reads=options.repair is None)
@@ -122,7 +125,9 @@ async def _with_store(wanted: JobFilter, any_store: Store, options: Options) -> 
         return FAILED
     changes_all = options.repair is not None and options.key is None and options.id is None
     await check_selection(store, options, options.key, changes_all=changes_all)
-    if changes_all:  # it may be a slip: a variable that is empty and not quoted leaves no trace
+    if changes_all and not options.all:  # it may be a slip: a variable that is empty and not quoted leaves no trace
+        if options.repair in ("cancel", "signal"):
+            raise ConfigError(f"no key is given. Give the key of a worker, or --all for all of {options.kind!r}")
         print_remark(f"no key is given, so this applies to all workers of the kind {options.kind!r}")
     selection = JobSelection(store, wanted, options, now_ms())
     if options.repair is not None:

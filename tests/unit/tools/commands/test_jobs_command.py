@@ -58,7 +58,7 @@ def test_a_repeated_command_repairs_once_and_says_that_it_is_queued(shop, termin
     shop.start("failed", "suspended")
     for timeout, code in (("0", 0), ("1", 1)):
         assert shop.jobs("--retry", "--timeout", timeout) == code and "1 queued" in terminal.err
-        assert shop.jobs("--send", "approval", "--value", "false", "--timeout", timeout) == code
+        assert shop.jobs("--send", "approval", "--value", "false", "--all", "--timeout", timeout) == code
 
     async def delay_the_repetitions():
         store, seen = terminal.stores["shop"], set()
@@ -117,8 +117,8 @@ def test_jobs_whose_method_is_gone_are_cancelled_and_failed_ones_only_by_name(sh
         monkeypatch.delattr(Checkout, name)
     monkeypatch.setattr(Checkout._durable, "has_jobs", False)
     assert shop.jobs("--status", "held") == 0 and "has no job 'pay'" in terminal.out
-    assert shop.jobs("--method", "pay", "--cancel") == 0 and shop.serve() == [("failed", "failed")]
-    assert shop.jobs("--status", "failed", "--cancel") == 0 and "discard delivered" in terminal.out
+    assert shop.jobs("--method", "pay", "--cancel", "--all") == 0 and shop.serve() == [("failed", "failed")]
+    assert shop.jobs("--status", "failed", "--cancel", "--all") == 0 and "discard delivered" in terminal.out
     assert shop.serve() == []
     assert terminal.run("indexes", store="shop") == 0 and terminal.out.endswith(": complete\n")
 
@@ -147,8 +147,9 @@ def test_starts_that_are_letters_are_listed_and_cancelled_without_a_node(shop, t
     assert shop.jobs("later", "--json", "--timeout", "0") == 0
     job = json.loads(terminal.out)
     assert (job["name"], job["status"], job["attempt"]) == ("pay", "delayed", 0)
-    assert shop.jobs("--cancel", "--method", "other", "--timeout", "1") == 0 and "no job matches" in terminal.err
-    for selection in (["--id", job["id"]], ["first"], ["--status", "delayed"]):
+    assert shop.jobs("--cancel", "--all", "--method", "other", "--timeout", "1") == 0
+    assert "no job matches" in terminal.err
+    for selection in (["--id", job["id"]], ["first"], ["--status", "delayed", "--all"]):
         assert shop.jobs(*selection, "--cancel", "--timeout", "1") == 0 and terminal.err.count("1 cancelled") == 1
     assert shop.jobs("--timeout", "0") == 0 and terminal.err == "3 cancelled, 1 pending\n"
 
@@ -175,7 +176,7 @@ def test_held_starts_are_listed_with_their_problem_and_cancelled(shop, terminal,
     enqueue(terminal, stuck=0)
     monkeypatch.delattr(Checkout, "pay.start")
     assert shop.jobs("--status", "held") == 0 and terminal.err == "2 held\n" and "NoSuchMethod" in terminal.out
-    assert shop.jobs("--status", "held", "--cancel") == 0
+    assert shop.jobs("--status", "held", "--cancel", "--all") == 0
     assert shop.jobs("stuck", "--status", "cancelled") == 0 and terminal.out.count("never ran") == 2
 
 
@@ -186,7 +187,7 @@ def test_a_start_that_its_worker_takes_first_is_cancelled_as_a_job(shop, termina
 
     run(lambda: checkouts["quick"].pay.start.enqueue.after(60)("sleeping"), store=terminal.stores["shop"])
     monkeypatch.setattr(job_repairs, "cancel_unstarted", cancel_late)
-    assert shop.jobs("--status", "delayed", "--cancel") == 0 and "cancel delivered" in terminal.out
+    assert shop.jobs("--status", "delayed", "--cancel", "--all") == 0 and "cancel delivered" in terminal.out
     assert shop.serve() == []
 
 
