@@ -63,7 +63,7 @@ __all__ = [
     "items_of",
     "module_of",
     "package_of",
-    "run_exit_functions",
+    "run_pending_exit_functions",
     "running_frame",
     "tasks_of_group",
     "timer_in",
@@ -364,9 +364,15 @@ def is_joining_threads(innermost: FrameType | None) -> bool:
     return innermost is not None
 
 
-def run_exit_functions() -> None:
-    """Run the functions of ``atexit`` now, and unregister them. Their exceptions are printed, as at the exit."""
-    _read(atexit, "_run_exitfuncs")()
+def run_pending_exit_functions(frame: FrameType | None) -> None:
+    """Run the functions of ``atexit`` now if the main thread, which has this frame, would run them next.
+
+    A child of multiprocessing waits for its threads from another caller, and may have the functions of its parent.
+    """
+    while frame is not None and frame.f_back is not None:
+        frame = frame.f_back
+    if is_joining_threads(frame):
+        _read(atexit, "_run_exitfuncs")()
 
 
 def async_generators_of(loop: asyncio.BaseEventLoop) -> list[Any]:

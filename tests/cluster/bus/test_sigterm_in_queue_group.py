@@ -249,6 +249,24 @@ def test_sigterm_while_python_waits_for_threads_runs_the_exit_functions(start, w
     assert (printed.split(), program.returncode, logged) == (["7", "last"], 143, "")
 
 
+def test_sigterm_in_a_forked_child_does_not_run_the_exit_functions_of_its_parent(start):
+    source = f"""
+    import multiprocessing
+    def terminate():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+    def work():
+        zc.Bus("f").on("orders", pack, queue="packers")
+        {AFTER_MAIN["thread"]}
+    atexit.register(print, "parent")
+    child = multiprocessing.get_context("fork").Process(target=work)
+    child.start()
+    child.join()
+    print(child.exitcode)
+    """
+    printed, logged = start(WORKER + source).communicate()
+    assert (printed.split(), logged) == (["143", "parent"], "")
+
+
 def test_a_publisher_stays_for_the_tasks_that_a_consumer_returns(start):
     first = start(f"""
         {BLOCK}

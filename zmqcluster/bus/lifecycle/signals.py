@@ -29,7 +29,7 @@ from types import FrameType
 from typing import Any
 
 from zmqcluster.program.host.node_host import HOST
-from zmqcluster.runtime.introspection import is_joining_threads, run_exit_functions
+from zmqcluster.runtime.introspection import is_joining_threads, run_pending_exit_functions
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 
 __all__ = ["call_at_signal", "forget_at_signal", "forget_block", "is_terminating", "leave_at_sigterm", "was_ctrl_c"]
@@ -136,10 +136,8 @@ def _leave_blocks(number: int, frame: FrameType | None) -> None:
         signal.raise_signal(number)
         return
     _has_had_sigterm = True
-    is_joining = is_joining_threads(frame)
-    if is_joining:
-        run_exit_functions()  # they may still use the Bus
-    if is_joining or not threading.main_thread().is_alive():
+    if not threading.main_thread().is_alive() or is_joining_threads(frame):
+        run_pending_exit_functions(frame)  # they may still use the Bus
         HOST.exit_early(_exit_now)
         return
     tasks = {task for task in list(_blocks.values()) if task and task.get_loop().is_running()}
