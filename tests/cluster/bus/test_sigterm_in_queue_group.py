@@ -186,8 +186,25 @@ def test_a_handler_finishes_its_messages_outside_of_wait(start, worker):
     assert "Traceback" not in logged
 
 
+TERMINATING = """
+    from concurrent.futures import ThreadPoolExecutor
+    def terminate():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+    def terminate_and_stay():
+        terminate()
+        while True:  # Python misses a signal that arrives just before it waits for a lock, until another one comes
+            time.sleep(0.05)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, lambda *_: None)
+    def terminate_when_closed():
+        try:
+            while pool.submit(time.sleep, 0):
+                time.sleep(0.01)
+        except RuntimeError:
+            terminate_and_stay()
+"""
 AFTER_MAIN = {
-    "thread": "threading.Thread(target=lambda: (threading.main_thread().join(), terminate(), time.sleep(40))).start()",
+    "thread": "threading.Thread(target=lambda: (threading.main_thread().join(), terminate_and_stay())).start()",
     "pool": "pool = ThreadPoolExecutor(); pool.submit(terminate_when_closed)",
     "exit handler": "atexit.register(terminate)",
     "close": "bus.on('orders', terminate_in_close, queue='clerks')",
@@ -197,17 +214,7 @@ AFTER_MAIN = {
 @pytest.mark.parametrize("waits_for", AFTER_MAIN)
 def test_sigterm_after_the_end_of_the_main_thread_finishes_the_messages(start, waits_for):
     source = f"""
-    from concurrent.futures import ThreadPoolExecutor
     from zmqcluster.program.host.node_host import HOST
-    def terminate():
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
-    def terminate_when_closed():
-        try:
-            while pool.submit(time.sleep, 0):
-                time.sleep(0.01)
-        except RuntimeError:
-            terminate()
-            time.sleep(40)
     def terminate_in_close(order):
         while not HOST.is_exiting:
             time.sleep(0.01)
@@ -220,7 +227,7 @@ def test_sigterm_after_the_end_of_the_main_thread_finishes_the_messages(start, w
     for number in range(5):
         bus.publish("orders", number)
     """
-    program = start(WORKER + source)
+    program = start(WORKER + TERMINATING + source)
     printed, logged = program.communicate()
     assert (printed.split(), program.returncode, logged) == (list("01234"), 143, "")
 
@@ -228,23 +235,13 @@ def test_sigterm_after_the_end_of_the_main_thread_finishes_the_messages(start, w
 @pytest.mark.parametrize("waits_for", ["thread", "pool"])
 def test_sigterm_while_python_waits_for_threads_runs_the_exit_functions(start, waits_for):
     source = f"""
-    from concurrent.futures import ThreadPoolExecutor
-    def terminate():
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
-    def terminate_when_closed():
-        try:
-            while pool.submit(time.sleep, 0):
-                time.sleep(0.01)
-        except RuntimeError:
-            terminate()
-            time.sleep(40)
     atexit.register(print, "last")
     bus = zc.Bus("f")
     bus.on("orders", pack, queue="packers")
     atexit.register(bus.publish, "orders", 7)
     {AFTER_MAIN[waits_for]}
     """
-    program = start(WORKER + source)
+    program = start(WORKER + TERMINATING + source)
     printed, logged = program.communicate()
     assert (printed.split(), program.returncode, logged) == (["7", "last"], 143, "")
 
@@ -252,8 +249,6 @@ def test_sigterm_while_python_waits_for_threads_runs_the_exit_functions(start, w
 def test_sigterm_in_a_forked_child_does_not_run_the_exit_functions_of_its_parent(start):
     source = f"""
     import multiprocessing
-    def terminate():
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
     def work():
         zc.Bus("f").on("orders", pack, queue="packers")
         {AFTER_MAIN["thread"]}
@@ -263,7 +258,7 @@ def test_sigterm_in_a_forked_child_does_not_run_the_exit_functions_of_its_parent
     child.join()
     print(child.exitcode)
     """
-    printed, logged = start(WORKER + source).communicate()
+    printed, logged = start(WORKER + TERMINATING + source).communicate()
     assert (printed.split(), logged) == (["143", "parent"], "")
 
 
