@@ -44,9 +44,9 @@ from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
-from zmqcluster.support.abandoned import is_under_up
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.forks import fork_lock
+from zmqcluster.support.up_channel import is_under_up
 
 if TYPE_CHECKING:
     from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue

@@ -24,9 +24,9 @@ from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
 from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.support.abandoned import is_under_up
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
+from zmqcluster.support.up_channel import is_under_up
 
 __all__ = ["Bus", "Service"]
 

@@ -17,6 +17,7 @@ from zmqcluster.core import Delivery, current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
+from zmqcluster.support.up_channel import ChannelEvent, report_to_job
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.handler import Handlers
@@ -108,6 +109,7 @@ class Endpoint:
 
     def on_server_started(self) -> None:
         self.has_state = True
+        report_to_job(ChannelEvent.READY)
 
     def start_handlers(self, handlers_class: type[Handlers], flush_outbox: Callable[[], object]) -> Handlers:
         """Return its handlers, for one more. Raises UsageError once they were stopped."""

@@ -38,6 +38,7 @@ from zmqcluster.runtime.broadcasts.windows import ASK_S, CreditWindow, Obstacle,
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.up_channel import ChannelEvent, report_to_job
 
 __all__ = ["enter_line"]
 
@@ -248,6 +249,8 @@ class WaitingLines:
             if blocker.scope not in self._paces:
                 self._paces[blocker.scope] = Pace()
             self._paces[blocker.scope].begin_wait(blocker.rooms, topic, blocker.moved_s)
+        else:  # it may wait for a subscriber that the launcher has yet to start
+            report_to_job(ChannelEvent.ACTIVE)
 
     def _unblock(self, line: Line) -> None:
         blocker, line.blocker = line.blocker, None

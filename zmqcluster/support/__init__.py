@@ -11,7 +11,7 @@ shown_text.py      escapes users' text for terminals and logs
 secret_text.py     masks secrets in that text
 tracebacks.py      formats a traceback quickly if it repeats
 own_command.py     the commands that messages suggest
-abandoned.py       tells the launcher that a program has abandoned messages
+up_channel.py      the reports between the launcher and its programs
 
 daemon_threads.py  threads that do not keep a program alive
 end_of_loop.py     tasks that outlast the end of ``asyncio.run``

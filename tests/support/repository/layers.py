@@ -30,7 +30,7 @@ ROWS = [
     ["frozen", "system", "constants"],
     [
         *("errors", "exits", "telemetry", "lazy_imports"),
-        *("shown_text", "secret_text", "node_local", "node_log", "own_command", "abandoned"),
+        *("shown_text", "secret_text", "node_local", "node_log", "own_command", "up_channel"),
     ],
     ["private_names", "private_files", "pytest_run", "interrupts", "locks"],
     ["forks", "failure_limit", "tracebacks"],

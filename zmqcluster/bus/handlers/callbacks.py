@@ -19,9 +19,9 @@ from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseCallback, current_scheduler
 from zmqcluster.errors import NoConnectionError
-from zmqcluster.support.abandoned import report_abandoned
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
+from zmqcluster.support.up_channel import report_abandoned
 
 __all__ = ["BusCallback", "Running"]
 

@@ -31,6 +31,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.server.late_failures import LATE_SUBSCRIPTIONS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
+from zmqcluster.support.up_channel import ChannelEvent, report_to_job
 
 __all__ = ["AsyncHandler", "Handler", "Handlers"]
 
@@ -62,6 +63,7 @@ class Handlers:
         calls.call_when_stopped(self._running.pop)
         try:
             await calls.begin()
+            report_to_job(ChannelEvent.READY)
             if self._has_drained and not _lasts_until_its_turn(calls):  # its server has restarted late in a shutdown
                 calls.abandon()
             if origin is not None and calls in self._running:

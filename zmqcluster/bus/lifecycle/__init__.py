@@ -6,5 +6,6 @@
     supervised.py    an AsyncBus as the child of a supervisor
     shared_node.py   runs the node that Buses have started; own_node.py creates that node
     service_loop.py  stops an async service whose event loop ends before its node
+    job_reporter.py  tells ``up --until`` when the Bus is ready, and when it has finished its messages
     unfinished_tasks.py  waits until queue groups have finished what the Bus has sent to them with ``wait=True``
 """

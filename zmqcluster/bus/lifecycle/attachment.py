@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.callers import is_server_calling
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox, stop_stages
+from zmqcluster.bus.lifecycle.job_reporter import JobReporter
 from zmqcluster.bus.lifecycle.signals import forget_block, is_terminating, leave_at_sigterm, was_ctrl_c
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
@@ -41,9 +42,9 @@ from zmqcluster.runtime.broadcasts.stopping import ANY_NODE
 from zmqcluster.runtime.lifecycle.phase import PROCESSES, is_ending_processes, phase_of, shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.process import forever
-from zmqcluster.support.abandoned import report_abandoned
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.system.processes import has_cpu_quota
+from zmqcluster.support.up_channel import ChannelEvent, channel_of_job, report_abandoned, report_to_job
 
 if TYPE_CHECKING:
     from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
@@ -135,6 +136,9 @@ class BusAttachment:
         self._scheduler: Scheduler | None = None
         self._watcher: Pid | None = None
         self._closing: asyncio.Task[list[str]] | None = None
+        self._job_reporter: JobReporter | None = None
+        if not is_tool:
+            report_to_job(ChannelEvent.OPENED)
 
     @property
     def is_open(self) -> bool:
@@ -222,8 +226,14 @@ class BusAttachment:
             return
         if not self.has_ended:  # another thread may have given up on the start
             self.state = AttachmentState.OPEN
+            if not self.portal.is_virtual and (channel := channel_of_job()) is not None:
+                self._job_reporter = JobReporter(channel, self.endpoint.subscriptions, self._is_active)
         self.portal.open(self.endpoint.topics)
         settle(self.opened)
+
+    def _is_active(self) -> bool:
+        has_clients = self.endpoint.services is not None or self.endpoint.stored_queues is not None
+        return self.outbox.has_published or has_clients
 
     def _watch(self, scheduler: Scheduler) -> None:
         """Have the node send the outbox before it stops, and tell of its end. Raises if it is too late for that."""
@@ -479,6 +489,8 @@ class BusAttachment:
         self.portal.end(error)
         forget_block(self)
         settle(self.opened, error=error)
+        if self._job_reporter is not None:
+            self._job_reporter.end()
         if unsent_count:
             log.warning("Bus(%r) has ended before %d messages were sent: %s", self.scope, unsent_count, error)
             report_abandoned()

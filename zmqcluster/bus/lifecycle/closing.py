@@ -30,7 +30,7 @@ from zmqcluster.runtime.broadcasts.stopping import OFFERS_S
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
-from zmqcluster.support.abandoned import report_abandoned
+from zmqcluster.support.up_channel import report_abandoned
 
 __all__ = ["finish_work", "send_outbox", "stop_stages"]
 

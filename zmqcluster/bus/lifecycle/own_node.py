@@ -26,7 +26,7 @@ from zmqcluster.program.running_node import completed_options
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
-from zmqcluster.support.abandoned import name_under_up
+from zmqcluster.support.up_channel import name_under_up
 
 __all__ = [
     "BusOptions",

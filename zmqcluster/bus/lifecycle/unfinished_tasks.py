@@ -21,7 +21,7 @@ from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, ShutdownTime
-from zmqcluster.support.abandoned import report_abandoned
+from zmqcluster.support.up_channel import report_abandoned
 
 __all__ = ["UnfinishedTasks"]
 

@@ -46,6 +46,15 @@ class OpenSubscriptions:
         self._consumers: dict[Backlog, Consumers] = {}  # the threads and tasks that read each queue
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
         self._joined: dict[str, set[tuple[str, bool]]] = {}  # by queue, the topics and patterns of all members so far
+        self._on_subscribed: Callable[[], None] = lambda: None
+
+    def call_at_subscription(self, on_subscribed: Callable[[], None]) -> None:
+        """Call ``on_subscribed`` whenever a subscription has taken effect."""
+        self._on_subscribed = on_subscribed
+
+    def protecting_backlogs(self) -> list[Backlog]:
+        """Return the backlogs whose readers want every message, unlike a tool or a viewer with ``latest``."""
+        return [each for each in self._receivers if each.protects]
 
     def has_any(self) -> bool:
         """In any thread."""
@@ -85,6 +94,7 @@ class OpenSubscriptions:
             raise
         if not backlog.is_closed:
             receiver.count_as(self._program)
+            self._on_subscribed()
 
     def has_retained_values(self) -> bool:
         """Return whether this node or a connected one has retained a value in this scope."""

@@ -32,7 +32,7 @@ from zmqcluster.runtime.broadcasts.protocol.consumer_window import COUNT_MIN, Co
 from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, GivenBack, QueueMember
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.support.abandoned import report_abandoned
+from zmqcluster.support.up_channel import report_abandoned
 
 __all__ = ["QueueReceiver"]
 

@@ -17,6 +17,7 @@ from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.attendance import Question
 from zmqcluster.runtime.broadcasts.promises import Owed
+from zmqcluster.support.up_channel import ChannelEvent, report_to_job
 
 __all__ = ["NAMES_SHOWN_MAX", "wait_for_subscribers"]
 
@@ -25,6 +26,7 @@ NAMES_SHOWN_MAX = 20
 
 async def wait_for_subscribers(topics: Topics, wanted: WantedSubscribers) -> list[str]:
     """Return the sorted names of at least ``min_count`` subscribers. Raises TimeoutError."""
+    report_to_job(ChannelEvent.ACTIVE)
     loop = asyncio.get_running_loop()
     until_s = loop.time() + wanted.timeout_s
     inquiries = topics.addressing.start_inquiries()

@@ -23,8 +23,8 @@ from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskReader, ThreadReader
 from zmqcluster.errors import UsageError
-from zmqcluster.support.abandoned import is_under_up, report_abandoned
 from zmqcluster.support.interrupts import GuardedBlock
+from zmqcluster.support.up_channel import is_under_up, report_abandoned
 
 __all__ = ["AsyncSubscription", "Subscription"]
 

@@ -20,7 +20,7 @@ from zmqcluster.core import Delivery, running_sender
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.notices import GivenBack
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
-from zmqcluster.support.abandoned import report_abandoned
+from zmqcluster.support.up_channel import report_abandoned
 
 __all__ = ["Returns"]
 

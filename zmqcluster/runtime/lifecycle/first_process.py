@@ -38,6 +38,7 @@ from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.up_channel import ChannelEvent, report_to_job
 
 __all__ = [
     "FAILURE",
@@ -76,6 +77,8 @@ def start_first_process(
     ended: asyncio.Future[Any] = node.scheduler.loop.create_future()
     if not getattr(main, "is_supervisor", False):
         set_phase(node.scheduler, phase)
+        if phase == "running":
+            report_to_job(ChannelEvent.READY)
     first: Pid = node.scheduler.spawn(_run_main(main, arguments, ended, time, scope_of_caller()))
     node.scheduler.node_local[FIRST], node.scheduler.node_local[ENDED] = first, ended
     node.scheduler.spawn(_watch(first, ended))
@@ -140,6 +143,7 @@ async def run_tree(supervisor: Any, arguments: tuple[Any, ...], on_start: Callab
     """Run a supervision tree until it ends by itself, or until this process gets an exit signal."""
     tree = await supervisor.start_link(*arguments)  # until then an exit signal ends this process, and the start with it
     set_phase(current_scheduler(), "running")
+    report_to_job(ChannelEvent.READY)
     on_start()
     trap_exits(True)
     stopping = False

@@ -21,9 +21,9 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END
-from zmqcluster.support.abandoned import is_under_up
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.system.processes import usable_cores_count
+from zmqcluster.support.up_channel import is_under_up
 from zmqcluster.tools.commands.command import DONE, WRONG
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms

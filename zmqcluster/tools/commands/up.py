@@ -10,13 +10,14 @@ from __future__ import annotations
 import argparse
 import asyncio
 import errno
+import os
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import chdir, closing, suppress
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.support.abandoned import ABANDONED_VARIABLE
+from zmqcluster.support.up_channel import CHANNEL_VARIABLE, UpChannel
 from zmqcluster.tools.commands.command import DONE, FAILED, INTERRUPTED, Command, Options, print_remark
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
@@ -60,20 +61,21 @@ def _perform(options: Options) -> int:
         policy = LaunchPolicy(stop_ms=stop_time_ms(), failures_max=FAILURES_MAX, until=until, reloads=options.reload)
         try:
             output = MergedOutput([name for copies in names.values() for name in copies])
-            descriptor, abandoned = tempfile.mkstemp(prefix="zmqcluster-up-")
-            guardian = Guardian(ORPHAN_S, [abandoned])
+            descriptor, path = tempfile.mkstemp(prefix="zmqcluster-up-")
+            os.close(descriptor)
+            guardian = Guardian(ORPHAN_S, [path])
         except OSError as error:
             advice = ". Each program takes two descriptors: raise `ulimit -n`" if error.errno == errno.EMFILE else ""
             raise ConfigError(f"no program was started: {error}{advice}") from None
-        with closing(guardian), open(descriptor, encoding="utf-8") as reports:
+        with closing(guardian):
+            channel = f"{'job' if until else ''}:{path}"
             stages = [
-                [_spec(name, commands[entry], output, abandoned, run_dir) for name in copies]
+                [_spec(name, commands[entry], output, channel, run_dir) for name in copies]
                 for entry, copies in names.items()
             ]
-            launcher = Launcher(stages, policy, guardian, output.add_note)
+            launcher = Launcher(stages, policy, guardian, output.add_note, UpChannel(path))
             asyncio.run(_supervise(launcher, output))
-            abandoning = sorted(set(reports.read().split()))
-    return _conclude(launcher, output, abandoning)
+    return _conclude(launcher, output)
 
 
 def _program_names(commands: Mapping[str, str], options: Options) -> dict[str, list[str]]:
@@ -100,13 +102,13 @@ def _program_names(commands: Mapping[str, str], options: Options) -> dict[str, l
     return {entry: [f"{entry}.{number + 1}" for number in range(count)] for entry, count in counts.items()}
 
 
-def _spec(name: str, command: str, output: MergedOutput, abandoned: str, further: Mapping[str, str]) -> ProgramSpec:
+def _spec(name: str, command: str, output: MergedOutput, channel: str, further: Mapping[str, str]) -> ProgramSpec:
     arguments, is_shell = shell_arguments(command)
     environment = {
         "PS": name,
         "PATH": search_path(),
         "PYTHONUNBUFFERED": "1",
-        ABANDONED_VARIABLE: f"{name}:{abandoned}",
+        CHANNEL_VARIABLE: f"{name}:{channel}",
         **further,
     }
     return ProgramSpec(name, arguments, environment, output.descriptor_of(name), is_shell)
@@ -123,14 +125,14 @@ async def _supervise(launcher: Launcher, output: MergedOutput) -> None:
     await launcher.run()
 
 
-def _conclude(launcher: Launcher, output: MergedOutput, abandoning: Sequence[str]) -> int:
+def _conclude(launcher: Launcher, output: MergedOutput) -> int:
     """Say what went wrong, print the remaining output, and return the exit code."""
     supervision = launcher.supervision
     problems = []
     if supervision.failed:
         problems.append(f"these programs have failed or were killed: {', '.join(supervision.failed)}")
-    if abandoning:
-        problems.append(f"these programs have abandoned messages: {', '.join(abandoning)}")
+    if supervision.abandoning:
+        problems.append(f"these programs have abandoned messages: {', '.join(sorted(supervision.abandoning))}")
     for problem in problems:
         output.add_note(ProgramNote(None, problem, is_failure=True))
     output.finish(LAST_OUTPUT_S if launcher.was_signalled else None)

@@ -3,7 +3,7 @@
 A *program* is one supervised command, together with the processes that it starts. A *stage* is a list of programs that
 are stopped together, such as the copies of one entry of a Procfile.
 
-    protocol.py       the rules: when a program is restarted, and in which order the programs stop
+    protocol.py       the rules: when a program is restarted, and in which order the programs start and stop
     launcher.py       applies the rules to real processes, signals and timers
     process_group.py  starts and signals the processes of one program
     guardian.py       ends the programs if the launcher is killed

@@ -1,4 +1,4 @@
-"""The launcher's event loop: it tells ``Supervision`` of exits, signals and time, and performs the effects."""
+"""The launcher's event loop: it tells ``Supervision`` of exits, signals, reports and time, and performs the effects."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from contextlib import suppress
 
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
+from zmqcluster.support.up_channel import ChannelEvent, UpChannel
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.process_group import STOP_SIGNALS, ProcessGroup, ProgramSpec
 from zmqcluster.tools.launcher.protocol import (
+    DrainProgram,
     KillProgram,
     LaunchEffect,
     LaunchPolicy,
@@ -28,6 +30,7 @@ __all__ = ["Launcher", "stop_time_ms"]
 EXIT_S = 5.0  # for the interpreter to exit, after a program has used all of its ``shutdown_s``
 STOP_S_MAX = 7 * 86_400.0  # in place of an infinite ``shutdown_s``
 LEFTOVER_POLL_MS = 100  # no signal tells of the end of a grandchild
+CHANNEL_POLL_MS = 25  # in a job
 CANNOT_EXECUTE = 126  # as in a shell
 
 
@@ -51,11 +54,14 @@ class Launcher:
         policy: LaunchPolicy,
         guardian: Guardian,
         report: Callable[[ProgramNote], None],
+        channel: UpChannel | None = None,
     ) -> None:
         self.supervision = Supervision([[spec.name for spec in stage] for stage in stages], policy)
         self.was_signalled = False
         self._specs = {spec.name: spec for stage in stages for spec in stage}
         self._reloads = policy.reloads
+        self._is_job = bool(policy.until)
+        self._channel = channel
         self._guardian = guardian
         self._report = report
         self._running: dict[str, ProcessGroup] = {}
@@ -75,10 +81,12 @@ class Launcher:
             self._perform(self.supervision.on_start(_now_ms()))
             while not self.supervision.is_over:
                 await self._sleep()
+                self._collect_reports()
                 self._collect_exits()
                 self._perform(self.supervision.on_tick(_now_ms()))
             if watcher is not None:
                 watcher.cancel()
+        self._collect_reports()
 
     def stop(self) -> None:
         """Begin the ordered stop."""
@@ -97,10 +105,16 @@ class Launcher:
 
     async def _sleep(self) -> None:
         due_ms = _now_ms() + LEFTOVER_POLL_MS if self._exited else self.supervision.deadline_ms()
+        if self._is_job:
+            due_ms = _now_ms() + CHANNEL_POLL_MS
         with suppress(TimeoutError):
             async with asyncio.timeout(None if due_ms is None else (due_ms - _now_ms()) / 1000):
                 await self._woken.wait()
         self._woken.clear()
+
+    def _collect_reports(self) -> None:
+        for name, event, key in [] if self._channel is None else self._channel.read():
+            self._perform(self.supervision.on_report(name, event, key, _now_ms()))
 
     def _collect_exits(self) -> None:
         for name, group in list(self._running.items()):
@@ -120,6 +134,9 @@ class Launcher:
                 case StartProgram(name):
                     if not self._start(name):
                         unstarted.append(name)
+                case DrainProgram(name):
+                    assert self._channel is not None
+                    self._channel.write(name, ChannelEvent.DRAIN)
                 case TerminateProgram(name):
                     (self._running.get(name) or self._exited[name]).terminate()
                 case KillProgram(name):

@@ -8,17 +8,24 @@ A stop takes one stage at a time, from the first, and waits until the stage has 
 restarted meanwhile, because the earlier ones may need them to finish their work. A reload is such a stop, followed by
 a new start of all programs.
 
+A *job* has programs in ``until``. It starts one stage at a time, from the last, and waits until that stage is ready.
+When a job ends by itself, each stage after those programs *drains* before it gets SIGTERM: its programs finish the
+messages that they hold. Both waits rest on the reports of support/up_channel.py, and end if a program stays silent.
+
 An exit code is negative if a signal has ended the process, as in ``subprocess``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from signal import SIGINT, SIGTERM
 
+from zmqcluster.support.up_channel import ChannelEvent
+
 __all__ = [
+    "DrainProgram",
     "KillProgram",
     "LaunchEffect",
     "LaunchPolicy",
@@ -33,6 +40,10 @@ STEADY_MS = 10_000  # a program that fails sooner has failed at its start
 SLOW_STOP_MS = 3_000  # after this time, the user is told which program holds up the stop
 LEFTOVER_MS = 5_000  # for the processes that a program leaves behind when it exits by itself
 ECHO_MS = 50  # wrappers such as ``timeout`` send one signal twice: to their child, and to its process group
+SILENT_START_MS = 5_000  # a job waits so long for a program that reports nothing, such as a database server
+OPENED_START_MS = 30_000  # for one that has opened a Bus, and may load a model before it subscribes
+ACTIVE_START_MS = 1_000  # for one that uses its Bus without subscribing, and may need the earlier stages
+FROZEN_MS = 60_000  # a drain waits so long for the next report. An async reader may block its node for one message
 TERMINATED_CODES = (0, -SIGTERM, 128 + SIGTERM)
 
 
@@ -50,6 +61,11 @@ class LaunchPolicy:
 
 @dataclass(frozen=True, slots=True)
 class StartProgram:
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class DrainProgram:
     name: str
 
 
@@ -73,7 +89,7 @@ class ProgramNote:
     is_end: bool = False  # it belongs after the program's last output
 
 
-LaunchEffect = StartProgram | TerminateProgram | KillProgram | ProgramNote
+LaunchEffect = StartProgram | DrainProgram | TerminateProgram | KillProgram | ProgramNote
 
 
 class _Status(Enum):
@@ -95,6 +111,12 @@ class _Supervised:
     restart_ms: int | None = None
     slow_ms: int | None = None
     kill_ms: int | None = None
+    ready_ms: int | None = None  # the earlier stages of a job start then at the latest
+    is_active: bool = False
+    readers: set[str] = field(default_factory=set)  # the keys of its Buses that have yet to drain
+    was_asked: bool = False  # to drain
+    is_drain_noted: bool = False
+    frozen_ms: int | None = None  # its drain ends then, unless it reports again
 
 
 class Supervision:
@@ -108,6 +130,9 @@ class Supervision:
         self._is_reloading = False
         self._signals_ms: dict[int, int] = {}  # when each signal first came
         self._unfinished = set(policy.until)
+        self._unstarted: list[list[_Supervised]] = []  # the stages of a job
+        self._may_drain = bool(policy.until)
+        self.abandoning: set[str] = set()  # the programs that have abandoned messages
         self.failed: dict[str, None] = {}  # the programs that have failed or been killed since the last reload
         self.final_codes: list[int] = []  # of the failures that no restart has followed
 
@@ -122,7 +147,11 @@ class Supervision:
 
     def deadline_ms(self) -> int | None:
         """Return when ``on_tick`` is next due."""
-        times_ms = (due for each in self._programs.values() for due in (each.restart_ms, each.slow_ms, each.kill_ms))
+        times_ms = (
+            due
+            for each in self._programs.values()
+            for due in (each.restart_ms, each.slow_ms, each.kill_ms, each.ready_ms, each.frozen_ms)
+        )
         return min((due for due in times_ms if due is not None), default=None)
 
     def on_start(self, now_ms: int) -> list[LaunchEffect]:
@@ -130,6 +159,9 @@ class Supervision:
         self.final_codes.clear()
         for program in self._programs.values():
             program.failures_count = 0
+        if self._policy.until:
+            self._unstarted = list(self._stages)
+            return self._continue_start(now_ms)
         return [self._start(program, now_ms) for program in self._programs.values()]
 
     def on_tick(self, now_ms: int) -> list[LaunchEffect]:
@@ -143,13 +175,53 @@ class Supervision:
                 program.slow_ms = None
                 text = f"is still stopping, and will be killed in {(program.kill_ms - now_ms) / 1000:.0f} s"
                 effects.append(ProgramNote(program.name, text))
-        return effects
+            elif program.ready_ms is not None and program.ready_ms <= now_ms:
+                program.ready_ms = None
+                text = f"has not subscribed within {(now_ms - program.started_ms) / 1000:.0f} s"
+                effects.append(ProgramNote(program.name, f"{text}; starting the next entry without it"))
+            elif program.frozen_ms is not None and program.frozen_ms <= now_ms:
+                program.frozen_ms = None
+                effects.append(ProgramNote(program.name, f"has not answered for {FROZEN_MS // 1000} s"))
+                effects += self._continue_stop(now_ms)
+        return effects + self._continue_start(now_ms)
+
+    def on_report(self, name: str, event: str, key: str, now_ms: int) -> list[LaunchEffect]:
+        """A line has appeared in the channel. ``event`` is a ``ChannelEvent``."""
+        if event == ChannelEvent.ABANDONED:
+            self.abandoning.add(name)
+        program = self._programs.get(name)
+        if program is None or program.status is not _Status.RUNNING:
+            return []
+        match event:
+            case ChannelEvent.OPENED if program.ready_ms is not None and not program.is_active:
+                program.ready_ms = program.started_ms + OPENED_START_MS
+            case ChannelEvent.ACTIVE if program.ready_ms is not None and not program.is_active:
+                program.is_active = True
+                program.ready_ms = now_ms + ACTIVE_START_MS
+            case ChannelEvent.READY:
+                program.ready_ms = None
+                return self._continue_start(now_ms)
+            case ChannelEvent.READING if not program.was_asked:
+                program.readers.add(key)
+            case ChannelEvent.DRAINING if program.frozen_ms is not None:
+                program.frozen_ms = now_ms + FROZEN_MS
+                if not program.is_drain_noted:
+                    program.is_drain_noted = True
+                    return [ProgramNote(name, "is finishing its messages")]
+            case ChannelEvent.DRAINED:
+                program.readers.discard(key)
+                if program.frozen_ms is not None and not program.readers:
+                    program.frozen_ms = None
+                    return self._continue_stop(now_ms)
+        return []
 
     def on_exit(self, name: str, code: int, now_ms: int) -> list[LaunchEffect]:
         """The main process of a program has exited. ``on_gone`` follows when its other processes have ended too."""
         program = self._programs[name]
         program.status = _Status.EXITED
         program.code = code
+        program.ready_ms = program.frozen_ms = None
+        program.readers.clear()
         program.lived_ms = now_ms - program.started_ms
         if not program.is_stopping:
             program.kill_ms = now_ms + LEFTOVER_MS
@@ -167,10 +239,11 @@ class Supervision:
         if name in self._unfinished and not program.is_stopping:
             self._unfinished.remove(name)
             self._is_stopping = self._is_stopping or not self._unfinished
-        return effects + self._continue_stop(now_ms)
+        return effects + self._continue_stop(now_ms) + self._continue_start(now_ms)
 
     def on_stop(self, now_ms: int) -> list[LaunchEffect]:
         self._is_stopping = True
+        self._may_drain = False
         return self._continue_stop(now_ms)
 
     def on_signal(self, number: int, now_ms: int) -> list[LaunchEffect]:
@@ -214,6 +287,7 @@ class Supervision:
         elif is_hopeless:
             self.final_codes.append(program.code)
             self._is_stopping = True
+            self._may_drain = False
             outcome = f"; it has failed {program.failures_count} times in a row, so all programs are stopped"
         else:
             delay_ms = min(BACKOFF_MS_MIN * 2 ** max(0, program.failures_count - 1), BACKOFF_MS_MAX)
@@ -223,14 +297,30 @@ class Supervision:
         cause = f"exited with code {program.code}" if program.code >= 0 else f"was killed by signal {-program.code}"
         return [ProgramNote(name, cause + outcome, is_failure=True, is_end=True)]
 
+    def _continue_start(self, now_ms: int) -> list[LaunchEffect]:
+        """Start the last stage of a job that has not started, if no program of the later stages is awaited."""
+        effects: list[LaunchEffect] = []
+        while self._unstarted and all(each.ready_ms is None for each in self._programs.values()):
+            for program in self._unstarted.pop():
+                effects.append(self._start(program, now_ms))
+                program.ready_ms = now_ms + SILENT_START_MS if any(self._unstarted) else None
+        return effects
+
     def _continue_stop(self, now_ms: int) -> list[LaunchEffect]:
         """Stop the first stage that has not ended. If none is left, finish the reload."""
         if not (self._is_stopping or self._is_reloading):
             return []
+        self._unstarted.clear()
+        for program in self._programs.values():
+            program.ready_ms = None
+        drains = False  # the earlier stages feed one that has ended
         for stage in self._stages:
-            effects = [effect for program in stage for effect in self._stop(program, now_ms)]
+            effects = [effect for program in stage if drains for effect in self._drain(program, now_ms)]
+            if not (drains and any(program.frozen_ms is not None for program in stage)):
+                effects += [effect for program in stage for effect in self._stop(program, now_ms)]
             if any(program.status is not _Status.ENDED for program in stage):
                 return effects
+            drains = drains or (self._may_drain and any(program.name in self._policy.until for program in stage))
         self._is_reloading = False
         return [] if self._is_stopping else self.on_start(now_ms)
 
@@ -241,7 +331,15 @@ class Supervision:
         program.is_stopping = False
         return StartProgram(program.name)
 
+    def _drain(self, program: _Supervised, now_ms: int) -> list[LaunchEffect]:
+        was_asked, program.was_asked = program.was_asked, True
+        if was_asked or not program.readers:
+            return []
+        program.frozen_ms = now_ms + FROZEN_MS
+        return [DrainProgram(program.name)]
+
     def _stop(self, program: _Supervised, now_ms: int) -> list[LaunchEffect]:
+        program.frozen_ms = None
         if program.is_stopping:
             return []
         program.is_stopping = True

@@ -5,8 +5,13 @@ from signal import SIGINT, SIGTERM
 import pytest
 
 from zmqcluster.tools.launcher.protocol import (
+    ACTIVE_START_MS,
+    FROZEN_MS,
     LEFTOVER_MS,
+    OPENED_START_MS,
+    SILENT_START_MS,
     STEADY_MS,
+    DrainProgram,
     KillProgram,
     LaunchPolicy,
     ProgramNote,
@@ -16,18 +21,26 @@ from zmqcluster.tools.launcher.protocol import (
 )
 
 STOP_MS = 65_000
-VERBS = {StartProgram: "start", TerminateProgram: "term", KillProgram: "kill"}
+VERBS = {StartProgram: "start", DrainProgram: "drain", TerminateProgram: "term", KillProgram: "kill"}
 
 
 class System:
     """A pipeline with two workers. Each method returns the actions that follow, such as ``["term read"]``."""
 
-    def __init__(self, **policy):
+    def __init__(self, *, starts=True, **policy):
         policy = LaunchPolicy(**{"stop_ms": STOP_MS, "failures_max": 5, **policy})
         self.rules = Supervision([["read"], ["w1", "w2"], ["write"]], policy)
         self.now_ms = 0
         self.notes = []
-        assert self.tell("start") == ["start read", "start w1", "start w2", "start write"]
+        if starts and policy.until:
+            assert self.tell("start") == ["start write"]
+            assert self.report("write", "ready") == ["start w1", "start w2"]
+            assert self.report("w1", "ready") + self.report("w2", "ready") == ["start read"]
+        elif starts:
+            assert self.tell("start") == ["start read", "start w1", "start w2", "start write"]
+
+    def report(self, name, event, key=""):
+        return self.tell("report", name, event, key)
 
     def tell(self, event, *arguments):
         effects = getattr(self.rules, f"on_{event}")(*arguments, self.now_ms)
@@ -150,6 +163,92 @@ def test_job_that_is_stopped_early_is_interrupted():
     system.tell("signal", SIGINT)
     system.end("read")
     assert system.rules.is_interrupted
+
+
+def starting_job():
+    system = System(starts=False, until=frozenset({"read"}))
+    assert system.tell("start") == ["start write"]
+    return system
+
+
+def draining_job():
+    """``w1`` has two Buses with subscriptions, ``w2`` has none, and ``write`` has one."""
+    system = System(until=frozenset({"read"}))
+    for name, key in [("w1", "a"), ("w1", "b"), ("write", "c")]:
+        assert system.report(name, "reading", key) == []
+    assert system.end("read") == ["drain w1"]
+    return system
+
+
+@pytest.mark.parametrize(
+    ("events", "waited_ms"),
+    [
+        ([], SILENT_START_MS),
+        (["opened"], OPENED_START_MS),
+        (["opened", "active", "opened"], ACTIVE_START_MS),
+    ],
+)
+def test_job_starts_without_a_program_that_never_subscribes(events, waited_ms):
+    system = starting_job()
+    for event in events:
+        assert system.report("write", event) == []
+    assert system.wait() == ["start w1", "start w2"] and system.now_ms == waited_ms
+    assert system.notes == [
+        f"write has not subscribed within {waited_ms // 1000} s; starting the next entry without it"
+    ]
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_program_that_has_ended_does_not_hold_the_start(code):
+    system = starting_job()
+    assert system.end("write", code) == ["start w1", "start w2"] and not system.rules.is_over
+
+
+def test_job_skips_an_entry_without_copies():
+    rules = Supervision([[], ["read"], [], ["write"], []], LaunchPolicy(stop_ms=STOP_MS, until=frozenset({"read"})))
+    assert rules.on_start(0) == [StartProgram("write")]
+    assert rules.on_report("write", "ready", "", 0) == [StartProgram("read")] and rules.deadline_ms() is None
+
+
+def test_ctrl_c_during_the_start_of_a_job_starts_nothing_further():
+    system = starting_job()
+    assert system.tell("signal", SIGINT) == ["term write"]
+    assert system.report("write", "ready") + system.end("write") == []
+    assert system.rules.is_over and system.rules.is_interrupted
+
+
+def test_stage_gets_sigterm_when_all_of_its_buses_have_drained():
+    system = draining_job()
+    assert system.report("w1", "reading", "later") + system.report("w1", "drained", "a") == []
+    assert system.report("w1", "drained", "b") == ["term w1", "term w2"]
+    assert system.end("w1") + system.end("w2") == ["drain write"]
+    assert system.report("write", "drained", "c") == ["term write"]
+
+
+def test_drain_lasts_while_the_program_reports():
+    system = draining_job()
+    for _ in range(10):
+        system.now_ms += FROZEN_MS - 1
+        assert system.tell("tick") + system.report("w1", "draining") == []
+    assert system.wait() == ["term w1", "term w2"]
+    assert system.notes[1:] == ["w1 is finishing its messages", "w1 has not answered for 60 s"]
+
+
+def test_crash_ends_the_drain_of_a_program():
+    system = draining_job()
+    assert system.end("w1", 1) == ["term w2"] and list(system.rules.failed) == ["w1"]
+
+
+def test_ctrl_c_ends_the_drains_of_all_stages():
+    system = draining_job()
+    assert system.tell("signal", SIGINT) == ["term w1", "term w2"]
+    assert system.end("w1") + system.end("w2") == ["term write"]
+
+
+def test_stage_above_the_entry_of_until_does_not_drain():
+    system = System(until=frozenset({"write"}))
+    system.report("read", "reading", "a")
+    assert system.end("write") == ["term read"]
 
 
 def test_failed_start_waits_for_a_change_which_restarts_all_in_order():

@@ -1,0 +1,200 @@
+"""Jobs of ``up --until`` whose programs use a plain ``publish``: the ordered start, and the drain at the end."""
+
+import pytest
+
+from tests.support.command_line.launcher import up
+
+pytestmark = pytest.mark.cluster
+
+COUNT = 150
+READ = f"""
+import zmqcluster as zc
+
+with zc.Bus("job") as bus:
+    for number in range({COUNT}):
+        bus.publish("rows", number)
+"""
+# The stages subscribe late, and their backlog takes longer than the ``shutdown_s`` of their Bus.
+BLOCKING = """
+import sys, time
+import zmqcluster as zc
+
+style, source, target, queue = *sys.argv[1:4], (sys.argv[4:] or [None])[0]
+
+def handle(message):
+    time.sleep(0.02 if queue else 0.03)
+    bus.publish(target, message.value)
+    print(message.value)
+
+with zc.Bus("job", shutdown_s=1) as bus:
+    time.sleep(1.5)
+    if style == "handler":
+        bus.on(source, handle, queue=queue)
+        bus.wait()
+    else:
+        with bus.subscribe(source, queue=queue) as messages:
+            for message in messages:
+                handle(message)
+"""
+ASYNC = """
+import asyncio, sys
+import zmqcluster as zc
+
+style, source, target, queue = *sys.argv[1:4], (sys.argv[4:] or [None])[0]
+
+async def main():
+    async def handle(message):
+        await asyncio.sleep(0.02 if queue else 0.03)
+        await bus.publish(target, message.value)
+        print(message.value)
+
+    async with zc.AsyncBus("job", shutdown_s=1) as bus:
+        await asyncio.sleep(1.5)
+        if style == "handler":
+            await bus.on(source, handle, queue=queue)
+            await bus.wait()
+        else:
+            async with bus.subscribe(source, queue=queue) as messages:
+                async for message in messages:
+                    await handle(message)
+
+asyncio.run(main())
+"""
+STUCK = """
+import sys, time
+import zmqcluster as zc
+
+queue = (sys.argv[2:] or [None])[0]
+with zc.Bus("job") as bus, bus.subscribe("rows", latest=sys.argv[1] == "latest", queue=queue) as rows:
+    rows.get()
+    time.sleep(600)
+"""
+CYCLE = """
+import time
+import zmqcluster as zc
+
+def again(message):
+    time.sleep(0.001)
+    bus.publish("rows", message.value)
+
+with zc.Bus("job") as bus:
+    bus.on("rows", again)
+    bus.wait()
+"""
+CHAIN = """
+import time
+import zmqcluster as zc
+
+def first(message):
+    time.sleep(0.005)
+    bus.publish("inner", message.value)
+
+with zc.Bus("job") as bus, bus.subscribe("inner") as inner:
+    bus.on("rows", first)
+    for message in inner:
+        time.sleep(0.02)
+        print(message.value)
+"""
+CLIENT = """
+import sys
+import zmqcluster as zc
+
+with zc.Bus("job") as bus:
+    eval(sys.argv[1])
+"""
+SERVER = """
+import zmqcluster as zc
+
+with zc.Bus("job") as bus:
+    bus.on("rows", print)
+    bus.serve("status", lambda: None)
+    bus.wait()
+"""
+NODE = """
+import asyncio
+import zmqcluster as zc
+
+async def main():
+    await asyncio.sleep(600)
+
+zc.run(main)
+"""
+PROGRAMS = {
+    "read": READ,
+    "blocking": BLOCKING,
+    "async": ASYNC,
+    "stuck": STUCK,
+    "cycle": CYCLE,
+    "chain": CHAIN,
+    "client": CLIENT,
+    "server": SERVER,
+    "node": NODE,
+}
+
+
+@pytest.fixture
+def job(tmp_path):
+    """Return a function that runs these entries below ``read``, until that has ended."""
+    for name, text in PROGRAMS.items():
+        (tmp_path / f"{name}.py").write_text(text, encoding="utf-8")
+
+    def start(entries, *arguments, until="read"):
+        first = "read: python read.py\n" if until == "read" else ""
+        (tmp_path / "Procfile").write_text(first + entries, encoding="utf-8")
+        return up(tmp_path, "--until", until, *arguments)
+
+    return start
+
+
+def numbers_of(system, name):
+    return sorted(int(line) for line in system.lines_of(name) if line.isdecimal())
+
+
+@pytest.mark.parametrize("style", ["loop", "handler"])
+@pytest.mark.parametrize("kind", ["blocking", "async"])
+def test_late_and_slow_stages_get_every_message(job, kind, style):
+    entries = f"work: python {kind}.py {style} rows results workers\nwrite: python {kind}.py {style} results done"
+    with job(entries, "--scale", "work=2") as system:
+        assert system.wait() == 0, system.output()
+        assert numbers_of(system, "write.1") == list(range(COUNT)), system.output()
+        assert "has not subscribed" not in system.output()
+
+
+def test_chain_within_one_program_is_finished(job):
+    with job("chain: python chain.py") as system:
+        assert system.wait() == 0, system.output()
+        assert numbers_of(system, "chain.1") == list(range(COUNT))
+
+
+def test_viewer_cycle_and_node_do_not_hold_a_job(job):
+    with job("view: python stuck.py latest\ncycle: python cycle.py\nnode: python node.py") as system:
+        assert system.wait() == 0, system.output()
+        assert "view.1 is finishing" not in system.output() and "has not subscribed" not in system.output()
+
+
+def test_job_fails_if_a_subscription_is_not_read(job):
+    with job("stuck: python stuck.py all") as system:
+        assert system.wait() == 1
+        system.expect("have abandoned messages: stuck.1")
+
+
+def test_ctrl_c_ends_the_drain(job):
+    with job("stuck: python stuck.py all workers") as system:
+        system.expect("stuck.1 is finishing its messages")
+        system.interrupt()
+        assert system.wait() == 1
+        system.expect("have abandoned messages: stuck.1")
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "bus.request('status', timeout_s=20)",
+        "bus.publish('rows', 1, wait=True, timeout_s=20)",
+        "bus.subscribers('rows', min_count=1, timeout_s=20)",
+    ],
+    ids=["request", "publish", "subscribers"],
+)
+def test_client_gets_the_server_that_is_listed_above_it(job, call):
+    with job(f'server: python server.py\nclient: python client.py "{call}"', until="client") as system:
+        assert system.wait() == 0, system.output()

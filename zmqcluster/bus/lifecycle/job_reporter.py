@@ -1,0 +1,122 @@
+"""``JobReporter``: the part of one Bus in a job of ``up --until``. support/up_channel.py has the events.
+
+A timer on the node's loop watches the Bus and the channel, so a message costs nothing more.
+
+A *drain* waits until the readers have finished the messages that had arrived when the launcher asked. None is still on
+its way then, because a publisher's close waits for the acknowledgements. Later messages do not count, so that an
+endless stream or a cycle holds no job. A reader may publish to another subscription of its Bus, so the wait is
+repeated once for each subscription.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from math import inf
+
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
+from zmqcluster.core import current_scheduler
+from zmqcluster.runtime.broadcasts.allowances import GROUP_UNREAD_S, UNREAD_S
+from zmqcluster.support.up_channel import ChannelEvent, UpChannel, name_under_up, report_to_job
+
+__all__ = ["JobReporter"]
+
+REVIEW_S = 0.05
+DRAINING_S = 1.0  # between two reports that tell the launcher that this node is not frozen
+ROUNDS_MAX = 10  # a longer chain of readers is taken for a cycle
+
+
+class JobReporter:
+    """Create it on the node's loop. ``is_active`` returns whether the Bus has sent or served anything."""
+
+    def __init__(self, channel: UpChannel, subscriptions: OpenSubscriptions, is_active: Callable[[], bool]) -> None:
+        self._channel = channel
+        self._subscriptions = subscriptions
+        self._is_active = is_active
+        self._scheduler = current_scheduler()
+        self._name = name_under_up() or ""
+        self._key = f"{os.getpid()}.{id(self)}"
+        self._is_reading = False
+        self._has_ended = False
+        self._drain: BacklogDrain | None = None
+        self._reported_s = 0.0
+        subscriptions.call_at_subscription(self._on_subscribed)
+        self._review()
+
+    def end(self) -> None:
+        """In any thread: the launcher need not wait for this Bus any longer."""
+        if self._is_reading and not self._has_ended:
+            self._channel.write(self._name, ChannelEvent.DRAINED, self._key)
+        self._has_ended = True
+
+    def _on_subscribed(self) -> None:
+        if not (self._is_reading or self._has_ended):
+            self._is_reading = True
+            self._channel.write(self._name, ChannelEvent.READING, self._key)
+        report_to_job(ChannelEvent.READY)
+
+    def _review(self) -> None:
+        if self._has_ended:
+            return
+        now_s = self._scheduler.loop.time()
+        if self._is_active():
+            report_to_job(ChannelEvent.ACTIVE)
+        if self._drain is None and (self._name, ChannelEvent.DRAIN, "") in self._channel.read():
+            self._drain = BacklogDrain(self._subscriptions.protecting_backlogs(), now_s)
+            self._reported_s = now_s
+        if self._drain is not None and self._drain.is_over(now_s):
+            self.end()
+            return
+        if self._drain is not None and now_s >= self._reported_s + DRAINING_S:
+            self._reported_s = now_s
+            self._channel.write(self._name, ChannelEvent.DRAINING)
+        self._scheduler.loop.call_later(REVIEW_S, self._review, context=self._scheduler.context.copy())
+
+
+class BacklogDrain:
+    """One drain of these backlogs. It gives up on a backlog that is not being read."""
+
+    def __init__(self, backlogs: list[Backlog], now_s: float) -> None:
+        self._progress = {each: (_progress_count(each), now_s) for each in backlogs}  # with the time of its change
+        self._targets = {each: each.put_count for each in backlogs}
+        self._rounds_left = min(len(backlogs), ROUNDS_MAX)
+
+    def is_over(self, now_s: float) -> bool:
+        for backlog, arrived_count in list(self._targets.items()):
+            if _has_finished(backlog, arrived_count):
+                del self._targets[backlog]
+            elif self._is_unread(backlog, now_s):
+                del self._targets[backlog], self._progress[backlog]
+        if not self._targets and self._rounds_left > 0:  # the next review sees what the readers have just published
+            self._rounds_left -= 1
+            self._progress = {each: (_progress_count(each), now_s) for each in self._progress}
+            self._targets = {each: each.put_count for each in self._progress}
+            return False
+        return not self._targets
+
+    def _is_unread(self, backlog: Backlog, now_s: float) -> bool:
+        """The rule of back_pressure.py, except that a handler gets as long for one message as a queue group."""
+        count, moved_s = self._progress[backlog]
+        if count != _progress_count(backlog):
+            count, moved_s = _progress_count(backlog), now_s
+        awaited = [describe() for describe in list(backlog.reader_waits.values())]
+        moved_s = max([moved_s, *(each.moved_s for each in awaited)])
+        self._progress[backlog] = (count, moved_s)
+        is_patient = backlog.queue is not None or backlog.callback is not None or bool(awaited)
+        return now_s - moved_s >= (GROUP_UNREAD_S if is_patient else UNREAD_S)
+
+
+def _progress_count(backlog: Backlog) -> int:
+    return backlog.read_count + backlog.forwarded_count
+
+
+def _has_finished(backlog: Backlog, arrived_count: int) -> bool:
+    """A reader has finished a message when it asks for the next one."""
+    with backlog.lock:
+        if backlog.is_closed or backlog.put_count - len(backlog) > arrived_count:
+            return True
+        if len(backlog) > 0 or backlog.queue is not None:
+            return len(backlog) == 0 and not backlog.has_unacked
+        has_found_nothing = backlog.has_waiting_reader or (backlog.holds and backlog.last_read_s == inf)
+        return has_found_nothing or backlog.read_count == 0
