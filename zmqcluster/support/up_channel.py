@@ -28,7 +28,7 @@ class ChannelEvent(StrEnum):
     ABANDONED = "abandoned"  # the program has given up on messages, although it may still exit with 0
     OPENED = "opened"  # it has begun to open a Bus
     ACTIVE = "active"  # it publishes, or waits for other programs
-    READY = "ready"  # it has a subscription, handler, service or consumer, or its ``zc.run`` has started
+    READY = "ready"  # it has a subscription, handler, service or consumer, or its supervision tree has started
     READING = "reading"  # the Bus of this key can hold unread messages
     DRAIN = "drain"  # from the launcher: the entries above the program have ended
     DRAINING = "draining"  # the program is still finishing the messages that it held then

@@ -63,11 +63,23 @@ asyncio.run(main())
 STUCK = """
 import sys, time
 import zmqcluster as zc
+from zmqcluster.bus.lifecycle import job_reporter
 
 queue = (sys.argv[2:] or [None])[0]
+if queue is None:
+    job_reporter.GROUP_UNREAD_S = 1
 with zc.Bus("job") as bus, bus.subscribe("rows", latest=sys.argv[1] == "latest", queue=queue) as rows:
     rows.get()
     time.sleep(600)
+"""
+SLOW_END = f"""
+import time
+import zmqcluster as zc
+
+with zc.Bus("job") as bus, bus.subscribe("rows") as rows:
+    for row in rows:
+        time.sleep(13 if row.value == {COUNT - 1} else 0)
+        print(row.value)
 """
 CYCLE = """
 import time
@@ -82,17 +94,17 @@ with zc.Bus("job") as bus:
     bus.wait()
 """
 CHAIN = """
-import time
+import sys, time
 import zmqcluster as zc
 
 def first(message):
-    time.sleep(0.005)
-    bus.publish("inner", message.value)
+    time.sleep(0.01)
+    second.publish("inner", message.value)
 
-with zc.Bus("job") as bus, bus.subscribe("inner") as inner:
+with zc.Bus("job") as bus, zc.Bus("other") as other, (second := eval(sys.argv[1])).subscribe("inner") as inner:
     bus.on("rows", first)
     for message in inner:
-        time.sleep(0.02)
+        time.sleep(0.03)
         print(message.value)
 """
 CLIENT = """
@@ -111,13 +123,22 @@ with zc.Bus("job") as bus:
     bus.wait()
 """
 NODE = """
+import zmqcluster as zc
+
+zc.run([zc.AsyncBus("job")])
+"""
+MAIN = """
 import asyncio
 import zmqcluster as zc
 
 async def main():
-    await asyncio.sleep(600)
+    async with zc.AsyncBus("job") as bus:
+        await asyncio.sleep(4)
+        async with bus.subscribe("rows", queue="workers") as rows:
+            async for row in rows:
+                print(row.value)
 
-zc.run(main)
+zc.run(main, name="main@127.0.0.1", topologies=[zc.Local()])
 """
 PROGRAMS = {
     "read": READ,
@@ -129,6 +150,8 @@ PROGRAMS = {
     "client": CLIENT,
     "server": SERVER,
     "node": NODE,
+    "main": MAIN,
+    "slow_end": SLOW_END,
 }
 
 
@@ -160,8 +183,21 @@ def test_late_and_slow_stages_get_every_message(job, kind, style):
         assert "has not subscribed" not in system.output()
 
 
-def test_chain_within_one_program_is_finished(job):
-    with job("chain: python chain.py") as system:
+def test_main_function_of_a_node_is_ready_when_it_has_subscribed(job):
+    with job("main: python main.py") as system:
+        assert system.wait() == 0, system.output()
+        assert numbers_of(system, "main.1") == list(range(COUNT))
+
+
+def test_loop_gets_as_long_for_a_message_as_a_handler(job):
+    with job("slow: python slow_end.py") as system:
+        assert system.wait() == 0, system.output()
+        assert numbers_of(system, "slow.1") == list(range(COUNT))
+
+
+@pytest.mark.parametrize("second", ["bus", "other"], ids=["one Bus", "two Buses"])
+def test_chain_within_one_program_is_finished(job, second):
+    with job(f"chain: python chain.py {second}") as system:
         assert system.wait() == 0, system.output()
         assert numbers_of(system, "chain.1") == list(range(COUNT))
 
@@ -175,6 +211,7 @@ def test_viewer_cycle_and_node_do_not_hold_a_job(job):
 def test_job_fails_if_a_subscription_is_not_read(job):
     with job("stuck: python stuck.py all") as system:
         assert system.wait() == 1
+        system.expect("no longer waits for the subscription to 'rows'")
         system.expect("have abandoned messages: stuck.1")
 
 

@@ -4,23 +4,32 @@ A timer on the node's loop watches the Bus and the channel, so a message costs n
 
 A *drain* waits until the readers have finished the messages that had arrived when the launcher asked. None is still on
 its way then, because a publisher's close waits for the acknowledgements. Later messages do not count, so that an
-endless stream or a cycle holds no job. A reader may publish to another subscription of its Bus, so the wait is
-repeated once for each subscription.
+endless stream or a cycle holds no job. A reader may publish to another subscription of its program, so a drain
+covers all Buses of the node, and the wait is repeated once for each subscription.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable
 from math import inf
+from weakref import WeakSet
 
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
 from zmqcluster.core import current_scheduler
-from zmqcluster.runtime.broadcasts.allowances import GROUP_UNREAD_S, UNREAD_S
+from zmqcluster.runtime.broadcasts.allowances import GROUP_UNREAD_S
+from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel, name_under_up, report_to_job
 
 __all__ = ["JobReporter"]
+
+log = logging.getLogger("zmqcluster.bus")
+
+SUBSCRIPTIONS: NodeKey[WeakSet[OpenSubscriptions]] = NodeKey("bus.job_subscriptions")  # of each Bus
+
+UNREAD = "the job no longer waits for the subscription to %r, which has not been read for %.0f s"
 
 REVIEW_S = 0.05
 DRAINING_S = 1.0  # between two reports that tell the launcher that this node is not frozen
@@ -32,9 +41,10 @@ class JobReporter:
 
     def __init__(self, channel: UpChannel, subscriptions: OpenSubscriptions, is_active: Callable[[], bool]) -> None:
         self._channel = channel
-        self._subscriptions = subscriptions
         self._is_active = is_active
         self._scheduler = current_scheduler()
+        self._subscriptions = self._scheduler.node_local.setdefault(SUBSCRIPTIONS, WeakSet())
+        self._subscriptions.add(subscriptions)
         self._name = name_under_up() or ""
         self._key = f"{os.getpid()}.{id(self)}"
         self._is_reading = False
@@ -63,7 +73,8 @@ class JobReporter:
         if self._is_active():
             report_to_job(ChannelEvent.ACTIVE)
         if self._drain is None and (self._name, ChannelEvent.DRAIN, "") in self._channel.read():
-            self._drain = BacklogDrain(self._subscriptions.protecting_backlogs(), now_s)
+            backlogs = [backlog for each in self._subscriptions for backlog in each.protecting_backlogs()]
+            self._drain = BacklogDrain(backlogs, now_s)
             self._reported_s = now_s
         if self._drain is not None and self._drain.is_over(now_s):
             self.end()
@@ -88,6 +99,7 @@ class BacklogDrain:
                 del self._targets[backlog]
             elif self._is_unread(backlog, now_s):
                 del self._targets[backlog], self._progress[backlog]
+                log.warning(UNREAD, backlog.topic, GROUP_UNREAD_S)
         if not self._targets and self._rounds_left > 0:  # the next review sees what the readers have just published
             self._rounds_left -= 1
             self._progress = {each: (_progress_count(each), now_s) for each in self._progress}
@@ -96,15 +108,14 @@ class BacklogDrain:
         return not self._targets
 
     def _is_unread(self, backlog: Backlog, now_s: float) -> bool:
-        """The rule of back_pressure.py, except that a handler gets as long for one message as a queue group."""
+        """The rule of back_pressure.py, except that each reader gets as long for one message as a queue group."""
         count, moved_s = self._progress[backlog]
         if count != _progress_count(backlog):
             count, moved_s = _progress_count(backlog), now_s
         awaited = [describe() for describe in list(backlog.reader_waits.values())]
         moved_s = max([moved_s, *(each.moved_s for each in awaited)])
         self._progress[backlog] = (count, moved_s)
-        is_patient = backlog.queue is not None or backlog.callback is not None or bool(awaited)
-        return now_s - moved_s >= (GROUP_UNREAD_S if is_patient else UNREAD_S)
+        return now_s - moved_s >= GROUP_UNREAD_S
 
 
 def _progress_count(backlog: Backlog) -> int:

@@ -77,8 +77,6 @@ def start_first_process(
     ended: asyncio.Future[Any] = node.scheduler.loop.create_future()
     if not getattr(main, "is_supervisor", False):
         set_phase(node.scheduler, phase)
-        if phase == "running":
-            report_to_job(ChannelEvent.READY)
     first: Pid = node.scheduler.spawn(_run_main(main, arguments, ended, time, scope_of_caller()))
     node.scheduler.node_local[FIRST], node.scheduler.node_local[ENDED] = first, ended
     node.scheduler.spawn(_watch(first, ended))
