@@ -320,3 +320,31 @@ def test_close_does_not_review_a_program_that_was_killed_earlier(start):
         print(has_missed.call_count)
     """)
     assert output(script) == "0"
+
+
+def test_close_at_the_end_of_the_loop_still_discovers(start):
+    """``asyncio.run`` cancels all tasks while the topology is searching, and the close then waits for its answer."""
+    source = """
+        signal.alarm(20)
+        published, ended = asyncio.Event(), asyncio.Event()
+        class Slow(zc.Discovery):
+            expects_peers = False
+            async def find(self):
+                await ended.wait()
+                print("answered")
+                return []
+        async def feed():
+            async with zc.AsyncBus("f", topologies=[Slow()]) as bus:
+                await bus.publish("ticks", 1)
+                published.set()
+                try:
+                    await asyncio.Future()
+                finally:
+                    ended.set()
+        async def main():
+            task = asyncio.create_task(feed())
+            await published.wait()
+        asyncio.run(main())
+    """
+    printed, logged = start(source).communicate()
+    assert printed.startswith("answered") and "waiting for the broadcasts" not in logged, logged

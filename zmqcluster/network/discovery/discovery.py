@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence, Set
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence, Set
 from difflib import get_close_matches
 from random import Random
 from typing import Any, Protocol, Self, TypedDict, Unpack
@@ -31,6 +31,7 @@ from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import is_spelled_otherwise
 from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["Discovery", "DiscoveryOptions"]
@@ -227,7 +228,7 @@ class Discovery(ABC):
         self._node = node
         self._random = Random(node.random.getrandbits(64))
         self._unwatch = getattr(node, "watch_sessions", node.watch)(self._on_event)
-        self._poller = asyncio.get_running_loop().create_task(self._poll())
+        self._poller = self._start_task(self._poll())
 
     async def stop(self) -> None:
         """Stop looking for nodes, and call ``withdraw``. Existing connections remain. Calling this method again has no
@@ -272,6 +273,16 @@ class Discovery(ABC):
     def _known_address(self, node: str) -> Address | None:
         address = self._known.get(node) or self._known.get(other_spelling(node) or node)
         return address if address and node in self._spellings(address) else None
+
+    def _start_task(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """The end of ``asyncio.run`` closes a Bus, whose last messages may still need discovery.
+
+        Any other node may never be stopped, so ``asyncio.run`` must be able to cancel its tasks.
+        """
+        task = asyncio.get_running_loop().create_task(coroutine)
+        if getattr(self._node, "is_of_bus", False):
+            outlast_end_of_loop(task)
+        return task
 
     # --- finding
 
@@ -338,8 +349,7 @@ class Discovery(ABC):
     def _connect_if_missing(self, address: Address, pause_s: float = 0.0) -> None:
         if address.node in self._connecting or not self._is_missing(address):
             return
-        connecting = self._connect_until_up(address.node, pause_s)
-        task = self._connecting[address.node] = asyncio.get_running_loop().create_task(connecting)
+        task = self._connecting[address.node] = self._start_task(self._connect_until_up(address.node, pause_s))
         task.add_done_callback(lambda _: self._connecting.pop(address.node, None))
 
     async def _connect_until_up(self, node: str, pause_s: float) -> None:
