@@ -10,7 +10,6 @@ import signal
 import subprocess
 import termios
 from contextlib import ExitStack, contextmanager
-from functools import partial
 
 import pytest
 
@@ -179,13 +178,17 @@ def launcher_with(folder, **options):
             launcher.kill()
 
 
+def take_terminal():
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup, which the launcher would respect
+
+
 @pytest.mark.always
 @pytest.mark.parametrize("action", ["ctrl-c", "close"])
 def test_terminal_shows_colours_and_its_signals_reach_only_the_launcher(folder, action):
     here = folder(TWO_POLITE)
     with ExitStack() as stack:
         keyboard, screen = (stack.enter_context(open(each, "r+b", buffering=0)) for each in pty.openpty())
-        take_terminal = partial(fcntl.ioctl, 0, termios.TIOCSCTTY, 0)
         streams = {"stdin": screen, "stdout": screen, "stderr": screen}
         launcher = stack.enter_context(launcher_with(here, **streams, preexec_fn=take_terminal))
         shown = read_until(keyboard.fileno(), "ready.*ready")
