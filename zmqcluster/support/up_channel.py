@@ -26,7 +26,6 @@ CHANNEL_VARIABLE = "_ZMQCLUSTER_UP"  # the program's name, "job" or nothing, and
 
 class ChannelEvent(StrEnum):
     ABANDONED = "abandoned"  # the program has given up on messages, although it may still exit with 0
-    OPENED = "opened"  # it has begun to open a Bus
     ACTIVE = "active"  # it publishes, or waits for other programs
     READY = "ready"  # it has a subscription, handler, service or consumer, or its supervision tree has started
     READING = "reading"  # the Bus of this key can hold unread messages

@@ -383,7 +383,8 @@ def test_ctrl_c_drains_the_stages_in_order(folder, moment):
     """In ``backoff`` the first writer takes no results, so the workers can finish only after its restart."""
     idle_once = "write: [ -e idled ] || { touch idled; exec sleep 600; }; "
     procfile = PIPELINE.replace("write: ", idle_once) if moment == "backoff" else PIPELINE
-    with up(folder(procfile), "--scale", "work=2", "--until", "read", COUNT="1000000") as system:
+    job = [] if moment == "backoff" else ["--until", "read"]  # a job would first wait for the idle writer
+    with up(folder(procfile), "--scale", "work=2", *job, COUNT="1000000") as system:
         system.expect({"start": "read.1 started", "work": r"write.1 \| 20\n", "backoff": r"work.. +\| 0\n"}[moment])
         if moment == "backoff":
             os.kill(system.pids("write.1")[0], signal.SIGKILL)

@@ -44,7 +44,7 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.system.processes import has_cpu_quota
-from zmqcluster.support.up_channel import ChannelEvent, channel_of_job, report_abandoned, report_to_job
+from zmqcluster.support.up_channel import channel_of_job, report_abandoned
 
 if TYPE_CHECKING:
     from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
@@ -137,8 +137,6 @@ class BusAttachment:
         self._watcher: Pid | None = None
         self._closing: asyncio.Task[list[str]] | None = None
         self._job_reporter: JobReporter | None = None
-        if not is_tool:
-            report_to_job(ChannelEvent.OPENED)
 
     @property
     def is_open(self) -> bool:

@@ -40,8 +40,8 @@ STEADY_MS = 10_000  # a program that fails sooner has failed at its start
 SLOW_STOP_MS = 3_000  # after this time, the user is told which program holds up the stop
 LEFTOVER_MS = 5_000  # for the processes that a program leaves behind when it exits by itself
 ECHO_MS = 50  # wrappers such as ``timeout`` send one signal twice: to their child, and to its process group
-SILENT_START_MS = 5_000  # a job waits so long for a program that reports nothing, such as a database server
-OPENED_START_MS = 30_000  # for one that has opened a Bus, and may load a model before it subscribes
+SILENT_START_MS = 30_000  # a job waits so long for a program that reports nothing, and may be loading a model
+SLOW_START_MS = 3_000  # after this time, the user is told which program holds up the start
 ACTIVE_START_MS = 1_000  # for one that uses its Bus without subscribing, and may need the earlier stages
 FROZEN_MS = 60_000  # a drain waits so long for the next report. An async reader may block its node for one message
 TERMINATED_CODES = (0, -SIGTERM, 128 + SIGTERM)
@@ -112,11 +112,18 @@ class _Supervised:
     slow_ms: int | None = None
     kill_ms: int | None = None
     ready_ms: int | None = None  # the earlier stages of a job start then at the latest
+    is_start_noted: bool = False
     is_active: bool = False
     readers: set[str] = field(default_factory=set)  # the keys of its Buses that have yet to drain
     was_asked: bool = False  # to drain
     is_drain_noted: bool = False
     frozen_ms: int | None = None  # its drain ends then, unless it reports again
+
+    @property
+    def slow_start_ms(self) -> int | None:
+        """When the user is told that the job is waiting for this program."""
+        is_awaited = self.ready_ms is not None and not self.is_active
+        return self.started_ms + SLOW_START_MS if is_awaited and not self.is_start_noted else None
 
 
 class Supervision:
@@ -150,7 +157,7 @@ class Supervision:
         times_ms = (
             due
             for each in self._programs.values()
-            for due in (each.restart_ms, each.slow_ms, each.kill_ms, each.ready_ms, each.frozen_ms)
+            for due in (each.restart_ms, each.slow_ms, each.kill_ms, each.slow_start_ms, each.ready_ms, each.frozen_ms)
         )
         return min((due for due in times_ms if due is not None), default=None)
 
@@ -179,6 +186,10 @@ class Supervision:
                 program.ready_ms = None
                 text = f"has not subscribed within {(now_ms - program.started_ms) / 1000:.0f} s"
                 effects.append(ProgramNote(program.name, f"{text}; starting the next entry without it"))
+            elif program.slow_start_ms is not None and program.slow_start_ms <= now_ms:
+                program.is_start_noted = True
+                text = f"has not subscribed yet; the next entry waits for at most {SILENT_START_MS // 1000} s"
+                effects.append(ProgramNote(program.name, text))
             elif program.frozen_ms is not None and program.frozen_ms <= now_ms:
                 program.frozen_ms = None
                 effects.append(ProgramNote(program.name, f"has not answered for {FROZEN_MS // 1000} s"))
@@ -193,8 +204,6 @@ class Supervision:
         if program is None or program.status is not _Status.RUNNING:
             return []
         match event:
-            case ChannelEvent.OPENED if program.ready_ms is not None and not program.is_active:
-                program.ready_ms = program.started_ms + OPENED_START_MS
             case ChannelEvent.ACTIVE if program.ready_ms is not None and not program.is_active:
                 program.is_active = True
                 program.ready_ms = now_ms + ACTIVE_START_MS

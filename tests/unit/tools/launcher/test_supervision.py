@@ -8,8 +8,8 @@ from zmqcluster.tools.launcher.protocol import (
     ACTIVE_START_MS,
     FROZEN_MS,
     LEFTOVER_MS,
-    OPENED_START_MS,
     SILENT_START_MS,
+    SLOW_START_MS,
     STEADY_MS,
     DrainProgram,
     KillProgram,
@@ -180,22 +180,21 @@ def draining_job():
     return system
 
 
-@pytest.mark.parametrize(
-    ("events", "waited_ms"),
-    [
-        ([], SILENT_START_MS),
-        (["opened"], OPENED_START_MS),
-        (["opened", "active", "opened"], ACTIVE_START_MS),
-    ],
-)
-def test_job_starts_without_a_program_that_never_subscribes(events, waited_ms):
+def test_job_names_a_silent_program_and_then_starts_without_it():
     system = starting_job()
-    for event in events:
-        assert system.report("write", event) == []
-    assert system.wait() == ["start w1", "start w2"] and system.now_ms == waited_ms
+    assert system.wait() == [] and system.now_ms == SLOW_START_MS
+    assert system.wait() == ["start w1", "start w2"] and system.now_ms == SILENT_START_MS
     assert system.notes == [
-        f"write has not subscribed within {waited_ms // 1000} s; starting the next entry without it"
+        "write has not subscribed yet; the next entry waits for at most 30 s",
+        "write has not subscribed within 30 s; starting the next entry without it",
     ]
+
+
+def test_job_waits_briefly_for_a_program_that_only_sends():
+    system = starting_job()
+    assert system.report("write", "active") == []
+    assert system.wait() == ["start w1", "start w2"] and system.now_ms == ACTIVE_START_MS
+    assert system.notes == ["write has not subscribed within 1 s; starting the next entry without it"]
 
 
 @pytest.mark.parametrize("code", [0, 1])
