@@ -334,7 +334,6 @@ class Node:
         # A node without a name is spared these imports.
         from zmqcluster.network.transport.zeromq.transport import ZmqTransport
         from zmqcluster.runtime.connections.network import Network
-        from zmqcluster.runtime.connections.revocation import watch_for_removals
 
         if self._is_listening_client and isinstance(transport, ZmqTransport):
             transport.listen_at_free_ports()
@@ -358,6 +357,8 @@ class Node:
             raise
         self._network = network
         if self.keyring is not None:
+            from zmqcluster.runtime.connections.revocation import watch_for_removals  # most scripts have no cookie
+
             watch_for_removals(self.keyring, self.scheduler, network.connections)
         for service in self._options["services"]:
             self.scheduler.spawn(service())

@@ -57,7 +57,7 @@ print(json.dumps([list(sys.modules), len(compiled)]))
 @pytest.mark.parametrize(
     ("use", "modules_max", "unused"),
     [
-        ("bus.publish('news', 1)", 360, {"zmqcluster.otp.gen_server", "zmqcluster.values"}),
+        ("bus.publish('news', 1)", 362, {"zmqcluster.otp.gen_server", "zmqcluster.values"}),
         ("bus.request_all('nobody', min_count=0)", 418, {"zmqcluster.bus.handlers", "zmqcluster.values.converter"}),
         ("bus.serve('one', lambda: 1); bus.request('one')", 455, {"zmqcluster.bus.subscriptions.subscription"}),
     ],

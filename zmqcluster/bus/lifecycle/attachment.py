@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.callers import is_server_calling
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox, stop_stages
-from zmqcluster.bus.lifecycle.job_reporter import JobReporter
 from zmqcluster.bus.lifecycle.signals import forget_block, is_terminating, leave_at_sigterm, was_ctrl_c
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
@@ -47,6 +46,7 @@ from zmqcluster.support.system.processes import has_cpu_quota
 from zmqcluster.support.up_channel import channel_of_job, report_abandoned
 
 if TYPE_CHECKING:
+    from zmqcluster.bus.lifecycle.job_reporter import JobReporter
     from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
     from zmqcluster.bus.services.servers import Services
 
@@ -225,6 +225,8 @@ class BusAttachment:
         if not self.has_ended:  # another thread may have given up on the start
             self.state = AttachmentState.OPEN
             if not self.portal.is_virtual and (channel := channel_of_job()) is not None:
+                from zmqcluster.bus.lifecycle.job_reporter import JobReporter  # other scripts are spared this import
+
                 self._job_reporter = JobReporter(channel, self.endpoint.subscriptions, self._is_active)
         self.portal.open(self.endpoint.topics)
         settle(self.opened)
