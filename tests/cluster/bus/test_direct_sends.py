@@ -326,6 +326,7 @@ def test_no_interpreted_code_runs_in_a_direct_send(program):
     assert output(program(source)) == ""
 
 
+@pytest.mark.always
 def test_planted_interpreted_code_is_noticed_and_keeps_the_loop_out(program):
     program(RECORDER.format(""))
     source = """
