@@ -9,6 +9,7 @@ why this part of ``Link`` is a base class.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 
 from zmqcluster.core import BroadcastLink, Conflation, PeerConnection
@@ -20,9 +21,9 @@ __all__ = ["ConflatingLink"]
 class ConflatingLink(BroadcastLink):
     """``held_number`` is what ``drop_held`` has returned at the end of the previous session: see ``Conflation``."""
 
-    def __init__(self, connection: PeerConnection, held_number: int) -> None:
+    def __init__(self, connection: PeerConnection, held_number: int, loop: asyncio.AbstractEventLoop) -> None:
         self.connection = connection
-        self.marks = Marks(connection)
+        self.marks = Marks(connection, loop)
         self.conflation = Conflation(held_number=held_number)
 
     def send_held(self, is_due: Callable[[str, str], bool]) -> None:

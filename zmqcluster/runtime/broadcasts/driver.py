@@ -214,7 +214,7 @@ class BroadcastDriver:
         effects = self._ledger.on_up(peer, started_s, self.now_s())
         connection = self._scheduler.connection_to(node)
         assert connection is not None
-        link = Link(self._ledger.up[node], connection, self.now_s(), capabilities)
+        link = Link(self._ledger.up[node], connection, self.now_s(), capabilities, self._scheduler.loop)
         connection.receive_broadcasts_with(SessionSource(link, self._on_notice, self._uptime_s))
         self.publishing.add_link(link)
         self._peers.on_up(node, description)

@@ -18,6 +18,7 @@ its session, each part of which has its own file:
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from math import inf
@@ -100,9 +101,14 @@ class Link(ConflatingLink):
     """The broadcasts to one node, in the session that began at ``up_s``."""
 
     def __init__(
-        self, account: PeerAccount, connection: PeerConnection, up_s: float, capabilities: Sequence[str]
+        self,
+        account: PeerAccount,
+        connection: PeerConnection,
+        up_s: float,
+        capabilities: Sequence[str],
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
-        super().__init__(connection, account.held_number)
+        super().__init__(connection, account.held_number, loop)
         self.node = connection.node
         self.account = account
         self.up_s = up_s

@@ -23,9 +23,10 @@ __all__ = ["Marks"]
 class Marks:
     """The marks of one session, in both directions."""
 
-    def __init__(self, connection: PeerConnection) -> None:
+    def __init__(self, connection: PeerConnection, loop: asyncio.AbstractEventLoop) -> None:
         self.is_overdue = False  # the peer has not reached a mark in time, and is not waited for until it does
         self._connection = connection
+        self._loop = loop
         self._unreached: dict[int, Callable[[], None]] = {}
         self._reached_parts: Counter[int] = Counter()
         self._numbers = itertools.count(1)
@@ -43,7 +44,7 @@ class Marks:
 
     def round_trip(self, *, after: int | None = None, behind_queues: bool = False) -> asyncio.Future[None]:
         """``send``, with a future in place of ``on_reached``. Do not cancel the future."""
-        reached: asyncio.Future[None] = asyncio.Future()
+        reached: asyncio.Future[None] = self._loop.create_future()
         self.send(partial(reached.set_result, None), after=after, behind_queues=behind_queues)
         return reached
 
