@@ -66,7 +66,7 @@ PACKAGES = (
     *("pyzmq", "msgpack", "uvloop", "msgspec", "pydantic"),
     *("nats-py", "redis", "hiredis", "eclipse-zenoh", "iceoryx2"),
 )
-CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"  # it needs Python 3.12
+CASTY_PYTHON = Path(__file__).parents[1] / ".venv-casty/bin/python"
 DBOS_PYTHON = Path(__file__).parents[1] / ".venv-dbos/bin/python"  # its dependencies stay out of our tests
 RESTATE_PYTHON = Path(__file__).parents[1] / ".venv-restate/bin/python"
 QUEUES_PYTHON = Path(__file__).parents[1] / ".venv-queues/bin/python"

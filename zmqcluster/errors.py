@@ -174,7 +174,7 @@ class NotInProcess(UsageError):
 
     @property
     def place(self) -> str:
-        """Where it can be used. Before Python 3.12 ``asyncio.wait_for`` awaits in a separate Task."""
+        """Where it can be used."""
         if self.what in NEEDS_NODE_ONLY and self.is_of_bus:
             return (
                 f"a node on its own event loop, but an open Bus has started the node {self.other_node} on another one."
@@ -197,7 +197,7 @@ class NotInProcess(UsageError):
             )
         place = "a process: the function that zc.run runs, or one that is spawned; a Task is none"
         if self.what == "receive()":
-            return f"{place}. For a timeout, write receive(timeout_s=...), not asyncio.wait_for(receive(), ...)"
+            return place
         if self.what == "start_link()":
             return f"{place}. Elsewhere write start(), or give a supervisor to zc.running"
         return f"{place}. A request handler can call a server that does it"

@@ -52,7 +52,7 @@ async def measure(threads: int) -> float:
 
 
 async def main(threads: int) -> None:
-    has_gil = getattr(sys, "_is_gil_enabled", lambda: True)()
+    has_gil = sys._is_gil_enabled()
     print(f"Python {sys.version.split()[0]}, {'with' if has_gil else 'without'} the GIL")
     alone = await measure(1)
     print(f"{await measure(threads) / alone:.2f} times as fast")

@@ -95,7 +95,7 @@ INTERNAL = {
     "testing.FaultRun": "run start_node",
     "testing.Simulation": "has_program end_programs check_starts failure_note",
     "testing.NodeMixin": "run debug",
-    "testing.VirtualLoop": "create_task close_task closing_generators close run_in_executor shutdown_default_executor",
+    "testing.VirtualLoop": "close_task closing_generators close run_in_executor shutdown_default_executor",
 }
 # Classes whose other methods implement an interface that is described elsewhere, with the methods that are shown.
 ONLY = {

@@ -85,8 +85,7 @@ async def starts_a_server() -> None:
 
 
 async def receives_in_a_task() -> None:
-    """``wait_for`` awaits in a Task before Python 3.12."""
-    await asyncio.ensure_future(asyncio.wait_for(zc.receive(), 1))
+    await asyncio.ensure_future(zc.receive())
 
 
 def test_asyncio_run_instead_of_zc_run_then_the_error_says_so() -> None:
@@ -99,8 +98,8 @@ def test_broadcast_in_synchronous_code_then_the_error_suggests_run_of_a_client()
         zc.PubSub("bus").broadcast("news", 1)
 
 
-def test_receive_in_a_task_then_the_error_suggests_its_timeout() -> None:
-    with pytest.raises(zc.NotInProcess, match=r"a Task is none.* receive\(timeout_s=\.\.\.\), not asyncio.wait_for"):
+def test_receive_in_a_task_then_the_error_says_that_it_is_no_process() -> None:
+    with pytest.raises(zc.NotInProcess, match="a Task is none"):
         run(receives_in_a_task)
 
 

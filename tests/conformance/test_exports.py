@@ -61,7 +61,7 @@ def test_what_a_program_does_not_use_is_not_imported() -> None:
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     rooms = {group_of(name) for name in loaded if name.startswith("zmqcluster.")}
     shared = {"constants", "errors", "exits", "frozen", "lazy_imports", "private_names", "pytest_run", "telemetry"}
-    fork_hooks = {"forks", "interrupts", "locks", "system"}  # the core registers its own with them
+    fork_hooks = {"forks", "interrupts", "system"}  # the core registers its own with them
     assert rooms == {"core", "support", "testing", *shared, *fork_hooks}
 
 

@@ -125,7 +125,7 @@ for _ in range(200):
     drop_one(watched)
 assert all(each() is not None for each in watched), "there were no cycles to collect"
 gc.collect()
-gc.collect()  # Python 3.15 needs two for a cycle through a frame
+gc.collect()  # Python needs two for a cycle through a frame
 alive = [each() for each in watched if each() is not None]
 assert len(watched) == 200 * 10
 assert not alive, f"{len(alive)} of {len(watched)} live, such as {alive[0]!r}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 from asyncio.events import Handle
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
@@ -136,14 +135,14 @@ def test_task_that_outlives_its_node_then_it_uses_the_one_that_lives() -> None:
 def run_nested(coroutine: Coroutine[Any, Any, Any]) -> Any:
     """``asyncio.run`` as nest_asyncio patches it: each callback finds no current task, and leaves the one there was."""
     loop: Any = asyncio.get_running_loop()
-    current_tasks: dict[Any, Any] = asyncio.tasks._current_tasks  # type: ignore[attr-defined]
+    swap_current_task = asyncio.tasks._swap_current_task  # type: ignore[attr-defined]
     run = Handle._run  # type: ignore[attr-defined]
 
     def run_without_task(handle: Handle) -> None:
-        current = current_tasks.pop(loop, None)
+        current = swap_current_task(loop, None)
         run(handle)
         if current is not None:
-            current_tasks[loop] = current
+            swap_current_task(loop, current)
 
     task = loop.create_task(coroutine)
     with pytest.MonkeyPatch.context() as patch:
@@ -174,12 +173,6 @@ class Cell(zc.GenServer):
         await cell()
 
 
-needs_current_tasks = pytest.mark.skipif(
-    sys.version_info >= (3, 14), reason="nest_asyncio needs a dict of asyncio's that is gone"
-)
-
-
-@needs_current_tasks
 def test_cell_and_handlers_that_run_the_loop_once_more_then_processes_run_there_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -197,7 +190,6 @@ def test_cell_and_handlers_that_run_the_loop_once_more_then_processes_run_there_
     asyncio.run(cells())
 
 
-@needs_current_tasks
 @pytest.mark.parametrize("in_process", [False, True])
 def test_nest_asyncio_applied_late_then_processes_run_in_a_nested_run(
     monkeypatch: pytest.MonkeyPatch, in_process: bool

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from copy import replace
 from functools import partial
 from typing import Any
 
@@ -11,7 +12,6 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from tests.support.protocols.cluster_supervisors import replace
 from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.cluster.supervisor.protocol import replicated_supervisor
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX, STEP_ENDS_MAX, ChildReconciler

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import re
+import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future
@@ -39,7 +40,6 @@ from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.forks import reset_in_child
-from zmqcluster.support.locks import signal_safe_lock
 
 __all__ = ["ChannelLayer"]
 
@@ -150,7 +150,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     def _reset(self) -> None:
         self._id = f"layer-{token_hex(8)}!"
-        self._lock = signal_safe_lock()
+        self._lock = threading.RLock()
         self._tasks: dict[tuple[Work, str], Future[None]] = {}  # those that run, each with its readiness
         self._channels: defaultdict[str, LocalChannel] = defaultdict(LocalChannel)
         self._groups: dict[str, dict[str, float]] = {}  # each member with the time of its join

@@ -14,7 +14,7 @@ from functools import cache, partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
 
-from zmqcluster.bus.awaits import Done, MustAwait, mark_async, require_asyncio, require_await
+from zmqcluster.bus.awaits import Done, MustAwait, require_asyncio, require_await
 from zmqcluster.bus.blocking import Bus
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
@@ -67,7 +67,7 @@ class AsyncService:
         self._portal = portal
         self._server = server
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def stop(self) -> Coroutine[Any, Any, None]:
         """Stop accepting requests, and wait for the requests and streams in progress to finish.
 
@@ -163,7 +163,7 @@ class AsyncBus:
         """
         return with_lifespan(application, self._lifetime.closing)
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def close(self) -> Coroutine[Any, Any, None]:
         """Shut the bus down gracefully, within ``shutdown_s``.
 
@@ -172,7 +172,7 @@ class AsyncBus:
         require_await("bus.close()")
         return self._lifetime.until_closed(self._lifetime.begin_close(), may_raise=True)
 
-    @mark_async
+    @inspect.markcoroutinefunction
     @with_keyword_options
     def publish(
         self,
@@ -291,7 +291,7 @@ class AsyncBus:
         kind: Any = None,
         **options: Unpack[SubscriptionOptions],
     ) -> Coroutine[Any, Any, AsyncHandler]: ...
-    @mark_async
+    @inspect.markcoroutinefunction
     def on(
         self,
         topic: str | Iterable[str],
@@ -324,7 +324,7 @@ class AsyncBus:
         starting = partial(start, attachment, asyncio.get_running_loop())
         return await call_for_handle(attachment.portal, starting, AsyncHandler).outcome()
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def enqueue(
         self,
         topic: str,
@@ -349,7 +349,7 @@ class AsyncBus:
         options = checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)
         return MustAwait(enqueue_in_task(self._lifetime, options, value, id), "bus.enqueue(topic, value)")
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def enqueue_many(
         self,
         topic: str,
@@ -411,7 +411,7 @@ class AsyncBus:
         timeout_s: float | None = None,
         past_s: float | None = None,
     ) -> Coroutine[Any, Any, AsyncHandler]: ...
-    @mark_async
+    @inspect.markcoroutinefunction
     def consume(
         self,
         topic: str | Iterable[str],
@@ -462,7 +462,7 @@ class AsyncBus:
 
         return AsyncStoredQueue(self._lifetime, name)
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def serve(
         self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
     ) -> Coroutine[Any, Any, AsyncService]:
@@ -501,7 +501,7 @@ class AsyncBus:
 
         return await call_for_handle(attachment.portal, serve, AsyncService).outcome()
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def request(
         self, name: str, *arguments: object, timeout_s: float | None = REQUEST_TIMEOUT_S
     ) -> Coroutine[Any, Any, Any]:
@@ -516,7 +516,7 @@ class AsyncBus:
         """
         return REQUESTER.prepare(self._lifetime, name, arguments, timeout_s)
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def request_all(
         self, name: str, *arguments: object, min_count: int = 1, timeout_s: float | None = REQUEST_TIMEOUT_S
     ) -> Coroutine[Any, Any, list[ServiceReply]]:
@@ -559,7 +559,7 @@ class AsyncBus:
         """
         return AsyncServiceStream(self._lifetime, REQUESTER.new_request(name, arguments, timeout_s))
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def subscribers(
         self, topic: str, *, min_count: int = 0, timeout_s: float | None = 10.0
     ) -> Coroutine[Any, Any, list[str]]:
@@ -576,7 +576,7 @@ class AsyncBus:
         waiting = partial(wait_for_subscribers, attachment.endpoint.topics, wanted)
         return await PortalCall(attachment.portal, waiting).outcome()
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def watch_programs(self, function: Callable[[str, bool], object]) -> Coroutine[Any, Any, AsyncHandler]:
         """Call a function in the background whenever a program with a Bus in this scope starts or stops.
 
@@ -590,7 +590,7 @@ class AsyncBus:
     async def _watch_programs(self, binding: HandlerBinding) -> AsyncHandler:
         return await self._start_handler(prepare_watch(self.scope, binding))
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def wait(self) -> Coroutine[Any, Any, None]:
         """Wait until the bus is closed, so that its handlers and services keep running.
 

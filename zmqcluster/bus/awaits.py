@@ -7,9 +7,8 @@ What an ``AsyncBus`` does about Trio and AnyIO is here too.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import sys
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Coroutine, Generator
 from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from types import FrameType
@@ -18,13 +17,11 @@ from typing import Any, NoReturn, TypeVar
 from zmqcluster.core import BaseAwaitChecks
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested
-from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = [
     "AWAIT_CHECKS",
     "Done",
     "MustAwait",
-    "mark_async",
     "refuse_await",
     "require_asyncio",
     "require_await",
@@ -32,8 +29,6 @@ __all__ = [
 ]
 
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
-
 MISSING = "a call of zc.AsyncBus does nothing until it is awaited: write `await {}`"
 SURPLUS = "zc.Bus blocks: write `{}` without await, or use `async with zc.AsyncBus(...) as bus:`"
 NO_ASYNCIO = (
@@ -79,15 +74,6 @@ def shield_if_cancelled() -> AbstractContextManager[object]:
         return nullcontext()
     shield: AbstractContextManager[object] = anyio.CancelScope(shield=True)
     return shield
-
-
-def mark_async(function: F) -> F:
-    """Let frameworks and mocks know that a plain function returns a coroutine."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(function)
-    else:
-        vars(function)["_is_coroutine"] = private_attribute(PYTHON, asyncio.coroutines, "_is_coroutine")
-    return function
 
 
 class Done:

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 import time
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError, RemoteError
 from zmqcluster.support.failure_limit import FailureLimit
-from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["FailureLog", "LossLog"]
@@ -64,7 +64,7 @@ class LossLog:
         self._scope = scope
         self._gaps = FailureLimit(f"Bus({scope!r})", SAME_GAPS_LOGGED_MAX, loop, noun="gaps of subscriptions")
         self._rejections = RateLimit(1000, REJECTIONS_LOGGED_MAX)
-        self._rejections_lock = signal_safe_lock()
+        self._rejections_lock = threading.RLock()
 
     def add_gap(self, topic: str, gap: Gap, *, queue: str | None, advice: str) -> None:
         if self._gaps.allows((gap.cause, gap.publisher)):

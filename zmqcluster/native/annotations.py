@@ -9,13 +9,11 @@ import ast
 import builtins
 import inspect
 import sys
+from annotationlib import Format, get_annotations
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import InitVar
 from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format, get_annotations
 
 __all__ = ["Scope", "annotations_of", "inner_classes", "local_names", "named_by", "scope_of", "signature"]
 
@@ -24,18 +22,12 @@ Scope = Mapping[str, Any]
 
 def annotations_of(defined: Any) -> dict[str, Any]:
     """Return the annotations of a function, or of a class itself. Their names need not exist."""
-    if sys.version_info >= (3, 14):
-        return get_annotations(defined, format=Format.FORWARDREF) if callable(defined) else {}
-    is_class = isinstance(defined, type)
-    found = vars(defined).get("__annotations__") if is_class else getattr(defined, "__annotations__", None)
-    return found if isinstance(found, dict) else {}
+    return get_annotations(defined, format=Format.FORWARDREF) if callable(defined) else {}
 
 
 def signature(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """``inspect.signature`` for the program's functions: the names in their annotations need not exist."""
-    if sys.version_info >= (3, 14):
-        return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function, follow_wrapped=follow_wrapped)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def scope_of(defined: Any, local: Scope) -> Scope:
@@ -68,7 +60,7 @@ def named_by(hint: Any, scope: Scope, seen: dict[int, object] | None = None) -> 
     seen[id(hint)] = hint
     text = getattr(hint, "__forward_arg__", hint)
     if isinstance(text, str):
-        scopes: list[Any] = [getattr(hint, "__extra_names__", None) or {}, scope]  # of a ForwardRef of Python 3.14
+        scopes: list[Any] = [getattr(hint, "__extra_names__", None) or {}, scope]  # of a ForwardRef
         parts = list(_in_text(text, ChainMap(*scopes)))
     elif isinstance(hint, type) and get_origin(hint) is None:
         yield hint

@@ -196,7 +196,7 @@ cdef class OwnFields:
         return type(self), tuple([getattr(self, name) for name in self.__match_args__])
 
     def __replace__(self, **changes):
-        """Return a copy with other values of some fields. Called by copy.replace of Python 3.13."""
+        """Return a copy with other values of some fields. Called by copy.replace."""
         return type(self)(**{name: getattr(self, name) for name in self.__match_args__} | changes)
 
 

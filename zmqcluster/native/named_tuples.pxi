@@ -4,23 +4,18 @@ cdef extern from *:
     """
     static PyObject *zc_named_tuple(PyTypeObject *type, PyObject **fields, Py_ssize_t count) {
         int is_plain = 1;
-    #if PY_VERSION_HEX >= 0x030E0000    /* a tuple stores its hash, and only tuple.__new__ marks it as not computed */
         PyObject *made = PyTuple_New(count);
-    #else
-        PyObject *made = type->tp_alloc(type, count);
-    #endif
         if (made == NULL) return NULL;
         for (Py_ssize_t position = 0; position < count; position++) {
             PyTuple_SET_ITEM(made, position, Py_NewRef(fields[position]));
             is_plain &= !PyType_IS_GC(Py_TYPE(fields[position]))
                 || (PyTuple_Check(fields[position]) && !PyObject_GC_IsTracked(fields[position]));
         }
-    #if PY_VERSION_HEX >= 0x030E0000
+        /* A tuple stores its hash, and only tuple.__new__ marks it as not computed. */
         PyObject *arguments = PyTuple_Pack(1, made);
         Py_SETREF(made, arguments == NULL ? NULL : PyTuple_Type.tp_new(type, arguments, NULL));
         Py_XDECREF(arguments);
         if (made == NULL) return NULL;
-    #endif
         if (is_plain) PyObject_GC_UnTrack(made);
         return made;
     }

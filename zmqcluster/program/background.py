@@ -55,7 +55,6 @@ from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.forks import notice_bypass, reset_in_child
 from zmqcluster.support.lazy_imports import uses_durable
-from zmqcluster.support.locks import signal_safe_lock
 
 __all__ = ["Background", "aevents", "use_this_node"]
 
@@ -111,7 +110,7 @@ class Background:
             call_before_pools_close(self._before_pools_close)
 
     def _reset(self) -> None:
-        self._lock = signal_safe_lock()  # a signal handler may stop the node while its thread holds this
+        self._lock = threading.RLock()  # a signal handler may stop the node while its thread holds this
         self._lease: Lease | None = None  # from the end of its start
         self._scheduler: Scheduler | None = None  # while its own node runs
         self._is_of_django_test = False

@@ -142,7 +142,7 @@ class ComputeWatch:
 
 def _is_gil_contended() -> bool:
     """Return whether another thread keeps the GIL. Much code that computes does not, such as hashlib's and numpy's."""
-    if not getattr(sys, "_is_gil_enabled", lambda: True)():
+    if not sys._is_gil_enabled():
         return False
     began_s = time.monotonic()
     time.sleep(GIL_WAIT_S_MIN / 10)  # long enough for a thread that waits for the GIL to take it

@@ -72,7 +72,7 @@ def _replace_selectors(loop_thread: int, fds: set[int]) -> None:
 
 @contextmanager
 def _note_forking_task() -> Iterator[None]:
-    """Look up the task before the fork, because Python 3.14 clears it in the child before any hook runs."""
+    """Look up the task before the fork, because Python clears it in the child before any hook runs."""
     global _task_before_fork
     parent, loop = os.getpid(), asyncio._get_running_loop()
     _task_before_fork = None if loop is None else asyncio.current_task(loop)

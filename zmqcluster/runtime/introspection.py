@@ -86,7 +86,7 @@ CHANGED_FRAME = "%s. Until then a waiting job may stay in memory, and a resumed 
 PADDING = ("CACHE", "EXTENDED_ARG")
 AWAIT = (
     *("GET_AWAITABLE", "LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME", "JUMP_BACKWARD_NO_INTERRUPT", "END_SEND"),
-    *("PUSH_NULL", "LOAD_COMMON_CONSTANT"),  # since Python 3.15
+    *("PUSH_NULL", "LOAD_COMMON_CONSTANT"),
 )
 DROP_OR_TEST_PREFIXES = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")
 INSTRUCTION_BYTES = 2
@@ -301,7 +301,7 @@ def woken_by(owner: object) -> Iterable[Any]:
     """Return the futures that a TaskGroup, or ``as_completed`` or its queue, wakes when one of its tasks ends."""
     if isinstance(owner, asyncio.TaskGroup):
         return [_read(owner, "_parent_task")]
-    if type(owner).__name__ == "_AsCompletedIterator":  # since Python 3.13
+    if type(owner).__name__ == "_AsCompletedIterator":
         return woken_by(_read(owner, "_done"))
     if type(owner) is asyncio.Queue:
         return list(_read(owner, "_getters"))
@@ -334,7 +334,7 @@ def awaited_in(coroutine: Any) -> list[Any]:
 
 
 def timer_in(coroutine: Any) -> tuple[Any, asyncio.Future[None]] | None:
-    """Return the timer of a coroutine of ``asyncio.wait``, or of Python 3.11's ``wait_for``, and the future it sets."""
+    """Return the timer of a coroutine of ``asyncio.wait``, and the future it sets."""
     frame = coroutine.cr_frame
     if frame.f_globals.get("__name__") != "asyncio.tasks":
         return None
@@ -415,7 +415,7 @@ def _changed_frames() -> Iterable[str]:
         yield "the callback _done_callback of asyncio.gather"
     if not hasattr(asyncio.TaskGroup, "_on_task_done"):
         yield "asyncio.TaskGroup._on_task_done"
-    if sys.version_info >= (3, 13) and not hasattr(asyncio.tasks, "_AsCompletedIterator"):
+    if not hasattr(asyncio.tasks, "_AsCompletedIterator"):
         yield "asyncio.tasks._AsCompletedIterator"
 
 

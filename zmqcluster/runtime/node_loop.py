@@ -14,7 +14,6 @@ from zmqcluster.errors import NameInUse, UsageError
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
 from zmqcluster.support.forks import reset_in_child
-from zmqcluster.support.locks import signal_safe_lock
 
 __all__ = [
     "SECOND_THREAD",
@@ -41,7 +40,7 @@ NODES = "_zmqcluster_nodes"  # the attribute of a loop with the nodes that run o
 
 _threads: WeakKeyDictionary[AbstractEventLoop, int] = WeakKeyDictionary()  # the thread of each loop that has had a node
 _main_loops: WeakSet[AbstractEventLoop] = WeakSet()  # those of them in the main thread: no other handles signals
-_claiming = signal_safe_lock()
+_claiming = threading.RLock()
 
 
 def claim_thread(loop: AbstractEventLoop) -> None:
@@ -117,9 +116,9 @@ def nodes_on(loop: AbstractEventLoop) -> list[Any]:
 def _after_fork() -> None:
     """The child has neither the parent's loops nor its running process; it may start a node of its own."""
     global _claiming
-    _claiming = signal_safe_lock()
+    _claiming = threading.RLock()
     if any(loop.is_running() for loop in _main_loops):  # otherwise the wake-up descriptor is the program's own
-        signal.set_wakeup_fd(-1)  # or its signals would reach the parent's loop; asyncio does this from Python 3.12 on
+        signal.set_wakeup_fd(-1)  # or its signals would reach the parent's loop; asyncio's own hook misses a fork in C
     for loop, thread in _threads.items():
         if thread == threading.get_ident() and loop.is_running() and getattr(loop, NODES, None):
             forbid_loop(loop)

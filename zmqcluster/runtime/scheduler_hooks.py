@@ -97,7 +97,7 @@ class SchedulerHooks:
         """A process raised another exception while it was exiting."""
         if process.get_loop().is_closed():  # in a simulation: an await in a finally block cannot resume
             return
-        if find_process_exit(error) is not None:  # the TaskGroup of older Pythons wraps the exit itself in a group
+        if find_process_exit(error) is not None:  # the exit itself, which a task group may have wrapped
             return
         _log.warning("%r raised while it was exiting: %r", process, error, exc_info=error)
 

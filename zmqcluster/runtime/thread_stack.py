@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
-import threading
 import traceback
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from types import FrameType
 from typing import Any
 
 from zmqcluster import errors
 from zmqcluster.runtime.introspection import frames_of, running_frame
-from zmqcluster.support.forks import ForkStage, guard_forks
 
 __all__ = ["calls_in", "calls_of", "line_among", "user_line"]
 
@@ -22,20 +18,16 @@ PACKAGE = os.path.dirname(errors.__file__) + os.sep
 STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
 INSTALLED = {"site-packages", "dist-packages"}
 
-_reading = threading.RLock()  # or the first of two readers would end the pause of the second
-guard_forks(ForkStage.STACKS, lambda: _reading)
-
 
 def calls_of(thread: int) -> list[tuple[FrameType, int]]:
     """Return the frames of a thread with their line numbers, the innermost first; none if it has ended.
 
     Without the GIL only the innermost is returned: to follow ``f_back`` of a running thread crashes the interpreter.
     """
-    with _paused_collector():
-        frame = sys._current_frames().get(thread)
-        if frame is None:
-            return []
-        return list(traceback.walk_stack(frame)) if _has_gil() else [(frame, frame.f_lineno)]
+    frame = sys._current_frames().get(thread)
+    if frame is None:
+        return []
+    return list(traceback.walk_stack(frame)) if sys._is_gil_enabled() else [(frame, frame.f_lineno)]
 
 
 def calls_in(coroutine: Any) -> list[tuple[FrameType, int]]:
@@ -43,14 +35,13 @@ def calls_in(coroutine: Any) -> list[tuple[FrameType, int]]:
 
     Without the GIL there are none, because another thread may resume it meanwhile.
     """
-    if not _has_gil():
+    if not sys._is_gil_enabled():
         return []
-    with _paused_collector():
-        running = running_frame(coroutine)
-        if running is not None:
-            stacks = map(calls_of, sys._current_frames())
-            return next((calls for calls in stacks if running in dict(calls)), [])
-        return [(frame, frame.f_lineno) for frame in frames_of(coroutine)][::-1]
+    running = running_frame(coroutine)
+    if running is not None:
+        stacks = map(calls_of, sys._current_frames())
+        return next((calls for calls in stacks if running in dict(calls)), [])
+    return [(frame, frame.f_lineno) for frame in frames_of(coroutine)][::-1]
 
 
 def user_line(runner: object) -> str | None:
@@ -74,23 +65,3 @@ def line_among(calls: Iterable[tuple[str, int, str]]) -> str | None:
         elif not file.startswith(STANDARD_LIBRARY):
             return line
     return of_library
-
-
-def _has_gil() -> bool:
-    return bool(getattr(sys, "_is_gil_enabled", lambda: True)())
-
-
-@contextmanager
-def _paused_collector() -> Iterator[None]:
-    """Python 3.11 may collect garbage while it creates a frame object.
-
-    A finalizer can then let the other thread run on, and free the frame that is being read.
-    """
-    with _reading:
-        was_enabled = gc.isenabled()
-        gc.disable()
-        try:
-            yield
-        finally:
-            if was_enabled:
-                gc.enable()

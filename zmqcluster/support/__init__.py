@@ -18,7 +18,6 @@ end_of_loop.py     tasks that outlast the end of ``asyncio.run``
 forks.py           the hooks of ``os.fork``, and the order of their locks
 host_lookup.py     name resolution that does not block the event loop
 interrupts.py      cleanup that Ctrl-C cannot skip
-locks.py           the lock that Ctrl-C cannot leave locked
 failure_limit.py   bounds the log of failures that any publisher or caller can cause
 private_files.py   writes a file that only its owner can read
 private_names.py   reads the private names of other libraries

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["DaemonThreads", "in_own_thread", "is_late_thread", "new_queue", "perform", "wait_in_virtual_time"]
+__all__ = ["DaemonThreads", "in_own_thread", "new_queue", "perform", "wait_in_virtual_time"]
 
 T = TypeVar("T")
 
@@ -46,11 +46,6 @@ async def wait_in_virtual_time(future: Future[Any]) -> None:
     while not future.done():
         await asyncio.sleep(STEP_S)
         wait([future], STEP_S)
-
-
-def is_late_thread(error: BaseException) -> bool:
-    """Whether ``error`` says that no thread can start, because the program exits. Python 3.12.0 to 3.12.2 raise it."""
-    return isinstance(error, RuntimeError) and "new thread at interpreter shutdown" in str(error)
 
 
 class DaemonThreads(Executor):
@@ -97,7 +92,7 @@ class DaemonThreads(Executor):
                 Thread(target=_serve, args=(self._work, self._idle), name=name, daemon=True).start()
                 self._threads_count += 1
             except RuntimeError as error:
-                if not self._threads_count and not is_late_thread(error):
+                if not self._threads_count and not isinstance(error, PythonFinalizationError):
                     raise
         return self._threads_count > 0
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 from collections.abc import Hashable
 from contextlib import suppress
 
-from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["REPEATS_MAX", "FailureLimit"]
@@ -38,7 +38,7 @@ class FailureLimit:
         self._subject = subject
         self._repeats_max = repeats_max
         self._loop = loop
-        self._lock = signal_safe_lock()
+        self._lock = threading.RLock()
         self._limit = RateLimit(INTERVAL_S * 1000, FAILURES_LOGGED_MAX)
         self._left_out_count = 0
         self._timer: asyncio.TimerHandle | None = None

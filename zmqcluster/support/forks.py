@@ -35,7 +35,6 @@ from weakref import ref
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import run_to_end
-from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.private_names import PYTHON, private_attribute
 from zmqcluster.support.system.descriptors import replace_by_null
 from zmqcluster.support.system.fork_count import fork_depth
@@ -70,10 +69,9 @@ class ForkStage(IntEnum):
     SQLITE = 2  # waits for running transactions, and closes the connections: stores/sqlite/forks.py
     IMPORTS = 3  # ``import_lock``
     DESCRIPTORS = 4  # ``fork_lock``
-    STACKS = 5  # no thread has paused the garbage collector to read a stack: runtime/thread_stack.py
-    SIGNALS = 6  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
-    BUS_SIGNALS = 7  # the same for the handlers of a Bus, which may have replaced those: bus/lifecycle/signals.py
-    TASK = 8  # takes no lock, and only notes which task is forking: runtime/forked_child.py
+    SIGNALS = 5  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
+    BUS_SIGNALS = 6  # the same for the handlers of a Bus, which may have replaced those: bus/lifecycle/signals.py
+    TASK = 7  # takes no lock, and only notes which task is forking: runtime/forked_child.py
 
 
 class HasDescriptor(Protocol):
@@ -84,9 +82,9 @@ class HasDescriptor(Protocol):
 
 # Hold this lock while a descriptor is open but not yet registered here, and during an import in a function. A child
 # would otherwise keep that descriptor, or wait forever for the half-done import.
-fork_lock = signal_safe_lock()
+fork_lock = threading.RLock()
 # The thread of late_imports.py holds this lock instead, because a node's loop needs ``fork_lock`` and must not wait.
-import_lock = signal_safe_lock()
+import_lock = threading.RLock()
 
 _guards: dict[ForkStage, Callable[[], AbstractContextManager[object]]] = {
     ForkStage.IMPORTS: lambda: import_lock,

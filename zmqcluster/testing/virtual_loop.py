@@ -38,7 +38,6 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 CELL: ContextVar[str | None] = ContextVar("zmqcluster.testing.cell", default=None)
-TASK_CONTEXT = "_zc_context"  # attribute of a task
 TURNS_MAX = 100_000  # turns of the loop without a move of the clock
 STEP_MS = 5.0  # default interval at which ``run_until`` calls its predicate
 
@@ -140,22 +139,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """
         self._callbacks.advance(seconds)
 
-    def create_task(self, coro: Any, *, context: Context | None = None, **options: Any) -> asyncio.Task[Any]:
-        """Keep the context for ``close_task``: Python 3.11 has no ``Task.get_context``."""
-        context = copy_context() if context is None else context
-        task: asyncio.Task[Any] = super().create_task(coro, context=context, **options)
-        setattr(task, TASK_CONTEXT, context)
-        return task
-
     def close_task(self, task: asyncio.Task[Any]) -> None:
         """Run the ``finally`` blocks of a task that will never continue, in its context."""
         if (coroutine := task.get_coro()) is not None:
             with suppress(RuntimeError):  # a finally block that awaits
-                getattr(task, TASK_CONTEXT, copy_context()).run(coroutine.close)
+                task.get_context().run(coroutine.close)
 
     @contextmanager
     def closing_generators(self) -> Generator[None]:
-        """Surrounds the closing of coroutines, after which Python 3.11 leaves their async generators running."""
+        """Surrounds the closing of coroutines, which leaves an async generator running if its cleanup awaits."""
         generators = async_generators_of(self)
         yield
         for generator in generators:

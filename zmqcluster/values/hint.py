@@ -54,7 +54,7 @@ class Hint(NamedTuple):
         if isinstance(text, str):
             module = sys.modules.get(getattr(hint, "__forward_module__", None) or "")  # of an inherited TypedDict
             scope = self.scope if module is None else vars(module)
-            if local := getattr(hint, "__extra_names__", None):  # of a ForwardRef of Python 3.14
+            if local := getattr(hint, "__extra_names__", None):  # of a ForwardRef
                 scope = {**scope, **local}
             return Hint(_evaluated(text, scope), scope, self.variables).unwrapped()
         if isinstance(hint, TypeVar):

@@ -6,7 +6,6 @@ import asyncio
 import functools
 import gc
 import io
-import sys
 import threading
 from contextvars import ContextVar
 
@@ -127,7 +126,6 @@ def test_a_request_that_is_cancelled_just_before_its_turn_never_runs():
     assert runs == [0, 2]
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks are new in Python 3.12")
 def test_eager_tasks_let_the_loop_run_between_requests():
     turns = []
 

@@ -66,7 +66,7 @@ def test_sleep_shares_the_wakeup_descriptor_with_the_program_and_not_with_a_chil
         signal.signal(signal.SIGUSR1, lambda *_: bus.publish("n", "handled"))
         def fork_and_signal():
             if os.fork() == 0:
-                print(signal.set_wakeup_fd(-1) in (writing, -1))  # from Python 3.12 on, asyncio resets it
+                print(signal.set_wakeup_fd(-1) == -1)  # asyncio resets it
                 os._exit(0)
             os.wait()
             signal.raise_signal(signal.SIGUSR1)

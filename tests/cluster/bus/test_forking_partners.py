@@ -16,9 +16,6 @@ import pytest
 from tests.support.platforms import needs_proc
 
 pytestmark = pytest.mark.cluster
-needs_fork_without_hook = pytest.mark.skipif(
-    sys.version_info >= (3, 13), reason="Python aborts after a fork without PyOS_BeforeFork"
-)
 
 APP = """
 import multiprocessing, os, pathlib, sys, time
@@ -133,30 +130,21 @@ def test_preloaded_worker_of_uwsgi_refuses_each_use(tmp_path, first):
     [
         (PUBLISHES, ["--lazy-apps"]),
         (PUBLISHES, ["--py-call-uwsgi-fork-hooks"]),
-        pytest.param(PUBLISHES, ["--py-call-osafterfork"], marks=needs_fork_without_hook),
         ("", []),
         ("with zc.Bus('f') as other: other.publish('log', 1)", []),
     ],
-    ids=["lazy", "hooks", "hooks in the child", "unused", "closed"],
+    ids=["lazy", "hooks", "unused", "closed"],
 )
 def test_worker_of_uwsgi_publishes_after_a_safe_fork(start, tmp_path, at_import, options):
     reader = start(READER)
     with uwsgi(tmp_path, at_import, *options) as get:
         assert get("/publish") == "done"
         assert reader.stdout.readline() == "1\n"
-    is_warned = at_import.startswith("with") or options == ["--py-call-osafterfork"]
+    is_warned = at_import.startswith("with")
     assert ("uWSGI's master" in (tmp_path / "log").read_text()) == is_warned
 
 
 CONSUMES = "bus = zc.Bus('f', store='f.db'); bus.consume('orders', repr, queue='q')"
-IDLE_STORE = """
-from zmqcluster.stores.sqlite import forks
-bus = zc.Bus("f", store="f.db")
-bus.enqueue("log", "loaded")
-while os.path.getsize("f.db-wal") or any(each.request.locked() for each in forks._stores):  # until its checkpoint
-    time.sleep(0.01)
-"""
-INTERRUPTED = "forked during a request of its parent to a SQLite store"
 
 
 def stored_orders(folder):
@@ -165,66 +153,11 @@ def stored_orders(folder):
         return database.execute("SELECT count(*) FROM zmqcluster_messages WHERE topic = 'orders'").fetchone()[0]
 
 
-@pytest.mark.parametrize(
-    "option", [pytest.param("--py-call-osafterfork", marks=needs_fork_without_hook), "--py-call-uwsgi-fork-hooks"]
-)
-def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_a_consumer(tmp_path, option):
-    """Without that hook, the master warns, and a worker is refused if its fork has met a request to the store."""
-    with uwsgi(tmp_path, CONSUMES, option) as get:
-        answer = get("/enqueue")
-    has_hook = option == "--py-call-uwsgi-fork-hooks"
-    assert answer == "done" or (not has_hook and "--lazy-apps" in answer)
-    assert stored_orders(tmp_path) == (answer == "done")
-    assert ("use --py-call-uwsgi-fork-hooks" in (tmp_path / "log").read_text()) != has_hook
-
-
-@needs_fork_without_hook
-def test_worker_of_uwsgi_enqueues_beside_the_idle_store_of_its_master(tmp_path):
-    with uwsgi(tmp_path, IDLE_STORE, "--py-call-osafterfork") as get:
-        assert [get("/enqueue"), get("/child"), get("/enqueue")] == ["done"] * 3
-    assert stored_orders(tmp_path) == 2
-
-
-# As --py-call-osafterfork, but with the GIL, and while another thread has a lock.
-FORK_WITH_LOCK = """
-import ctypes
-from zmqcluster.support.forks import fork_lock
-is_held = threading.Event()
-def hold(lock):
-    with lock:
-        is_held.set()
-        time.sleep(60)
-threading.Thread(target=hold, args=[{lock}], daemon=True).start()
-is_held.wait()
-if ctypes.PyDLL(None).fork() == 0:
-    ctypes.pythonapi.PyOS_AfterFork_Child()
-    signal.alarm(40)
-    for use in (bus.enqueue, bus.publish):
-        try:
-            use("orders", 1)
-            print("done")
-        except zc.UsageError as error:
-            print(error)
-else:
-    os.wait()
-os._exit(0)
-"""
-
-
-@pytest.mark.parametrize(
-    ("lock", "answers"),
-    [("next(iter(forks._stores)).request", [INTERRUPTED, "done"]), ("fork_lock", ["without Python's fork hooks"] * 2)],
-)
-@needs_fork_without_hook
-def test_child_is_refused_if_a_fork_without_guards_has_met_a_lock(start, tmp_path, lock, answers):
-    printed, logged = start(
-        f"os.chdir({str(tmp_path)!r})" + IDLE_STORE + FORK_WITH_LOCK.format(lock=lock)
-    ).communicate()
-    lines = printed.splitlines()
-    assert len(lines) == 2 and all(answer in line for answer, line in zip(answers, lines, strict=True)), (
-        printed + logged
-    )
-    assert stored_orders(tmp_path) == 0
+def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_a_consumer(tmp_path):
+    with uwsgi(tmp_path, CONSUMES, "--py-call-uwsgi-fork-hooks") as get:
+        assert get("/enqueue") == "done"
+    assert stored_orders(tmp_path) == 1
+    assert "use --py-call-uwsgi-fork-hooks" not in (tmp_path / "log").read_text()
 
 
 def test_child_of_a_refused_worker_of_uwsgi_publishes(start, tmp_path):

@@ -143,28 +143,6 @@ def test_ctrl_c_interrupts_the_child_and_counts_once_for_the_node(start: Start) 
     assert log.count("KeyboardInterrupt") == 1 and "again" not in log
 
 
-DAEMON_BESIDE_BACKGROUND = """
-import asyncio, os, signal
-import zmqcluster as zc
-
-loop = asyncio.new_event_loop()
-loop.add_signal_handler(signal.SIGTERM, loop.stop)
-with zc.Background(name=None) as background:
-    background.start()
-    if pid := os.fork():
-        raise SystemExit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
-    signal.raise_signal(signal.SIGTERM)
-    loop.call_later(5, os._exit, 1)
-    loop.run_forever()
-    os._exit(0)
-"""
-
-
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="asyncio itself removes the wake-up descriptor in a child")
-def test_daemon_beside_background_keeps_the_signals_of_its_own_loop(tmp_path: Path) -> None:
-    run_script(DAEMON_BESIDE_BACKGROUND, tmp_path)
-
-
 SELECTORS_OF_THE_PROGRAM = """
 import asyncio, os, select
 import zmqcluster as zc

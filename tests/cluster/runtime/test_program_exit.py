@@ -20,7 +20,6 @@ from tests.support.postgres_server import new_database
 PROGRAM = (sys.executable, "-m", "tests.support.durable.exiting_program")
 CASTS_COUNT = 6
 ALL_DELIVERED = ("", CASTS_COUNT)
-needs_late_threads = pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="starts no thread at its exit")
 
 
 class Program:
@@ -62,9 +61,7 @@ def test_background_commits_its_casts(program: Program) -> None:
     assert (program.log_of("return"), program.total()) == ALL_DELIVERED
 
 
-@pytest.mark.parametrize(
-    "ending", ["sys.exit", "own_pool", "thread", "early_hook", pytest.param("late_hook", marks=needs_late_threads)]
-)
+@pytest.mark.parametrize("ending", ["sys.exit", "own_pool", "thread", "early_hook", "late_hook"])
 def test_casts_and_their_handlers_work_while_the_interpreter_exits(ending: str, program: Program) -> None:
     assert (program.log_of(ending), program.total()) == ALL_DELIVERED
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import importlib.util
 import socket
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -106,9 +105,8 @@ class Server(NamedTuple):
     is_visible: bool = False
 
 
-# Since Python 3.12, hypercorn on asyncio's own loop waits for all connections before its timeout begins.
-NEEDS_UVLOOP = sys.version_info >= (3, 12)
-HYPERCORN_SETTING = "--graceful-timeout 1" + " --worker-class uvloop" * NEEDS_UVLOOP
+# On asyncio's own loop, hypercorn waits for all connections before its timeout begins.
+HYPERCORN_SETTING = "--graceful-timeout 1 --worker-class uvloop"
 PATIENT = "--graceful-timeout 600"  # unless a setting follows, so that no default ends a stream
 SERVERS = {
     "uvicorn": Server("uvicorn --port {} applications:asgi", is_visible=True),

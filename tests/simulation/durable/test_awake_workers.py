@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 import tracemalloc
 from typing import Any
 
@@ -66,7 +65,7 @@ def test_bytes_of_a_worker_in_a_shard_and_its_stop(monkeypatch: pytest.MonkeyPat
 
     monkeypatch.setattr("zmqcluster.durable.workers.shards.shard.GRACE_S", 0.0)
     size_bytes, objects_count = zc.run(main, store=ForgetfulStore())
-    assert size_bytes < (1_300 if sys.version_info < (3, 12) else 1_400)  # later Pythons have larger objects
+    assert size_bytes < 1_400
     assert objects_count < 0.1
     assert named == []  # only a busy worker outlasts its shard
 

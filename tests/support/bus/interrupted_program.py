@@ -24,13 +24,8 @@ interrupts = []  # a notebook keeps the traceback, so no finalizer cleans up
 
 
 def is_exempt_with_statement(frame):
-    """From Python 3.14 on, a profiler also sees the ``__enter__`` that a ``with`` statement calls.
-
-    Only 3.14 runs signal handlers there, and the package cannot protect the statements of ``threading`` itself.
-    """
-    if sys.version_info < (3, 14) or frame.f_code.co_name == "__enter__":  # an ordinary call, as in ``Condition``
-        return False
-    return sys.version_info >= (3, 15) or frame.f_globals is vars(threading)
+    """A profiler also sees the ``__enter__`` that a ``with`` statement calls, but no signal handler runs there."""
+    return frame.f_code.co_name != "__enter__"  # which makes an ordinary call, as in ``Condition``
 
 
 def is_moment(frame, event, function):

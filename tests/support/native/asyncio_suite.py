@@ -55,8 +55,6 @@ REPEATED = {
 }
 
 HANG_S = 300.0
-# It expects the "..." in the repr of a Task that waits for itself, which Python 3.12 removed.
-ALLOWED = {"test_recursive_repr_for_pending_tasks"} if sys.version_info < (3, 12) else set()
 
 CreateTask = Callable[..., Any]
 
@@ -73,9 +71,6 @@ class Count:
         self.run += other.run
         self.skipped += other.skipped
         self.failed += other.failed
-
-    def unexpected(self) -> list[str]:
-        return [name for name, _ in self.failed if name not in ALLOWED]
 
     def __str__(self) -> str:
         return f"run {self.run:4d}   failed {len(self.failed):3d}   skipped {self.skipped:3d}"
@@ -138,7 +133,7 @@ def run_modules(names: list[str]) -> Count:
         count = run_module(name)
         print(f"  {name:22s} {count}", flush=True)
         for test, problem in count.failed:
-            print(f"      {test}: {problem[:150]}{'   (allowed)' if test in ALLOWED else ''}", flush=True)
+            print(f"      {test}: {problem[:150]}", flush=True)
         total.add(count)
     return total
 
@@ -164,7 +159,7 @@ def main(arguments: list[str]) -> int:
         made = replacement.made
         print(f"  {made} Processes took the place of Tasks")
     print(f"  {'total':22s} {total}")
-    return 1 if total.unexpected() or not made or not total.run else 0
+    return 1 if total.failed or not made or not total.run else 0
 
 
 if __name__ == "__main__":

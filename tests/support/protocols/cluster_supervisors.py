@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRecord, ReplicatedChildSpec
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate
@@ -19,8 +19,6 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 
-T = TypeVar("T")
-
 A, B, C = "a@host", "b@host", "c@host"
 SPEC = ReplicatedChildSpec("tests:Worker")
 BOOM = Crashed("ValueError", "boom")
@@ -34,11 +32,6 @@ class Pinned:
 
     def choose(self, child_id: str, members: tuple[str, ...]) -> str:
         return next(node for node in self.order if node in members)
-
-
-def replace(value: T, **changes: Any) -> T:
-    """As copy.replace of Python 3.13."""
-    return value.__replace__(**changes)  # type: ignore[attr-defined, no-any-return]
 
 
 def replica(node: str, start: int = 1) -> Pid:

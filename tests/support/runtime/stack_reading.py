@@ -1,12 +1,13 @@
 """Reads the stack of a thread whose garbage has finalizers: ``python -m tests.support.runtime.stack_reading``.
 
-It is a program, so that a crash fails only its test. It prints whether the collector is enabled in the end.
+It is a program, so that a crash fails only its test.
 """
 
 from __future__ import annotations
 
 import faulthandler
 import gc
+import itertools
 import threading
 import time
 
@@ -14,8 +15,10 @@ from zmqcluster.runtime.thread_stack import calls_of
 
 READS_COUNT = 300
 READERS_COUNT = 2
+SLEEPS_MAX = 2_000  # the worker makes more garbage during each, so without a limit the collections may keep growing
 
 is_over = False
+sleeps = itertools.count()
 
 
 class Garbage:
@@ -23,7 +26,7 @@ class Garbage:
         self.cycle = self
 
     def __del__(self) -> None:
-        if threading.current_thread().name == "reader":
+        if threading.current_thread().name == "reader" and next(sleeps) < SLEEPS_MAX:
             time.sleep(0.0001)  # releases the GIL, as the closing of a socket does
 
 
@@ -59,4 +62,3 @@ if __name__ == "__main__":
         reader.join()
     is_over = True
     worker.join()
-    print(gc.isenabled())

@@ -27,7 +27,7 @@ from zmqcluster.native.codec import decode, encode
 from zmqcluster.runtime.loop_stack import Stack
 from zmqcluster.tools.monitoring.metrics import METRICS
 
-HAS_GIL = getattr(sys, "_is_gil_enabled", lambda: True)()
+HAS_GIL = sys._is_gil_enabled()
 PROCESSES_COUNT = 20
 
 

@@ -249,8 +249,7 @@ def test_ctrl_c_in_a_caller_that_waits_does_not_block_the_loop(returns_count: in
     left = [None] * returns_count
 
     def interrupt(frame, event: str, _: object) -> None:
-        # The lock of Python 3.14 is taken after the last call of its ``__enter__``, so no handler runs at that return.
-        if event == "return" and frame.f_code.co_qualname != "InterpretedEntryLock.__enter__":
+        if event == "return":
             left.pop()
             if not left:
                 raise KeyboardInterrupt

@@ -42,7 +42,7 @@ compiled = []
 
 def note(event, arguments):
     if event == "compile" and arguments[1] == "<string>" and b"__create_fn__" in arguments[0]:
-        if arguments[0].count(b"def ") > 1:  # Python 3.13 also compiles that wrapper for a class without methods
+        if arguments[0].count(b"def ") > 1:  # Python also compiles that wrapper for a class without methods
             compiled.append(arguments[0])
 
 sys.addaudithook(note)

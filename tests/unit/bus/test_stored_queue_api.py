@@ -126,7 +126,7 @@ def test_consume_corrects_a_wildcard_without_advising_subscribe(node, topic, mea
 
 
 class OwnStore:
-    """Has only the methods of ``Store``. Since Python 3.12, ``isinstance`` ignores those of a ``__getattr__``."""
+    """Has only the methods of ``Store``. ``isinstance`` ignores those of a ``__getattr__``."""
 
     def __init__(self):
         store = MemoryStore()

@@ -16,7 +16,7 @@ from zmqcluster.runtime import computing, thread_pool
 from zmqcluster.support.system.clocks import HAS_CPU_CLOCKS
 
 pytestmark = pytest.mark.skipif(
-    not HAS_CPU_CLOCKS or not getattr(sys, "_is_gil_enabled", lambda: True)(),
+    not HAS_CPU_CLOCKS or not sys._is_gil_enabled(),
     reason="needs a GIL, and CPU clocks for threads",
 )
 

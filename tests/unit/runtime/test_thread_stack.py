@@ -10,10 +10,9 @@ from tests.support.repository.layers import sources
 
 
 def test_finalizers_do_not_free_the_frames_that_are_read() -> None:
-    """Without the pause of the collector, Python 3.11 ends with a segmentation fault."""
     command = [sys.executable, "-m", "tests.support.runtime.stack_reading"]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
-    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "True\n", "")
+    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "", "")
 
 
 def test_no_other_module_reads_the_frames_of_threads() -> None:

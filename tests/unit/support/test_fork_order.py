@@ -51,7 +51,7 @@ print(*events, flush=True)
 
 def test_guards_run_once_in_the_written_order_even_if_one_fails():
     result = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
-    guards = "1 3 4 5 6 7 8 -8 -7 -6 -5 -4 -3 -1"
+    guards = "1 3 4 5 6 7 -7 -6 -5 -4 -3 -1"
     assert result.stdout.splitlines() == [f"{guards} node object module after", guards]
     assert "planted" in result.stderr
 

@@ -1,7 +1,6 @@
 """A class's own parser goes first, gets the plain value, and has the last word."""
 
 import re
-import sys
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -291,7 +290,6 @@ def test_the_recipe_for_data_frames_refuses_what_arrow_would_change() -> None:
         names["to_arrow"](pandas.DataFrame({"tags": [["new"]]}))
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
 async def test_annotations_may_name_what_only_type_checkers_import(node: zc.Node) -> None:
     names: dict[str, Any] = {"zc": zc, "NamedTuple": NamedTuple, "__name__": __name__}
     exec(DEFERRED, names)

@@ -15,6 +15,7 @@ the resources that they use.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
@@ -22,7 +23,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from zmqcluster.bus.awaits import mark_async, refuse_await, require_await
+from zmqcluster.bus.awaits import refuse_await, require_await
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
@@ -218,7 +219,7 @@ class Handler(BaseHandler):
 class AsyncHandler(BaseHandler):
     """A running background handler, as returned by ``on``, ``consume`` and ``watch_programs`` of an ``AsyncBus``."""
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def stop(self) -> Coroutine[Any, Any, None]:
         """Stop receiving messages, and wait until the handler has processed those that it has already received.
 

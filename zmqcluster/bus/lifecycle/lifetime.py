@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from copy import copy
@@ -36,7 +37,6 @@ from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.support.forks import call_in_gunicorn_worker, check_fork, reset_in_child
-from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Lifetime"]
@@ -138,7 +138,7 @@ class Lifetime(BusUsage):
         self._shutdown_s = shutdown_s
         self._history_bytes = history_bytes
         self._is_tool = False
-        self._lock = signal_safe_lock()
+        self._lock = threading.RLock()
         reset_in_child(self._forget_parent)
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
@@ -398,7 +398,7 @@ class Lifetime(BusUsage):
         # Only a web worker is expected to take over from its parent. The children of a Pool, even a worker's, are not.
         if self.current is not None and self.current.is_open and (names := self.current.endpoint.function_names()):
             call_in_gunicorn_worker(partial(log.warning, PRELOADED, self.scope, ", ".join(names)))
-        self._lock = signal_safe_lock()
+        self._lock = threading.RLock()
         for attachment in self.attachments():
             attachment.disown()
         self.current = None

@@ -28,7 +28,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.appending import Appended, append_probe
 from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted, StatementTimeout
 from zmqcluster.stores.queues.definitions import read_scope
-from zmqcluster.support.daemon_threads import is_late_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.system.threads import Thread
 
@@ -59,8 +58,7 @@ class Appender:
         self._calls: set[PendingMessages] = set()  # whose callers wait
         self._waiting: deque[PendingMessages] = deque()  # for a commit
         self._calls_of_turn: list[PendingMessages] = []  # the thread must not see them until the loop's turn has ended
-        # A release wakes the thread. Before Python 3.13, a SimpleQueue may wait forever in spite of a short timeout.
-        self._signal = threading.Lock()
+        self._signal = threading.Lock()  # a release wakes the thread
         self._signal.acquire()
         self._must_thread_end = False
         self._matcher: QueueMatcher | None = None
@@ -168,9 +166,10 @@ class Appender:
             try:
                 Thread(target=self._work_in_thread, name="zmqcluster-enqueue", daemon=True).start()
                 self.has_thread = True
+            except PythonFinalizationError:  # too late for a thread, so the loop does the work
+                pass
             except RuntimeError as error:
-                if not is_late_thread(error):
-                    self._refuse(self._take_all(), error)
+                self._refuse(self._take_all(), error)
         return self.has_thread
 
     # --- in the thread

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
 
-from zmqcluster.bus.awaits import MustAwait, mark_async, refuse_await, require_await
+from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
 from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
@@ -224,7 +225,7 @@ class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
         message: Message[T] = await anext(self._current_reader())
         return message
 
-    @mark_async
+    @inspect.markcoroutinefunction
     def get(self, timeout_s: float | None = None) -> Coroutine[Any, Any, Message[T]]:
         """Wait for the next message, and return it. Cancelling the wait does not lose a message.
 

@@ -106,7 +106,7 @@ def _annotations(cls: type[Any], base: type[Any], local: Scope) -> dict[str, tup
 
 
 def _is_class_variable(hint: Any) -> bool:
-    text = getattr(hint, "__forward_arg__", hint)  # from Python 3.14 on, a ForwardRef stands for unknown names
+    text = getattr(hint, "__forward_arg__", hint)  # a ForwardRef stands for unknown names
     if isinstance(text, str):
         return CLASS_VARIABLE.match(text) is not None
     return hint is ClassVar or get_origin(hint) is ClassVar

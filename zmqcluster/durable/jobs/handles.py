@@ -397,19 +397,6 @@ class CancelCall:
         await call(self._name, job_id)
 
 
-class CoroutineMethod:
-    """Marks a plain method that returns a coroutine, as ``inspect.markcoroutinefunction`` of Python 3.12 does."""
-
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
-
-    def __get__(self, instance: object, owner: type) -> Any:
-        return self._unbound if instance is None else self._function.__get__(instance)
-
-    async def _unbound(self, /, *arguments: Any, **keywords: Any) -> Any:
-        return await self._function(*arguments, **keywords)
-
-
 class HandleCommand:
     """A command on a handle: a call that checks that it is awaited. It has the call's attributes, like ``enqueue``."""
 
@@ -429,7 +416,7 @@ class HandleCommand:
     def within(self, timeout_s: float | None) -> HandleCommand:
         return HandleCommand(self._name, self._call.within(timeout_s))
 
-    @CoroutineMethod  # so that a step runs it on the loop
+    @inspect.markcoroutinefunction  # so that a step runs it on the loop
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Any:
         check_awaited(self._name)
         reply = self._call(*arguments, **keywords)

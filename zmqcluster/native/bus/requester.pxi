@@ -129,7 +129,6 @@ cdef class RequestRoute:
         return not self.has_cpu_quota()
 
     cdef inline bint may_skip_outbox(self) except -1:
-        """This does not ask for the running loop, which is a system call in Python 3.11."""
         return is_usable(self.outbox) and not is_other_thread(self.outbox.scheduler) and is_clear_for_task(self.outbox)
 
 

@@ -12,11 +12,7 @@ cdef extern from *:
     #define zc_new_datetime(year, month, day, hour, minute, second, microsecond, zone, fold) \\
         PyDateTimeAPI->DateTime_FromDateAndTimeAndFold( \\
             year, month, day, hour, minute, second, microsecond, zone, fold, PyDateTimeAPI->DateTimeType)
-    #if PY_VERSION_HEX >= 0x030D0000
     #define zc_int_of_16_bytes(at) PyLong_FromUnsignedNativeBytes(at, 16, Py_ASNATIVEBYTES_BIG_ENDIAN)
-    #else
-    #define zc_int_of_16_bytes(at) _PyLong_FromByteArray((const unsigned char *)(at), 16, 0, 0)
-    #endif
     """
     # Not cpython.datetime, which imports the classes by name, and so fails while freezegun has replaced them.
     int import_datetime "zc_import_datetime"() except -1

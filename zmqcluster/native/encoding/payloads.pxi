@@ -1,10 +1,5 @@
 """Encodes the payload of a broadcast. A long one stays where it was written, if possible in shared memory."""
 
-cdef extern from "Python.h":
-    enum: PY_VERSION_HEX
-    int PyGC_Disable()
-    int PyGC_Enable()
-
 # A Buffer whose room is odd is the first field of a PayloadBuffer. ``grow`` gives all others a power of two.
 cdef struct PayloadBuffer:
     Buffer buffer
@@ -68,21 +63,11 @@ cdef void release_memory(PayloadBuffer* target) noexcept:
     target.slot = NULL
 
 
-cdef LongPayload allocate_slot(PayloadBuffer* target, size_t size_bytes):
-    """Before Python 3.12, any new object may start a garbage collection, which runs finalizers and other threads."""
-    cdef bint was_collecting = PY_VERSION_HEX < 0x030c0000 and PyGC_Disable()
-    try:
-        return (<object>target.allocate)(size_bytes)
-    finally:
-        if was_collecting:
-            PyGC_Enable()
-
-
 cdef int grow_payload(PayloadBuffer* target, size_t total) except -1:
     cdef Buffer grown = Buffer(NULL, 0, 0)
     cdef LongPayload slot = None
     if total > long_bytes:
-        slot = allocate_slot(target, total + 1)
+        slot = (<object>target.allocate)(total + 1)
     if slot is None:
         grow(&grown, total + 1)
     else:

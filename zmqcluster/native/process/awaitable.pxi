@@ -14,12 +14,7 @@ cdef extern from *:
             ((PyStopIterationObject *)stop)->value = value;
             Py_XDECREF(old);
             Py_INCREF(stop);
-    #if PY_VERSION_HEX >= 0x030C0000
             PyErr_SetRaisedException(stop);
-    #else
-            Py_INCREF(PyExc_StopIteration);
-            PyErr_Restore(PyExc_StopIteration, stop, NULL);
-    #endif
             return;
         }
         stop = PyObject_CallOneArg(PyExc_StopIteration, value);
@@ -37,21 +32,7 @@ cdef extern from *:
             }
         }
     }
-    /* Return the exception that is set, and clear it. */
-    static PyObject *zc_take_exception(void) {
-    #if PY_VERSION_HEX >= 0x030C0000
-        return PyErr_GetRaisedException();
-    #else
-        PyObject *type, *value, *trace;
-        PyErr_Fetch(&type, &value, &trace);
-        PyErr_NormalizeException(&type, &value, &trace);
-        if (trace != NULL) PyException_SetTraceback(value, trace);
-        Py_XDECREF(type);
-        Py_XDECREF(trace);
-        return value;
-    #endif
-    }
-    /* ``await`` calls am_send, which needs no StopIteration, but Python 3.12 to 3.14 call tp_iternext all the same. */
+    /* tp_iternext, for callers that do not use am_send. */
     static PyObject *zc_next(PyObject *awaited) {
         PyObject *result = NULL;
         if (Py_TYPE(awaited)->tp_as_async->am_send(awaited, Py_None, &result) != PYGEN_RETURN) return result;
@@ -65,5 +46,5 @@ cdef extern from *:
     """
     ctypedef PySendResult (*sendfunc)(PyObject*, PyObject*, PyObject**) except PYGEN_ERROR
     void zc_clear_stop() noexcept
-    PyObject* zc_take_exception() noexcept
+    PyObject* PyErr_GetRaisedException() noexcept
     void zc_set_resume(PyTypeObject*, sendfunc)

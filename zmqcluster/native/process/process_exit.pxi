@@ -91,7 +91,7 @@ cdef int limit_cleanup(Process process) except -1:
 cdef int unwind(Process process) except -1:
     """Raise ProcessExit in the coroutine until it ends, whatever it awaits. Catching that does not keep it alive."""
     cdef Process outer = running_process()
-    cdef object outer_task = process.scheduler.current.task
+    cdef object outer_task = process.scheduler.current_task
     cdef int throws = 0
     cdef list awaited = []
     cancel_wait(process)

@@ -17,7 +17,7 @@ cdef int step(Process process) except -1:
     if has_lost_lease(process):
         return 1
     context = None if process.in_context else process.context
-    outer_task = None if outer is None else scheduler.current.task
+    outer_task = None if outer is None else scheduler.current_task
     if context is not None:
         PyContext_Enter(context)
     set_current_task(scheduler, process)
@@ -32,7 +32,7 @@ cdef int step(Process process) except -1:
     else:
         status = PyIter_Send(<PyObject*>process.coroutine, Py_None, &result)
         if status == PYGEN_ERROR:
-            result = zc_take_exception()
+            result = PyErr_GetRaisedException()
     process.stepping = outer_stepping
     set_running(outer)
     value = steal(result)
@@ -168,7 +168,7 @@ cdef int step_now(Process process) except -1:
     if process.pause_count:
         process.bits.ready_while_paused = 1
         return 0
-    cdef object outer_task = process.scheduler.current.task     # None, unless a process runs the loop: nest_asyncio
+    cdef object outer_task = process.scheduler.current_task     # None, unless a process runs the loop: nest_asyncio
     process.in_context = 1
     try:
         step(process)

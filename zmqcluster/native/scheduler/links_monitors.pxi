@@ -4,7 +4,7 @@
 # peer_connection.pxi. Both ends store a link or monitor in their ``extras``, so each can tell the other when it ends.
 
 cdef inline dict dict_of_ids():
-    """Return a dict for pids, refs and names. From Python 3.14 on the garbage collector would look at each one."""
+    """Return a dict for pids, refs and names. It is hidden from the garbage collector, which would look at each one."""
     cdef dict ids = {}
     PyObject_GC_UnTrack(<PyObject*>ids)
     return ids

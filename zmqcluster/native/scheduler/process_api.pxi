@@ -106,7 +106,7 @@ def call_outside(function):
     if outer is None:
         return call_outside_task(function)
     scheduler = outer.scheduler
-    cdef object task = scheduler.current.task
+    cdef object task = scheduler.current_task
     cdef object context = scheduler.context
     set_current_task(scheduler, None)
     set_running(None)
@@ -232,15 +232,11 @@ def hibernate():
 
 # --- starting and ending
 
-# asyncio's function also knows the marks of older libraries. Python 3.16 removes it; inspect's knows the new marks.
-cdef object is_marked_async = asyncio.iscoroutinefunction if sys.version_info < (3, 14) else inspect.iscoroutinefunction
-
-
 def coroutine_of(function, tuple arguments not None):
     """Return the coroutine of a process that runs ``function(*arguments)``, which need not be async."""
     if PyFunction_Check(function) and is_coroutine_function(function):
         return function(*arguments)
-    if is_marked_async(function) and type(function) is not BoundCall:   # which the new process itself makes
+    if inspect.iscoroutinefunction(function) and type(function) is not BoundCall:   # which the new process itself makes
         return function(*arguments)
     if not callable(function):
         raise ConfigError(f"spawn takes a function and its arguments, not {function!r}: "

@@ -69,7 +69,7 @@ cdef int drain(Scheduler scheduler) except -1:
     A running process can call this, for example by closing its node. Then all others get their turn.
     """
     cdef Process outer = running_process()
-    cdef object outer_task = None if outer is None else outer.scheduler.current.task
+    cdef object outer_task = None if outer is None else outer.scheduler.current_task
     scheduler.turns += 1
     scheduler.thread = current_thread()
     if "_nest_patched" in ASYNCIO:

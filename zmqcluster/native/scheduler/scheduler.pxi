@@ -63,7 +63,7 @@ cdef class Scheduler(FrameReceiver):
     cdef uint32_t receives_max
     cdef object call_soon
     cdef object drain_callback
-    cdef CurrentTask current            # see current_task.pxi
+    cdef object current_task            # see current_task.pxi
 
     # node_load.pxi
     cdef uint8_t strain
@@ -145,8 +145,6 @@ cdef class Scheduler(FrameReceiver):
         self.thread = current_thread()
         self.call_soon = loop.call_soon
         self.drain_callback = self.drain
-        self.current = CurrentTask.__new__(CurrentTask)
-        self.current.loop = loop
         self.server_messages_max = constants.SERVER_MESSAGES_MAX
         self.receives_max = constants.RECEIVES_MAX
         self.started_ns = clock_ns(self)

@@ -127,7 +127,7 @@ cdef tuple start_child(Scheduler scheduler, Behaviour behaviour, object server, 
 cdef tuple call_init(Process parent, Process process, Pid pid, object register, tuple arguments, dict keywords):
     """Call ``register`` and ``init`` as the new process; return the result and the exception that was raised."""
     cdef Scheduler scheduler = process.scheduler
-    cdef object current_task = scheduler.current.task
+    cdef object current_task = scheduler.current_task
     result, error = None, None
     set_current_task(scheduler, process)
     set_running(process)

@@ -9,13 +9,6 @@ DIRECT_PREFIX = HANDLER_PREFIX + "directly "
 
 cdef dict written_names = {}        # the name of a method, by that of its direct call: see as_written
 
-
-cdef object coroutine_marker():
-    """Return what inspect.markcoroutinefunction, which is new in Python 3.12, sets on a function."""
-    mark = getattr(inspect, "markcoroutinefunction", None)
-    return None if mark is None else mark(lambda: None)._is_coroutine_marker
-
-
 cdef object send_keyed_call = None
 
 
@@ -29,9 +22,8 @@ def route_keyed_calls(function):
 @cython.freelist(1024)             # a call to a worker holds one until its reply
 cdef class BoundCall:
     """A call method of one server. Call it, or use ``within`` for another timeout."""
-    # The marks of a coroutine function, so that a web framework awaits it, and does not call it in a thread.
-    _is_coroutine = getattr(asyncio.coroutines, "_is_coroutine", None)      # before Python 3.12
-    _is_coroutine_marker = coroutine_marker()
+    # The mark of a coroutine function, so that a web framework awaits it, and does not call it in a thread.
+    _is_coroutine_marker = inspect.markcoroutinefunction(lambda: None)._is_coroutine_marker
     cdef readonly object dest
     cdef readonly str name
     cdef readonly object timeout_s

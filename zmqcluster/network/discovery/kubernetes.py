@@ -230,7 +230,7 @@ class Kubernetes(Discovery):
         namespace = self._namespace or (self._account / "namespace").read_text().strip()
         server, authority = self._server or _server_of_pod(), str(self._account / "ca.crt")
         trusted = ssl.create_default_context(cafile=authority)
-        # The default of Python 3.13 refuses the certificates of older clusters, which lack fields. kubectl does not.
+        # Python's default refuses the certificates of older clusters, which lack fields. kubectl does not.
         trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT
         config = {
             "current-context": "pod",

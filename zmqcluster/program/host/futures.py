@@ -7,7 +7,6 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = ["SharedFuture", "settle"]
@@ -26,7 +25,7 @@ class SignalSafeCondition(threading.Condition):
     __slots__ = ("__enter__", "__exit__")
 
     def __init__(self) -> None:
-        lock = signal_safe_lock()
+        lock = threading.RLock()
         super().__init__(lock)
         self.__enter__ = lock.__enter__  # type: ignore[method-assign]
         self.__exit__ = lock.__exit__  # type: ignore[method-assign]

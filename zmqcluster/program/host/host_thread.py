@@ -25,7 +25,6 @@ from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
 from zmqcluster.runtime.node_loop import release_thread
 from zmqcluster.runtime.thread_pool import use_daemon_threads
-from zmqcluster.support.daemon_threads import is_late_thread
 from zmqcluster.support.system.threads import Thread
 
 __all__ = ["HostThread", "LoopWatcher", "check_not_finalizing", "check_threads", "warn_of_frozen_greenlets"]
@@ -110,9 +109,8 @@ class HostThread:
                 finally:
                     self.is_ending = True  # a process may have called sys.exit(). The runner now stops the nodes
         except BaseException as error:
-            if not is_late_thread(error):  # asyncio wants a thread to close our pool, which has no work left
-                failure = error
-                raise
+            failure = error
+            raise
         finally:
             settle(self.ended, error=failure)
             for watcher in list(self.watchers):

@@ -30,7 +30,6 @@ from zmqcluster.core import SEND_RELAY
 from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.log_escaping import LOGGERS
 from zmqcluster.support.forks import reset_in_child
-from zmqcluster.support.locks import signal_safe_lock
 from zmqcluster.support.system.threads import Thread
 
 __all__ = ["LOG_RELAY"]
@@ -47,7 +46,7 @@ class LogRelay:
         reset_in_child(self._reset)
 
     def _reset(self) -> None:
-        self._lock = signal_safe_lock()  # a finalizer may log while its thread holds this
+        self._lock = threading.RLock()  # a finalizer may log while its thread holds this
         self._records: deque[tuple[logging.LogRecord, Context]] = deque()
         self._thread: Thread | None = None
         self._sources: set[int] = set()  # the threads whose records are relayed
@@ -100,7 +99,7 @@ class LogRelay:
             try:
                 self._thread = Thread(target=self._run, name="zmqcluster-log", daemon=True)
                 self._thread.start()
-            except RuntimeError:  # no thread can start, as during the exit of Python 3.12.0
+            except RuntimeError:  # no thread can start, as while Python shuts down
                 self._thread = None
                 self._records.pop()
                 return True

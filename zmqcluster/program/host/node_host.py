@@ -39,7 +39,6 @@ from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
 from zmqcluster.support.forks import notice_bypass, on_fork, reset_in_child
-from zmqcluster.support.locks import signal_safe_lock
 
 __all__ = ["HOST", "SECOND_NODE", "NodeHost"]
 
@@ -67,7 +66,7 @@ class NodeHost:
         reset_in_child(self._reset)
 
     def _reset(self) -> None:
-        self.lock = signal_safe_lock()  # a signal handler may stop a node while its thread holds this
+        self.lock = threading.RLock()  # a signal handler may stop a node while its thread holds this
         self.has_exit_begun = False
         self.is_exiting = False
         self.has_exited = False

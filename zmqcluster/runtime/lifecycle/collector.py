@@ -1,6 +1,6 @@
 """Pacing of the garbage collector, for ``zc.run(pace_collector=True)``: a busy node collects when its memory grows.
 
-Python starts a young collection every few hundred objects, which takes up to a quarter of a busy node's time and frees
+Python starts a young collection every few thousand objects, which takes up to a quarter of a busy node's time and frees
 nothing. A higher threshold alone multiplies the memory, because it counts objects and one cycle may hold megabytes.
 
     idle ──> Python's threshold                             the event loop reads the resident memory now and then
@@ -33,7 +33,7 @@ from zmqcluster.support.system.threads import Thread
 
 __all__ = ["YOUNG_OBJECTS_MAX", "frozen_objects", "paced_collections"]
 
-DEFAULT_THRESHOLDS = (700, 2_000)  # of the garbage collector, before and since Python 3.13
+DEFAULT_THRESHOLD = 2_000  # of Python's garbage collector
 YOUNG_OBJECTS_MAX = 75_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing
 GROWTH_MAX = 1.2  # of the memory that is known to be in use
 GROWTH_LEFT_MAX = 1.1  # after a young collection; more needs a full one
@@ -61,7 +61,7 @@ def frozen_objects() -> Iterator[None]:
 @contextlib.contextmanager
 def paced_collections(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     """Pace the collector during the block, unless the program has set a threshold, or the memory cannot be read."""
-    if gc.get_threshold()[0] not in DEFAULT_THRESHOLDS or resident_bytes() is None:
+    if gc.get_threshold()[0] != DEFAULT_THRESHOLD or resident_bytes() is None:
         yield
         return
     with contextlib.closing(Pacer(loop)):

@@ -48,7 +48,7 @@ def ensure_stack_size() -> None:
 
 
 def is_running(thread: threading.Thread) -> bool:
-    """Replaces ``Thread.is_alive``, in which Ctrl-C marks the thread as ended, before Python 3.13."""
+    """Replaces ``Thread.is_alive``, which may raise for a thread that ``threading`` has not started."""
     if thread is threading.current_thread():
         return True
     if thread is threading.main_thread():  # it stays listed after its end. Signal handlers run in no other thread

@@ -32,7 +32,7 @@ def parse_words(parser: argparse.ArgumentParser, words: Sequence[str]) -> tuple[
     after = [PLAIN + word if word == END_OF_OPTIONS else word for word in words[end + 1 :]]
     options, unknown = parser.parse_known_args([*before, *after])
     if hasattr(options, "words") and not any(map(_is_option, unknown)):
-        options.words = [*options.words, *unknown]  # before Python 3.12, an option ends a list of arguments
+        options.words = [*options.words, *unknown]  # an option ends a list of arguments
         unknown = []
     vars(options).update({name: _restored(value) for name, value in vars(options).items()})
     for name in NEVER_EMPTY:

@@ -137,7 +137,7 @@ async def _tap(name: str, backlog: TapBacklog, output: TapOutput, seeds: Callabl
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(output.run())
             await check_scope(backlog.scope, await TappedNodes(seeds, tasks).start())
-    except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
+    except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None
     finally:
         topics.remove_sink(backlog)

@@ -1,6 +1,5 @@
 """Which annotated attributes are saved. Without ``from __future__ import annotations``, which hides lazy ones."""
 
-import sys
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -31,7 +30,6 @@ def test_fields_are_annotated_and_no_class_variables() -> None:
     assert Account._durable.names == ("total", "currency")
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="this Python evaluates annotations when it makes the class")
 def test_annotations_may_name_what_only_type_checkers_import() -> None:
     class Lazy(zc.GenServer, durable="test lazy fields"):
         version: t.ClassVar[int] = 2

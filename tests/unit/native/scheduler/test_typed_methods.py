@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 from typing import Any
 
 import pytest
@@ -61,7 +60,7 @@ def test_typed_method_of_a_handle_then_it_is_bound() -> None:
 
 def test_bound_call_counts_as_a_coroutine_function_for_web_frameworks() -> None:
     """Starlette calls others in a thread, where there is no node."""
-    is_async: Any = inspect.iscoroutinefunction if sys.version_info >= (3, 12) else asyncio.iscoroutinefunction
+    is_async = inspect.iscoroutinefunction
     echo = Echo.at("echo")
     assert is_async(echo.echo) and is_async(echo.echo.within(1))
     assert not is_async(echo.record)

@@ -30,7 +30,7 @@ run_paced = partial(zc.run, pace_collector=True)
 @pytest.fixture(autouse=True)
 def default_threshold() -> Iterator[None]:
     before = gc.get_threshold()
-    gc.set_threshold(700)
+    gc.set_threshold(2_000)
     yield
     gc.set_threshold(*before)
 
@@ -90,10 +90,10 @@ async def until_threshold(wanted: int) -> None:
 
 
 def test_collector_is_paced_only_on_request(memory: Memory, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert zc.run(threshold) == 700
+    assert zc.run(threshold) == 2_000
     monkeypatch.setenv("ZMQCLUSTER_PACE_COLLECTOR", "true")
     assert zc.run(threshold) == YOUNG_OBJECTS_MAX
-    assert zc.run(threshold, pace_collector=False) == 700
+    assert zc.run(threshold, pace_collector=False) == 2_000
 
 
 def test_engines_that_steps_drop_hold_at_most_twice_the_connections_of_a_script(tmp_path) -> None:
@@ -108,7 +108,7 @@ def test_engines_that_steps_drop_hold_at_most_twice_the_connections_of_a_script(
 
 
 def test_pacing_makes_young_collections_rarer_unless_the_program_has_chosen(memory: Memory) -> None:
-    assert (run_paced(threshold), gc.get_threshold()[0]) == (YOUNG_OBJECTS_MAX, 700)
+    assert (run_paced(threshold), gc.get_threshold()[0]) == (YOUNG_OBJECTS_MAX, 2_000)
     gc.set_threshold(123)
     assert run_paced(threshold) == 123
 
@@ -140,7 +140,7 @@ def test_node_that_falls_idle_collects_once(memory: Memory, monkeypatch, used_mb
     async def main() -> None:
         assert await memory.change(used=used_mb) == []
         monkeypatch.setattr(collector, "BUSY_SHARE_MIN", 1000)
-        await until_threshold(700)
+        await until_threshold(2_000)
         await memory.read_by("MainThread", 3)
         assert memory.collections == collections
 
@@ -176,11 +176,11 @@ def test_disabled_collector_stays_off(memory: Memory) -> None:
 def test_long_handler_and_idle_node_get_the_threshold_of_python(memory: Memory, monkeypatch) -> None:
     async def main() -> None:
         memory.young = 500 * MB
-        while gc.get_threshold()[0] != 700:  # the loop does not turn
+        while gc.get_threshold()[0] != 2_000:  # the loop does not turn
             pass
         await until_threshold(YOUNG_OBJECTS_MAX)
         monkeypatch.setattr(collector, "BUSY_SHARE_MIN", 1000)
-        await until_threshold(700)
+        await until_threshold(2_000)
         monkeypatch.setattr(collector, "BUSY_SHARE_MIN", -1)
         await until_threshold(YOUNG_OBJECTS_MAX)
 
@@ -194,7 +194,7 @@ def test_forked_child_has_the_threshold_of_python(memory: Memory) -> None:
             os._exit(gc.get_threshold()[0] // 100)
         return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
-    assert run_paced(main) == 7
+    assert run_paced(main) == 20
 
 
 @pytest.mark.parametrize("load", ["downloads", "sleepers", "kept_strings"])

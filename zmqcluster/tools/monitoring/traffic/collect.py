@@ -125,7 +125,7 @@ async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapsho
     try:
         async with asyncio.TaskGroup() as tasks:
             follow(with_unconnected_programs(seeds), None)
-    except BaseExceptionGroup as errors:  # Python 3.11 also puts an exit signal into the group, such as of Ctrl-C
+    except BaseExceptionGroup as errors:
         raise errors.exceptions[0] from None
     return snapshot
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import replace
 from typing import Any
 
 import pytest
@@ -19,7 +20,6 @@ from tests.support.protocols.cluster_supervisors import (
     lose,
     process,
     record,
-    replace,
     replica,
     replies,
     run_child,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from copy import replace
 from typing import Any
 
 import pytest
 
-from tests.support.protocols.cluster_supervisors import SPEC, A, B, C, among, process, record, replace, replica
+from tests.support.protocols.cluster_supervisors import SPEC, A, B, C, among, process, record, replica
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ReplicatedChildSpec, merge
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate
 from zmqcluster.core import decode, encode

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from copy import replace
+
 import pytest
 
 from tests.support.protocols.cluster_supervisors import (
@@ -17,7 +19,6 @@ from tests.support.protocols.cluster_supervisors import (
     lose,
     process,
     record,
-    replace,
     replica,
     replies,
     run_child,

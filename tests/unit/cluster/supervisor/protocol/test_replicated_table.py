@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import gc
+from copy import replace
 
 import pytest
 
 from tests import reference
-from tests.support.protocols.cluster_supervisors import A, B, record, replace, replica
+from tests.support.protocols.cluster_supervisors import A, B, record, replica
 from zmqcluster.cluster.supervisor.handle import ChildState
 from zmqcluster.cluster.supervisor.protocol.child_listing import list_children
 from zmqcluster.cluster.supervisor.protocol.child_record import TERMINATED
