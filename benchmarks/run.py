@@ -591,7 +591,7 @@ def measure_run(
 
 def measure_each(
     measures: list[Measure], baselines: Baselines, pace: Pace
-) -> Generator[tuple[Measure, Rounds], None, None]:
+) -> Generator[tuple[Measure, Rounds]]:
     """Announce and measure the rows. Those of a family share one set of processes, unless they need fresh ones."""
     numbers = itertools.count(1)
     began_s = time.monotonic()

@@ -206,7 +206,7 @@ def _stub_parameters(stub: ast.FunctionDef | ast.AsyncFunctionDef) -> tuple[str,
     written = [write(each, default) for each, default in zip(positional, defaults, strict=True)]
     if arguments.vararg or arguments.kwonlyargs:
         written.append(f"*{write(arguments.vararg) if arguments.vararg else ''}")
-    written += map(write, arguments.kwonlyargs, arguments.kw_defaults)
+    written += map(write, arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     if arguments.kwarg:
         written.append(f"**{write(arguments.kwarg)}")
     return tuple(written[1:] if written[:1] in (["self"], ["cls"]) else written)

@@ -23,7 +23,7 @@ def open_ticket(problem: str) -> str:
     return ticket.name
 
 
-async def show(context: ai.RunContext["Chat"], events: AsyncIterable[ai.AgentStreamEvent]) -> None:
+async def show(context: ai.RunContext[Chat], events: AsyncIterable[ai.AgentStreamEvent]) -> None:
     async for event in events:
         match event:
             case ai.FunctionToolResultEvent(part=ai.ToolReturnPart(content=str(ticket))):
@@ -47,7 +47,7 @@ class Chat(zc.GenServer, durable="agent chats"):
         self.answer.start([*answered[-18:], said[-1]])  # the job is committed with the question
 
     @zc.job
-    async def answer(chat: "Chat", history: list[Event]) -> None:  # after a kill, another node runs it from here
+    async def answer(chat: Chat, history: list[Event]) -> None:  # after a kill, another node runs it from here
         messages = [
             ai.ModelRequest.user_text_prompt(text) if kind == "user" else ai.ModelResponse([ai.TextPart(text)])
             for kind, text in history[:-1]

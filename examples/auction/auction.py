@@ -74,7 +74,7 @@ class Room(zc.GenServer, durable="auction-rooms"):
             await self.announce()
 
     @zc.job
-    async def settle(room: "Room", name: str, sale: Bid) -> None:
+    async def settle(room: Room, name: str, sale: Bid) -> None:
         async def enqueue() -> None:  # a step may run twice, and the store then drops the repeated id
             await bus.enqueue(f"sales.{name}", sale, id=str(sale.lot))
 

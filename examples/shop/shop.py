@@ -59,7 +59,7 @@ class Order(zc.GenServer, durable="shop-orders"):
             self.checkout.start(zc.own_key(), seat)
 
     @zc.job
-    async def checkout(order: "Order", order_id: str, seat: str) -> None:
+    async def checkout(order: Order, order_id: str, seat: str) -> None:
         if not await zc.step("hold", seats[seat].take, order_id, "held"):
             await zc.step("refuse", order.mark, "seat taken")
             return
@@ -74,7 +74,7 @@ class Order(zc.GenServer, durable="shop-orders"):
         await zc.step("finish", order.mark, "sold" if is_sold else "refunding")
 
     @zc.job
-    async def refund(order: "Order", order_id: str) -> None:
+    async def refund(order: Order, order_id: str) -> None:
         await zc.step("refund", provider, "refund", order_id, retries=2, retry_on=ConnectionError)
         await zc.step("finish", order.mark, "refunded")
 

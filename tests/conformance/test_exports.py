@@ -208,6 +208,8 @@ def names_of(body: list[ast.stmt]) -> set[str]:
             names.add(node.name)
         elif isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
             names.add(node.target.id)
+        elif isinstance(node, ast.TypeAlias):
+            names.add(node.name.id)
         elif isinstance(node, ast.Assign) and not isinstance(node.value, ast.Call):  # a call makes a TypeVar
             names |= {target.id for target in node.targets if isinstance(target, ast.Name) and target.id != "__all__"}
         elif isinstance(node, ast.ImportFrom):

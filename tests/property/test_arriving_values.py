@@ -210,7 +210,7 @@ def is_same(expected, arrived):
     if isinstance(expected, dict):
         return is_same(list(expected.items()), list(arrived.items()))
     if isinstance(expected, list | tuple | deque):
-        return len(arrived) == len(expected) and all(map(is_same, expected, arrived))
+        return len(arrived) == len(expected) and all(map(is_same, expected, arrived, strict=True))
     if type(expected) is np.ndarray:
         return (arrived.dtype, arrived.shape, arrived.tobytes()) == (expected.dtype, expected.shape, expected.tobytes())
     if type(expected) is datetime:  # a fixed offset needs no fold

@@ -20,7 +20,7 @@ class Model(zc.GenServer, durable="typed models"):
         yield text
 
     @zc.stream(raises=KeyError)
-    async def numbers(self) -> AsyncGenerator[int, None]:
+    async def numbers(self) -> AsyncGenerator[int]:
         yield self.count
 
 

@@ -79,7 +79,7 @@ def shield_if_cancelled() -> AbstractContextManager[object]:
 class Done:
     """The result of a method that has nothing to wait for. It is harmless to await it."""
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         yield from ()
 
 

@@ -88,7 +88,7 @@ class DemoRun:
         nodes: list[DemoNode],
         donations: list[Donation],
         rate: float | None,
-        on_progress: Callable[["DemoRun"], None],
+        on_progress: Callable[[DemoRun], None],
         on_note: Callable[[str], None],
     ) -> None:
         self.nodes = nodes

@@ -45,7 +45,7 @@ def _shows_what_it_stores(value: Any) -> bool:
         items = list(value.items())
         return len(items) == len(stored) and all(key in stored and stored[key] is part for key, part in items)
     elements = list(value)
-    return len(elements) == list.__len__(value) and all(map(is_, elements, list.__iter__(value)))
+    return len(elements) == list.__len__(value) and all(map(is_, elements, list.__iter__(value), strict=True))
 
 
 def _own_attributes(value: object) -> list[str]:

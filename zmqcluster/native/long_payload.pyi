@@ -1,13 +1,13 @@
 """Types of long payloads and shared memory: see long_payload.pyx."""
 
-from typing import TypeAlias, final
+from typing import final
 
 @final
 class LongPayload:
     def __len__(self) -> int: ...
     def __buffer__(self, flags: int, /) -> memoryview: ...
 
-Payload: TypeAlias = bytes | LongPayload
+type Payload = bytes | LongPayload
 
 @final
 class Segment:

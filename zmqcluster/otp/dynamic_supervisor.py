@@ -200,7 +200,7 @@ class DynamicSupervisor(SystemServer):
         pids, specs = list(self._running), list(self._running.values())
         others = [*self._starting.values(), *self._waiting.values()]
         infos = [ChildInfo(UNDEFINED, entry.pid, _state(entry), entry.spec.kind) for entry in others]
-        running = map(lambda pid, spec: ChildInfo(UNDEFINED, pid, "running", spec.kind), pids, specs)
+        running = map(lambda pid, spec: ChildInfo(UNDEFINED, pid, "running", spec.kind), pids, specs, strict=True)
         return chain(running, infos)
 
     def size(self) -> int:

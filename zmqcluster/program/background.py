@@ -174,7 +174,7 @@ class Background:
 
     def iterate(
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
-    ) -> Generator[T, None, None]:
+    ) -> Generator[T]:
         """Iterate over a stream or a followed log from any thread, as in
         ``for token in iterate(chats["ada"].tokens, "hi")``.
 
@@ -197,7 +197,7 @@ class Background:
 
     async def aiterate(
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
-    ) -> AsyncGenerator[T, None]:
+    ) -> AsyncGenerator[T]:
         """Iterate over a stream or a followed log with ``async for``, on any event loop. Closing the generator closes
         the source.
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Any, Self, TypeAlias, TypeGuard, Unpack
+from typing import TYPE_CHECKING, Any, Self, TypeGuard, Unpack
 
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Client", "client", "meet_peers", "parts_of"]
 
-Part: TypeAlias = "Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry"
+type Part = Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
 
 
 class Client(Background):

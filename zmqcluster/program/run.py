@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, TypeVar, Unpack, overload
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import Child, HasChildSpec
@@ -29,7 +29,7 @@ __all__ = ["Tree", "is_children", "run", "running", "running_with"]
 
 T = TypeVar("T")
 
-Tree: TypeAlias = type[Any] | HasChildSpec | Sequence[Child]
+type Tree = type[Any] | HasChildSpec | Sequence[Child]
 
 
 def is_children(tree: object) -> bool:

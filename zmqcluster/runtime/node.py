@@ -183,7 +183,7 @@ class Node:
         self._started = StartedTopologies(self._isolation)
         self._monitors = NodeMonitors()
         self._network: Network | None = None
-        self._until_loop_ends: AsyncGenerator[None, None] | None = None
+        self._until_loop_ends: AsyncGenerator[None] | None = None
 
     vars(__init__)["__signature__"] = init_signature()
 
@@ -321,7 +321,7 @@ class Node:
             self._until_loop_ends = self._stop_with_loop()
             await anext(self._until_loop_ends)
 
-    async def _stop_with_loop(self) -> AsyncGenerator[None, None]:
+    async def _stop_with_loop(self) -> AsyncGenerator[None]:
         """``asyncio.run`` closes the async generators of its loop. This one then stops a node that still runs."""
         try:
             yield

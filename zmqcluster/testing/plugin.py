@@ -140,7 +140,7 @@ def _builtin_fixtures(config: pytest.Config) -> list[str]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
     """Isolate our tests from the real settings, before their first fixture."""
     __tracebackhide__ = True
     if FIXTURE in item.stash and isinstance(item, pytest.Function):
@@ -163,7 +163,7 @@ def _isolate(item: pytest.Function) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     __tracebackhide__ = True
     try:
         return (yield)

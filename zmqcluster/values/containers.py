@@ -58,7 +58,7 @@ class SequenceConverter(Converter):
                 raise self.wrong(outer, f"a JSON list of {len(self._items)}")
             raise Misfit(f" must have {len(self._items)} items, not {len(outer)}")
         items = self._parts(outer, None)
-        if has_class and all(map(is_, items, outer)):
+        if has_class and all(map(is_, items, outer, strict=False)):
             return outer
         return self.made(self._collected, items, outer)
 
@@ -119,7 +119,8 @@ class MappingConverter(Converter):
             return value
         keys = [self._converted_key(key) for key in value]
         items = self._items(keys, value.values())
-        if has_class and all(map(is_, keys, value)) and all(map(is_, items, value.values())):
+        has_same_keys = has_class and all(map(is_, keys, value, strict=False))
+        if has_same_keys and all(map(is_, items, value.values(), strict=False)):
             return value
         return self._filled(self._empty(value) if has_class else self._new(), keys, items)
 
@@ -188,7 +189,7 @@ class TypedDictConverter(Converter):
         if missing := self._required - set(map(plain, value)):
             raise Misfit(f".{min(missing)} is missing")
         found = self.prepare_parts(value, None)
-        if all(map(is_, found, value)) and all(map(is_, found.values(), value.values())):
+        if all(map(is_, found, value, strict=False)) and all(map(is_, found.values(), value.values(), strict=False)):
             return value
         return found
 

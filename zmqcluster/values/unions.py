@@ -35,11 +35,11 @@ def _is_unchanged(found: Any, value: Any) -> bool:
     if found is value:
         return True
     if type(value) is list and type(found) is list:
-        return all(map(_is_unchanged, found, value))
+        return all(map(_is_unchanged, found, value, strict=False))
     if type(value) is dict and type(found) is dict:
-        return all(map(_is_unchanged, found.items(), value.items()))
+        return all(map(_is_unchanged, found.items(), value.items(), strict=False))
     if type(value) is tuple and type(found) is tuple:
-        return all(map(_is_unchanged, found, value))
+        return all(map(_is_unchanged, found, value, strict=False))
     return type(value) is Number and type(found) is float
 
 

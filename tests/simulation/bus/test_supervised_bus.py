@@ -213,7 +213,7 @@ class Basket(zc.GenServer, durable="supervised_bus.baskets"):
         self.record.start()
 
     @zc.job
-    async def record(basket: "Basket"):
+    async def record(basket: Basket):
         await zc.step("enqueue", record_payment)
 
 

@@ -121,12 +121,12 @@ class Account(zc.GenServer, durable="accounts"):
         fail()
 
     @zc.job
-    async def work(account: "Account", note):
+    async def work(account: Account, note):
         await zc.step("echo", str, note)
         await zc.step("fail", fail, note)
 
     @zc.job
-    async def wait(account: "Account", note):
+    async def wait(account: Account, note):
         await zc.wait("first")
         await zc.wait("never")
 

@@ -89,7 +89,7 @@ class Signup(zc.GenServer, durable="signups with tasks"):
         return relay.enqueue(value).id
 
     @zc.job
-    async def confirm(signup: "Signup") -> None:
+    async def confirm(signup: Signup) -> None:
         async def enqueue() -> None:
             await echo.aenqueue("of a step")
 

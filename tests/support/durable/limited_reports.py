@@ -13,11 +13,11 @@ unused = zc.Limit("unused", running=7)
 
 class Report(zc.GenServer, durable=KIND):
     @zc.job(limit=desks(group=GROUP))
-    async def write(report: "Report") -> None:
+    async def write(report: Report) -> None:
         await zc.step("print", asyncio.sleep, 0, limit=printers)
 
     @zc.job(limit=desks)
-    async def delegate(report: "Report") -> None:
+    async def delegate(report: Report) -> None:
         child = reports["child"].write
         await zc.step("result", child.result, await zc.step("start", child.start))
 

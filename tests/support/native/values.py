@@ -182,7 +182,7 @@ def same(left: Any, right: Any) -> bool:
     if isinstance(left, float):
         return struct.pack("d", left) == struct.pack("d", right) or left != left != right != right
     if isinstance(left, list | tuple):
-        return len(left) == len(right) and all(map(same, left, right))
+        return len(left) == len(right) and all(map(same, left, right, strict=True))
     if isinstance(left, dict):
         return same(list(left.items()), list(right.items()))
     if isinstance(left, set | frozenset):

@@ -33,7 +33,7 @@ class Till(zc.GenServer, durable=KIND):
         return zc.Stop(reply=None)
 
     @zc.job
-    async def count(till: "Till") -> int:
+    async def count(till: "Till") -> int:  # noqa: UP037
         return 7
 
 

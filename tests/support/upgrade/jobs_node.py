@@ -39,7 +39,7 @@ class Order(zc.GenServer, durable="test upgraded orders"):
         return zc.node().name
 
     @zc.job
-    async def work(order: "Order", sort: str, _: bytes) -> str:
+    async def work(order: "Order", sort: str, _: bytes) -> str:  # noqa: UP037
         await zc.step("first", effect, "first", sort == "held" and Path("reworded").exists())
         await zc.sleep("pause", 0.01)
         result = await (race() if sort == "raced" else zc.step(sort, effect, sort, retries=99 * (sort == "retrying")))

@@ -133,7 +133,7 @@ def test_views_keep_three_slots_of_a_segment_and_twelve_in_all() -> None:
     decoder = Decoder(copy=False)
     payloads = [encode_payload(DEPTHS, arena.allocate) for arena in [Arena() for _ in range(5)] for _ in range(4)]
     kept = [decoder.decode(each) for each in payloads]
-    assert list(map(is_view, kept, payloads)) == [True, True, True, False] * 4 + [False] * 4
+    assert list(map(is_view, kept, payloads, strict=True)) == [True, True, True, False] * 4 + [False] * 4
     assert is_view(decoder.decode(payloads[0]), payloads[0]), "a second view of a slot does not count"
     del kept[0]
     assert is_view(decoder.decode(payloads[-1]), payloads[-1])

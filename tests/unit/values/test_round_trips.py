@@ -131,7 +131,7 @@ class Letter(BaseModel):
 
 @dataclass
 class Postcard:
-    body: "pydantic.Base64Str"
+    body: "pydantic.Base64Str"  # noqa: UP037
 
 
 class Telegram(msgspec.Struct, tag=True):

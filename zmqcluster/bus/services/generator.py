@@ -34,7 +34,7 @@ __all__ = ["ServiceGenerator"]
 ENDED = encode_value(None)
 STOPPED = Shutdown("the service was stopped")
 
-Items = Iterator[Any] | AsyncGenerator[Any, None]
+Items = Iterator[Any] | AsyncGenerator[Any]
 Steps = ThreadSteps | TaskSteps
 
 
@@ -144,7 +144,7 @@ class ServiceGenerator(ServiceFunction):
 
 async def _items(
     steps: Steps, request: QueuedRequest, failure_of: Callable[[BaseException], Exception]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """No variable leads to the other streams, because runtime/remote/lost_callers.py searches them all at its end."""
     while True:
         request.begin_step()

@@ -194,7 +194,7 @@ class TaskSteps:
     """
 
     def __init__(
-        self, generator: AsyncGenerator[Any, None], source: Source, loop: asyncio.AbstractEventLoop, context: Context
+        self, generator: AsyncGenerator[Any], source: Source, loop: asyncio.AbstractEventLoop, context: Context
     ) -> None:
         self.error: BaseException | None = None
         self._generator = generator

@@ -65,7 +65,7 @@ class ComputedDefinition(IndexDefinition):
     def key_of(self, attributes: Mapping[str, Any]) -> bytes:
         """Return the key of the entry of a state; it is empty if the state has none."""
         values = self._compute(*map(attributes.get, self.sources))
-        return b"" if values is None else b"".join(map(encode_value, values, self._types))
+        return b"" if values is None else b"".join(map(encode_value, values, self._types, strict=False))
 
     def entries_of(self, attributes: Mapping[str, Any]) -> dict[bytes, bytes]:
         key = self.key_of(attributes)

@@ -374,7 +374,7 @@ class BoundJob(Generic[P, R_co]):
 class CancelResult:
     """What ``cancel`` returns in a handler, which need not await it."""
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         yield from ()
 
 

@@ -37,7 +37,7 @@ class EndedJob(NamedTuple):
 
 async def ended_jobs(
     store: RowStore, key: Key, state: bytes | None, job_id: str | None = None
-) -> AsyncGenerator[EndedJob, None]:
+) -> AsyncGenerator[EndedJob]:
     """Iterate over the outcomes of a stored state, or those of one job. Raises DecodeError, OSError.
 
     A job that has failed may have been retried since. It is then unfinished, or its later outcome has come first.

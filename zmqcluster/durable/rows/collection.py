@@ -130,7 +130,7 @@ class RowReader:
         """Return the number of rows in a range."""
         return self._ask(self.store.count_rows, RowRange(self.key, self.life, collection, start, end))
 
-    async def scan(self, collection: str, *ranges: tuple[bytes, bytes]) -> AsyncGenerator[Row, None]:
+    async def scan(self, collection: str, *ranges: tuple[bytes, bytes]) -> AsyncGenerator[Row]:
         """Iterate over all rows of each range in turn. Their first pages are asked for together."""
         pages = await asyncio.gather(*[self.page(collection, start, end, SCAN_ROWS) for start, end in ranges])
         for (start, end), first_page in zip(ranges, pages, strict=True):

@@ -36,7 +36,7 @@ from asyncio import CancelledError
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica_keys import SUPERVISORS
@@ -592,7 +592,7 @@ async def _ask_host(starter: WorkerStarter, key: str, left_s: float) -> Pid | No
 # --- the handle of a worker
 
 TYPED_METHODS = (CallMethod, CastMethod, StreamMethod, JobMethod)
-TypedMethod: TypeAlias = "CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any]"
+type TypedMethod = CallMethod[..., Any] | CastMethod[...] | StreamMethod[..., Any] | JobMethod[..., Any]
 
 
 class WorkerHandle:

@@ -133,7 +133,7 @@ class EtcdClient:
 
     # --- watches
 
-    async def watch(self, key: str, revision: int) -> AsyncGenerator[WatchEvent, None]:
+    async def watch(self, key: str, revision: int) -> AsyncGenerator[WatchEvent]:
         """Iterate over the changes of ``key`` since ``revision``, which is included. Each watch takes a connection.
 
         A member that is cut off from the others says nothing: read the key now and then.

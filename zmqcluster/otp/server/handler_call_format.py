@@ -6,7 +6,7 @@ knows the positions in these tuples. handler_calls.py describes the calls themse
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.core import HANDLER_PREFIX, Call, Gap
@@ -14,7 +14,7 @@ from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
 __all__ = ["HandlerCall", "Ticket", "handler_call_of", "note_handled", "packed_gap", "packed_message", "unpacked"]
 
-Ticket: TypeAlias = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
+type Ticket = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
 
 
 class HandlerCall(NamedTuple):

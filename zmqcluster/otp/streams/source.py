@@ -78,7 +78,7 @@ class Source:
         """Return how many items and bytes the buffer takes before the generator has to wait."""
         return BUFFERED_ITEMS_MAX - len(self._items), BUFFERED_BYTES_MAX - self._size_bytes
 
-    async def run(self, items: AsyncGenerator[Any, None], stand_in: Pid) -> None:
+    async def run(self, items: AsyncGenerator[Any], stand_in: Pid) -> None:
         set_label(f"source of {self._name}")
         trap_exits()
         monitor(stand_in)
@@ -91,7 +91,7 @@ class Source:
             if self._server is not None:
                 unlink(self._server)
 
-    async def _serve(self, items: AsyncGenerator[Any, None]) -> Any:
+    async def _serve(self, items: AsyncGenerator[Any]) -> Any:
         """Return why the stream ends, when the reader needs nothing more or the node stops."""
         while True:
             match await receive():
@@ -115,7 +115,7 @@ class Source:
 
     # --- the generator's process
 
-    async def _generate(self, items: AsyncGenerator[Any, None]) -> None:
+    async def _generate(self, items: AsyncGenerator[Any]) -> None:
         set_label(self._name)
         if self._state is not None:
             self._state.enter_process()

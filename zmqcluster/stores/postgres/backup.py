@@ -90,7 +90,7 @@ RESTORE_LOCK_TIMEOUT = "30s"  # the commits of all nodes wait behind a restore t
 Connection = psycopg.Connection[Any]
 
 
-def read_rows(conninfo: str) -> Generator[BackupItem, None, None]:
+def read_rows(conninfo: str) -> Generator[BackupItem]:
     """Return all that the store has, as of one commit. Nodes are not blocked. Raises ConfigError, OSError."""
     url = PostgresUrl(conninfo)
     with _transaction(url, "READ COMMITTED") as connection:

@@ -58,7 +58,7 @@ ON CONFLICT (kind, name) DO UPDATE SET revision = excluded.revision, version = e
 """
 
 
-def read_rows(path: Path) -> Generator[BackupItem, None, None]:
+def read_rows(path: Path) -> Generator[BackupItem]:
     """Check a store or a backup, and return its rows as of one commit. Nodes that use it are not blocked.
 
     Raises:

@@ -75,7 +75,7 @@ class JobSelection:
             if self._options.id in (None, job.info.id):
                 yield job
 
-    async def ended(self) -> AsyncGenerator[EndedJob, None]:
+    async def ended(self) -> AsyncGenerator[EndedJob]:
         """Iterate over the jobs of one worker that have ended, and are not kept as failed."""
         key = self._key
         if key is None or self._wanted.status not in (None, *ENDED_STATUSES):

@@ -70,7 +70,7 @@ class ClusterWatch:
         """Return a watch of the same cluster for a node that replaces this one's."""
         return ClusterWatch(node, self.targets, self._history)
 
-    async def views(self, seconds: float | None = None) -> AsyncGenerator[View, None]:
+    async def views(self, seconds: float | None = None) -> AsyncGenerator[View]:
         """Yield the last view at once, if there is one, and then each new one, for ``seconds``."""
         loop = asyncio.get_running_loop()
         end_s = None if seconds is None else loop.time() + seconds

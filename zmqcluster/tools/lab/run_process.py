@@ -26,7 +26,7 @@ _processes = multiprocessing.get_context("forkserver")
 _processes.set_forkserver_preload([watched_run.__name__])
 
 
-async def run_in_process(path: str, script: Script) -> AsyncGenerator[str, None]:
+async def run_in_process(path: str, script: Script) -> AsyncGenerator[str]:
     """Run the program ``path`` with a script. Yield lines of JSON: its progress, and finally the answer.
 
     When the iteration is cancelled or closed, the process is killed.

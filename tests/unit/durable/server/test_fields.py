@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 class Account(zc.GenServer, durable="test fields"):
     version: ClassVar[int] = 2
     total: int = 0
-    text: "ClassVar[str]" = "a text as an annotation"
-    currency: "str" = "AED"
+    text: "ClassVar[str]" = "a text as an annotation"  # noqa: UP037
+    currency: "str" = "AED"  # noqa: UP037
 
 
 def test_fields_are_annotated_and_no_class_variables() -> None:

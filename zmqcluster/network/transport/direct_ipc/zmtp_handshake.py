@@ -32,7 +32,7 @@ COMMAND_BYTES_MAX = 1_024
 PROPERTY_LENGTH = struct.Struct(">I")
 DENIED = b"\x03400"  # the status of a refusal. Source: RFC 27, ZAP
 
-Steps = Generator[tuple[bytes, int], bytes, None]  # yields what to send, and how many bytes to receive
+Steps = Generator[tuple[bytes, int], bytes]  # yields what to send, and how many bytes to receive
 
 
 class HandshakeError(Exception):
