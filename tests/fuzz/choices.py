@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from zmqcluster.core import encode
 
 __all__ = ["Choices", "extension", "message_of"]
 
-T = TypeVar("T")
 
 ODD_FROM = 0xE8  # about one byte in eleven
 
@@ -20,10 +18,10 @@ class Choices:
     def __init__(self, content: bytes) -> None:
         self._bytes = iter(content)
 
-    def of(self, options: Sequence[T]) -> T:
+    def of[T](self, options: Sequence[T]) -> T:
         return options[next(self._bytes, 0) % len(options)]
 
-    def mostly(self, usual: T, odd: Sequence[T]) -> T:
+    def mostly[T](self, usual: T, odd: Sequence[T]) -> T:
         """Return ``usual``, or seldom one of ``odd``: a value with several errors is refused at the first."""
         return usual if next(self._bytes, 0) < ODD_FROM else self.of(odd)
 

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, redirect_stdout
 from copy import copy
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import zmqcluster as zc
 from tests.life_events.owner import define_owner
@@ -21,8 +21,6 @@ from zmqcluster.durable.state.state_format import ALARMS, DEADLINE, TIMEOUTS, en
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation, VirtualLoop
-
-T = TypeVar("T")
 
 KEY = "eve"  # in both layouts it moves from a to b when b joins
 PARTNER_KEY = "lee"  # in both layouts it is on another host than KEY
@@ -170,7 +168,7 @@ class Life(ExitStack):
 
     # --- nodes
 
-    def ask(self, call: Callable[[], Awaitable[T]], on: str = CLIENT) -> T:
+    def ask[T](self, call: Callable[[], Awaitable[T]], on: str = CLIENT) -> T:
         return self.cluster.run_on(on, call, within_ms=60_000)
 
     def install(self, release: Release) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.core import Down
 from zmqcluster.ids import Pid
@@ -22,11 +22,10 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import monitor, receive
 from zmqcluster.testing.virtual_loop import VirtualLoop
 
-T = TypeVar("T")
-Main = Callable[..., Coroutine[Any, Any, T]] | type[Supervisor]
+type Main[T] = Callable[..., Coroutine[Any, Any, T]] | type[Supervisor]
 
 
-def run(main: Main[T], *arguments: Any, shutdown_s: float = SHUTDOWN_S, **node: Any) -> T:
+def run[T](main: Main[T], *arguments: Any, shutdown_s: float = SHUTDOWN_S, **node: Any) -> T:
     """Run ``main`` in virtual time, and return its result; ``node`` has arguments of ``Node``."""
     loop = VirtualLoop()
     try:
@@ -37,7 +36,7 @@ def run(main: Main[T], *arguments: Any, shutdown_s: float = SHUTDOWN_S, **node: 
         loop.close()
 
 
-def run_real(main: Main[T], *arguments: Any, **node: Any) -> T:
+def run_real[T](main: Main[T], *arguments: Any, **node: Any) -> T:
     """Run ``main`` on a real event loop, and return its result; ``node`` has arguments of ``Node``."""
     result: T = run_in_new_loop(main, *arguments, **node)
     return result

@@ -5,11 +5,9 @@ Not run: ``test_typing.py`` gives it to mypy --strict.
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar, assert_type
+from typing import Any, assert_type
 
 import zmqcluster as zc
-
-T = TypeVar("T")
 
 
 class Account(zc.GenServer):
@@ -18,7 +16,7 @@ class Account(zc.GenServer):
     def init(self, balance: int, limit: float = 0.0, *, note: str = "") -> None: ...
 
 
-class Cache(zc.GenServer, Generic[T]):
+class Cache[T](zc.GenServer):
     """A server of any type, whose init is async."""
 
     async def init(self, value: T) -> None: ...

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, nullcontext
 from copy import copy
 from functools import cache, partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, require_asyncio, require_await
 from zmqcluster.bus.blocking import Bus
@@ -56,8 +56,6 @@ else:
     AsyncStoredQueue = ChildSpec = Any
 
 __all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops", "use_from_threads"]
-
-T = TypeVar("T")
 
 
 class AsyncService:
@@ -209,7 +207,7 @@ class AsyncBus:
         return Done()
 
     @overload
-    def subscribe(
+    def subscribe[T](
         self,
         topic: str | Iterable[str],
         kind: type[T],
@@ -276,7 +274,7 @@ class AsyncBus:
         return AsyncSubscription(self._lifetime, plan)
 
     @overload
-    def on(
+    def on[T](
         self,
         topic: str | Iterable[str],
         function: Callable[[Message[T]], object],
@@ -382,7 +380,7 @@ class AsyncBus:
         return MustAwait(call.outcome(), "bus.enqueue_many(topic, values)")
 
     @overload
-    def consume(
+    def consume[T](
         self,
         topic: str | Iterable[str],
         function: Callable[[Message[T]], object],

@@ -12,7 +12,7 @@ from collections.abc import Coroutine, Generator
 from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from types import FrameType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from zmqcluster.core import BaseAwaitChecks
 from zmqcluster.errors import UsageError
@@ -28,7 +28,6 @@ __all__ = [
     "shield_if_cancelled",
 ]
 
-T = TypeVar("T")
 MISSING = "a call of zc.AsyncBus does nothing until it is awaited: write `await {}`"
 SURPLUS = "zc.Bus blocks: write `{}` without await, or use `async with zc.AsyncBus(...) as bus:`"
 NO_ASYNCIO = (
@@ -87,7 +86,7 @@ class MissingAwait(UsageError, AttributeError):
     """A coroutine was used in place of its result."""
 
 
-class MustAwait(Coroutine[Any, Any, T]):
+class MustAwait[T](Coroutine[Any, Any, T]):
     """A coroutine that says what to write if it is taken for its result."""
 
     __slots__ = ("_call", "_coroutine")

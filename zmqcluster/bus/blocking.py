@@ -8,7 +8,7 @@ from contextlib import nullcontext
 from copy import copy
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from zmqcluster.bus import features
 from zmqcluster.bus.awaits import refuse_await
@@ -29,8 +29,6 @@ from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 from zmqcluster.support.up_channel import is_under_up
 
 __all__ = ["Bus", "Service"]
-
-T = TypeVar("T")
 
 
 class Service:
@@ -222,7 +220,7 @@ class Bus(GuardedBlock):
             attachment.portal.result(dropped)
 
     @overload
-    def subscribe(
+    def subscribe[T](
         self,
         topic: str | Iterable[str],
         kind: type[T],
@@ -318,7 +316,7 @@ class Bus(GuardedBlock):
         return features.Subscription(self._lifetime, plan)
 
     @overload
-    def on(
+    def on[T](
         self,
         topic: str | Iterable[str],
         function: Callable[[Message[T]], object],
@@ -476,7 +474,7 @@ class Bus(GuardedBlock):
         return features.EnqueueManyCall(self._lifetime, options, values, ids).result()
 
     @overload
-    def consume(
+    def consume[T](
         self,
         topic: str | Iterable[str],
         function: Callable[[Message[T]], object],

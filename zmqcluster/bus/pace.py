@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable
 from math import inf
-from typing import Generic, TypeVar
 
 __all__ = ["PERIOD_S", "Pace"]
 
-K = TypeVar("K", bound=Hashable)
 
 PERIOD_S = 10.0  # a publisher is slowed down if it waits for most of this time
 RECENT_S = 0.3  # the tools name a cause until its last wait is this old
 
 
-class Pace(Generic[K]):
+class Pace[K: Hashable]:
     """The waits of one scope on one node, by their cause.
 
     Attributes:

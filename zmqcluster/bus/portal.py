@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from contextvars import Context
 from copy import copy
 from math import inf
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from zmqcluster.bus.outbox import Outbox
 from zmqcluster.core import PendingRequest, Routes, TaskWaiter, ThreadWaiter
@@ -31,7 +31,6 @@ from zmqcluster.support.system.threads import is_running
 
 __all__ = ["OWN_LOOP", "Portal", "PortalCall", "call_for_handle"]
 
-T = TypeVar("T")
 
 OWN_LOOP = (
     "zc.Bus blocks, and would stop the event loop on which its node runs: "
@@ -110,7 +109,7 @@ class Portal:
 
     # --- work
 
-    def submit(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
+    def submit[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
         """Start a ``PortalCall`` for a task that waits for it later. Cancelling the future abandons it."""
         call = PortalCall(self, work)
         call.future.add_done_callback(lambda _: call.abandon())
@@ -139,7 +138,7 @@ class Portal:
             raise
         return done
 
-    def create_task(
+    def create_task[T](
         self, work: Coroutine[Any, Any, T], on_done: Callable[[Any, BaseException | None], None]
     ) -> asyncio.Task[T]:
         """On the loop: start a task that ends with the Bus. ``on_done`` gets its result and its error."""
@@ -234,7 +233,7 @@ class Portal:
         future.add_done_callback(waiter.wake)
         return await waiter.wait(limit_s, self.check_of_wait())
 
-    def result(self, future: Future[T]) -> T:
+    def result[T](self, future: Future[T]) -> T:
         """Block for the result. Ctrl-C cancels the future."""
         try:
             self.wait_for(future)
@@ -243,7 +242,7 @@ class Portal:
             future.cancel()
             del future  # its error refers to this frame, and that cycle would keep the caller's message alive
 
-    async def outcome(self, future: Future[T]) -> T:
+    async def outcome[T](self, future: Future[T]) -> T:
         """``result`` on any loop."""
         try:
             await self.until_done(future)
@@ -253,7 +252,7 @@ class Portal:
             del future
 
 
-class PortalCall(Generic[T]):
+class PortalCall[T]:
     """Runs ``work`` on the node, after all that was published before. The caller gets its result, or abandons it.
 
     The loop then withdraws work that has not begun, cancels work that runs, and passes the result of finished work to
@@ -348,10 +347,7 @@ class Abandonable(Protocol):
     def abandon(self) -> None: ...
 
 
-A = TypeVar("A", bound=Abandonable)
-
-
-def call_for_handle(
+def call_for_handle[A: Abandonable, T](
     portal: Portal, start: Callable[[], Coroutine[Any, Any, A]], handle_class: Callable[[Portal, A], T]
 ) -> PortalCall[T]:
     """Return the call that starts a handler or a server. The loop makes its handle too, where nothing interrupts."""

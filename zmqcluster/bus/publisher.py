@@ -16,7 +16,7 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 from types import FrameType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_name, checked_timeout, checked_topic
@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 
 __all__ = ["BusPublisher", "allocate_shared", "publish_or_drop", "with_keyword_options"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -93,7 +92,7 @@ def current_log_call() -> LogCall | None:
     return found
 
 
-def with_keyword_options(publish: F) -> F:
+def with_keyword_options[F: Callable[..., Any]](publish: F) -> F:
     """Give ``publish`` a signature without its parameter ``_``, in which the later parameters are keyword-only.
 
     ``_`` stands in for ``*``, and the core refuses a value for it. CPython has no fast path for the call of a function

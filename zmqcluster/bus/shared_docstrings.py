@@ -9,16 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from inspect import cleandoc
-from typing import Any, TypeVar
+from typing import Any
 
 __all__ = ["documented_like"]
 
-C = TypeVar("C", bound=type)
 
 SECTIONS = ("Args:", "Attributes:", "Returns:", "Raises:")
 
 
-def documented_like(twin: type) -> Callable[[C], C]:
+def documented_like[C: type](twin: type) -> Callable[[C], C]:
     """Return a class decorator that completes each docstring that refers to ``twin`` or to one of its methods."""
 
     def decorate(cls: C) -> C:

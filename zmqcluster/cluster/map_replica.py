@@ -15,7 +15,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.cluster.replica import Replica, core_before, running_replica
 from zmqcluster.cluster.replica_readers import ReplicaReaders
@@ -47,7 +47,6 @@ __all__ = ["CatchUp", "MapReplica", "pause_writer", "stale_names"]
 
 log = logging.getLogger("zmqcluster.cluster")
 
-M = TypeVar("M", bound=ReplicatedMap)
 
 PROBLEM_CHARS_MAX = 500
 SESSIONS_MAX = 10  # peers that get changes over their sessions; with more, one gossip frame is cheaper
@@ -116,7 +115,7 @@ def stale_names(core: ReplicatedMap, view: dict[Key, Entry]) -> set[Key]:
 class MapReplica(Replica):
     """Base class of the servers that run such a map."""
 
-    def run_map(self, name: str, core: M) -> M:
+    def run_map[M: ReplicatedMap](self, name: str, core: M) -> M:
         """Run ``core`` under ``name``, or the core of a replica that has crashed. Return the one that runs."""
         trap_exits(True)
         before: M | None = core_before(name)

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from zmqcluster.core import Scheduler, at_end, current_scheduler, message, never_pause, parent
 from zmqcluster.core import self as current_pid
@@ -50,7 +50,6 @@ __all__ = [
 log = logging.getLogger("zmqcluster.cluster")
 
 ABANDONED = ScopedKeys[Any]("abandoned:")  # by the name of a replica: its core, after the last replica has crashed
-C = TypeVar("C")
 SUSPENDED_S_MIN = 0.1  # smaller differences come from reading two clocks one after the other
 SUCCESSOR_S = 2.0  # a supervisor starts the next replica within milliseconds, unless it waits or has given up
 
@@ -79,7 +78,7 @@ class BatchedCore(Core, Protocol):
     def flush(self) -> list[Effect]: ...
 
 
-def replica_core(name: NodeKey[C]) -> C:
+def replica_core[C](name: NodeKey[C]) -> C:
     """Return the core of the replica ``name`` on this node.
 
     Raises:

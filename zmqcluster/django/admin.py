@@ -13,7 +13,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import django
 from django.contrib import admin, messages
@@ -36,7 +36,6 @@ from zmqcluster.tools.monitoring.masking import masked, masked_text
 
 __all__ = ["Task", "TaskAdmin"]
 
-T = TypeVar("T")
 
 PAGE_TASKS = 50
 READ_S = 5.0  # longer than a read waits for a new index
@@ -163,7 +162,7 @@ class TaskAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return _run(partial(change, workers, function, queue=queue), CHANGE_S)
 
 
-def _run(operation: Callable[[], Awaitable[T]], limit_s: float) -> T:
+def _run[T](operation: Callable[[], Awaitable[T]], limit_s: float) -> T:
     """Run an operation on the node of the project's client. Raises ClusterError or OSError."""
 
     async def limited() -> T:

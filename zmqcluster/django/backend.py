@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextvars import copy_context
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 from uuid import uuid4
 
 from django.conf import settings
@@ -42,8 +42,6 @@ from zmqcluster.runtime.current_test import current_test
 
 __all__ = ["TaskBackend", "the_backend"]
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 BLOCKS = "{0}() would block the event loop of this node: await a{0}() instead"
 
@@ -71,7 +69,7 @@ class TaskBackend(BaseTaskBackend):
             _options.setdefault(self.alias, Options(self.alias, self.queues, self.options))
         return _options[self.alias]
 
-    def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
+    def enqueue[**P, R](self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
         """Store a task, and return its ``TaskResult``. Django's ``task.enqueue(...)`` calls this method.
 
         Inside a transaction or a worker's handler, the task is stored together with that commit.
@@ -99,7 +97,9 @@ class TaskBackend(BaseTaskBackend):
             submission.send_from_thread()
         return submission.result
 
-    async def aenqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult[P, R]:
+    async def aenqueue[**P, R](
+        self, task: Task[P, R], args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> TaskResult[P, R]:
         if is_in_durable():
             return self.enqueue(task, args, kwargs)
         if is_django_test() or not is_on_node():

@@ -22,7 +22,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.annotations import Scope, local_names
@@ -62,7 +62,6 @@ __all__ = [
     "without_undeclared",
 ]
 
-T = TypeVar("T")
 
 STORED_UNDECLARED = (
     "a stored value has the class {}, which this program does not declare. It can be read only while the class has "
@@ -201,7 +200,7 @@ def is_storable(cls: Any) -> bool:
         return cls not in MESSAGE_TYPES or _is_declared(cls) or _of_stores.reaches(cls)
 
 
-def without_undeclared(function: Callable[[], T], allowed: Container[type[Any]] = ()) -> tuple[T, list[type[Any]]]:
+def without_undeclared[T](function: Callable[[], T], allowed: Container[type[Any]] = ()) -> tuple[T, list[type[Any]]]:
     """Call ``function``, in which the encoder refuses undeclared classes, whatever a Bus or a store has declared.
 
     Returns its result, and the classes that were refused. The ``allowed`` ones are encoded, as after a ``publish``.

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import fields, is_dataclass, replace
 from enum import Enum, Flag
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from zmqcluster import exits
 from zmqcluster.errors import ConfigError
@@ -44,7 +44,6 @@ __all__ = [
     "with_entries",
 ]
 
-T = TypeVar("T")
 
 Hook = Callable[[Any], Any]
 
@@ -133,7 +132,7 @@ STR_TYPES: set[type] = set()
 UNREAD_MESSAGES: list[tuple[type, Scope]] = []
 
 
-def register_message(cls: type[T], tag: str | None = None) -> type[T]:
+def register_message[T](cls: type[T], tag: str | None = None) -> type[T]:
     """Register ``cls``, so that its values can be sent: a dataclass, a pydantic model, a NamedTuple or an enum.
 
     Classes of attrs and Structs of msgspec count as dataclasses.
@@ -174,7 +173,7 @@ def _register(message_type: MessageType) -> None:
         UNREAD_MESSAGES.append((cls, local_names(cls)))
 
 
-def with_entries(cls: type[T]) -> type[T]:
+def with_entries[T](cls: type[T]) -> type[T]:
     """Decorator of a message of this package whose last field is a list of tuples that hold the program's values.
 
     An element of such a tuple that the receiver cannot decode arrives as ``Undecoded``, and the rest arrives intact.
@@ -245,7 +244,7 @@ def register_signal(cls: type, tag: str) -> None:
 
 
 @overload
-def message(
+def message[T](
     cls: type[T],
     *,
     tag: str | None = None,
@@ -253,10 +252,10 @@ def message(
     decode: Callable[[Any], T] | None = None,
 ) -> type[T]: ...
 @overload
-def message(
+def message[T](
     *, tag: str | None = None, encode: Hook | None = None, decode: Hook | None = None
 ) -> Callable[[type[T]], type[T]]: ...
-def message(
+def message[T](
     cls: type[T] | None = None, *, tag: str | None = None, encode: Hook | None = None, decode: Hook | None = None
 ) -> type[T] | Callable[[type[T]], type[T]]:
     """Decorate a class so that its instances can be sent to other nodes and stored.

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar, TypeVarTuple
 
 from zmqcluster.errors import EncodeError
 
@@ -29,9 +28,6 @@ __all__ = [
     "without_newer_types",
 ]
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
-
 
 class _Mode(threading.local):
     refuses_buffers = False
@@ -45,7 +41,7 @@ _mode = _Mode()
 REFUSING_CALLS: list[None] = []
 
 
-def without_buffers(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+def without_buffers[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Call ``function``. Until it returns, the encoder raises EncodeError for a buffer in this thread."""
     before = _mode.refuses_buffers
     _mode.refuses_buffers = True
@@ -57,12 +53,12 @@ def without_buffers(function: Callable[[*Arguments], T], *arguments: *Arguments)
         REFUSING_CALLS.pop()
 
 
-def without_newer_types(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+def without_newer_types[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """As ``without_buffers``, and the encoder refuses field classes too."""
     return without_field_classes(lambda: without_buffers(function, *arguments))
 
 
-def without_field_classes(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+def without_field_classes[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Call ``function``. Until it returns, the encoder raises EncodeError for a field class in this thread."""
     before = _mode.refuses_field_classes
     _mode.refuses_field_classes = True
@@ -72,7 +68,7 @@ def without_field_classes(function: Callable[[*Arguments], T], *arguments: *Argu
         _mode.refuses_field_classes = before
 
 
-def fingerprinting(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+def fingerprinting[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Call ``function``. Until it returns, the encoder writes only what release 0.9.0 does in this thread."""
     before = _mode.is_fingerprinting
     _mode.is_fingerprinting = True

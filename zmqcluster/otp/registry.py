@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 from zmqcluster import core
 from zmqcluster.errors import AlreadyRegistered, ConfigError, NoMeta, NotHeld, UsageError
@@ -46,7 +46,6 @@ from zmqcluster.support.frozen import frozen
 
 __all__ = ["Entry", "LocalRegistryVia", "Registered", "Registry", "Row", "Unregistered"]
 
-R = TypeVar("R")
 _MISSING: Final = object()
 _scheduler = core.current_scheduler
 _self = core.self

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from functools import update_wrapper
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 
 from zmqcluster.core import Exit, current_scheduler, receive, trap_exits
 from zmqcluster.core import self as current_pid
@@ -28,14 +28,13 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["Shared", "shared"]
 
-T = TypeVar("T")
 
 VALUES: NodeKey[dict[Shared[Any], asyncio.Future[Any]]] = NodeKey("shared.values")
 NEEDS: NodeKey[dict[Shared[Any], set[Shared[Any]]]] = NodeKey("shared.needs")  # what each one in creation has awaited
 CREATING: ContextVar[Shared[Any] | None] = ContextVar("zmqcluster.shared", default=None)
 
 
-class Shared(Generic[T]):
+class Shared[T]:
     """A resource that ``@shared`` has declared. Call it and await the result to get this node's instance of the
     resource.
 
@@ -113,13 +112,13 @@ class Shared(Generic[T]):
 
 
 @overload
-def shared(function: Callable[[], AsyncIterator[T]]) -> Shared[T]: ...
+def shared[T](function: Callable[[], AsyncIterator[T]]) -> Shared[T]: ...
 @overload
-def shared(function: Callable[[], Iterator[T]]) -> Shared[T]: ...
+def shared[T](function: Callable[[], Iterator[T]]) -> Shared[T]: ...
 @overload
-def shared(function: Callable[[], Awaitable[T]]) -> Shared[T]: ...
+def shared[T](function: Callable[[], Awaitable[T]]) -> Shared[T]: ...
 @overload
-def shared(function: Callable[[], T]) -> Shared[T]: ...
+def shared[T](function: Callable[[], T]) -> Shared[T]: ...
 def shared(function: Callable[[], Any]) -> Shared[Any]:
     """Decorate a function that creates a resource, such as an HTTP client. Each node creates the resource once, when it
     is first used.

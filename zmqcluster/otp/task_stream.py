@@ -18,7 +18,7 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Generic, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Self, TypedDict, Unpack, overload
 
 from zmqcluster.core import Down, MessageAbout, Scheduler, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -44,9 +44,7 @@ from zmqcluster.runtime.process import (
 
 __all__ = ["Source", "StreamOptions", "TaskStream", "stream_tasks"]
 
-T = TypeVar("T")
-Item = TypeVar("Item")
-Source = Iterable[Item] | AsyncIterable[Item]
+type Source[Item] = Iterable[Item] | AsyncIterable[Item]
 
 
 class StreamOptions(TypedDict, total=False):
@@ -60,14 +58,14 @@ class StreamOptions(TypedDict, total=False):
 
 
 @overload
-def stream_tasks(
+def stream_tasks[Item, T](
     function: Callable[[Item], Coroutine[Any, Any, T]],
     items: Source[Item],
     starter: Starter | None = ...,
     **options: Unpack[StreamOptions],
 ) -> TaskStream[T]: ...
 @overload
-def stream_tasks(
+def stream_tasks[Item, T](
     function: Callable[[Item], T],
     items: Source[Item],
     starter: Starter | None = ...,
@@ -109,7 +107,7 @@ def stream_tasks(
     return TaskStream(starter or start, items, CheckedOptions(**options), qualified_name(function))
 
 
-class TaskStream(Generic[T]):
+class TaskStream[T]:
     """Async iterator over the outcomes. It can be left with ``break``; ``async with`` waits for the tasks to end."""
 
     def __init__(self, starter: Starter, items: Any, options: CheckedOptions, label: str) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, ParamSpec, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Unpack, overload
 
 from zmqcluster.core import Continue, Down, Stop, current_scheduler, message
 from zmqcluster.core import self as current_pid
@@ -29,11 +29,6 @@ from zmqcluster.runtime.remote.exported_functions import function_name
 from zmqcluster.runtime.remote.service import PROCEED_S_MAX
 
 __all__ = ["TaskServer", "TaskSupervisor"]
-
-P = ParamSpec("P")
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-Item = TypeVar("Item")
 
 
 @message(tag="task.Go")
@@ -107,11 +102,11 @@ class TaskSupervisor(DynamicSupervisor):
 
     # --- tasks with a result
     @overload
-    async def spawn(
+    async def spawn[**P, T](
         self, function: Callable[P, Coroutine[Any, Any, T]], *arguments: P.args, **keywords: P.kwargs
     ) -> Task[T]: ...
     @overload
-    async def spawn(self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> Task[T]: ...
+    async def spawn[**P, T](self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> Task[T]: ...
     async def spawn(self, function: Any, *arguments: Any, **keywords: Any) -> Any:
         """Run a function as a child of this supervisor, linked to the current process as with ``Task.spawn``.
 
@@ -130,11 +125,13 @@ class TaskSupervisor(DynamicSupervisor):
         return await self._spawn(function, arguments, keywords, is_linked=True)
 
     @overload
-    async def spawn_nolink(
+    async def spawn_nolink[**P, T](
         self, function: Callable[P, Coroutine[Any, Any, T]], *arguments: P.args, **keywords: P.kwargs
     ) -> Task[T]: ...
     @overload
-    async def spawn_nolink(self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> Task[T]: ...
+    async def spawn_nolink[**P, T](
+        self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs
+    ) -> Task[T]: ...
     async def spawn_nolink(self, function: Any, *arguments: Any, **keywords: Any) -> Any:
         """Run a function as a child of this supervisor, without a link to the current process. If the task crashes, its
         ``result`` raises ``ServerExited``, and the owner keeps running.
@@ -161,7 +158,7 @@ class TaskSupervisor(DynamicSupervisor):
         return task
 
     # --- tasks without a result
-    async def start_child(  # type: ignore[override]  # it takes a function, not a child specification
+    async def start_child[*Ts](  # type: ignore[override]  # it takes a function, not a child specification
         self,
         child: Callable[[*Ts], object],
         *arguments: *Ts,
@@ -202,14 +199,14 @@ class TaskSupervisor(DynamicSupervisor):
 
     # --- streams
     @overload
-    def stream(
+    def stream[Item, T](
         self,
         function: Callable[[Item], Coroutine[Any, Any, T]],
         items: Source[Item],
         **options: Unpack[StreamOptions],
     ) -> TaskStream[T]: ...
     @overload
-    def stream(
+    def stream[Item, T](
         self, function: Callable[[Item], T], items: Source[Item], **options: Unpack[StreamOptions]
     ) -> TaskStream[T]: ...
     def stream(self, function: Any, items: Any, **options: Unpack[StreamOptions]) -> TaskStream[Any]:
@@ -226,14 +223,14 @@ class TaskSupervisor(DynamicSupervisor):
         return stream_tasks(function, items, lambda item: self._spawn(function, (item,), {}, is_linked=True), **options)
 
     @overload
-    def stream_nolink(
+    def stream_nolink[Item, T](
         self,
         function: Callable[[Item], Coroutine[Any, Any, T]],
         items: Source[Item],
         **options: Unpack[StreamOptions],
     ) -> TaskStream[T]: ...
     @overload
-    def stream_nolink(
+    def stream_nolink[Item, T](
         self, function: Callable[[Item], T], items: Source[Item], **options: Unpack[StreamOptions]
     ) -> TaskStream[T]: ...
     def stream_nolink(self, function: Any, items: Any, **options: Unpack[StreamOptions]) -> TaskStream[Any]:

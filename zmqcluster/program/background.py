@@ -23,7 +23,7 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Generator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Self, Unpack, cast, overload
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, ProcessExit, UsageError
@@ -58,8 +58,6 @@ from zmqcluster.support.lazy_imports import uses_durable
 
 __all__ = ["Background", "aevents", "use_this_node"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -117,9 +115,9 @@ class Background:
         self._host_loop: asyncio.AbstractEventLoop | None = None
 
     @overload
-    def run(self, function: Callable[P, Awaitable[T]], *arguments: P.args, **keywords: P.kwargs) -> T: ...
+    def run[**P, T](self, function: Callable[P, Awaitable[T]], *arguments: P.args, **keywords: P.kwargs) -> T: ...
     @overload
-    def run(self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T: ...
+    def run[**P, T](self, function: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T: ...
     def run(self, function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
         """Call a function on the node from any thread, and wait for its result, as in
         ``run(accounts["ada"].deposit, 5)``.
@@ -147,9 +145,11 @@ class Background:
         return result
 
     @overload
-    async def arun(self, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
+    async def arun[**P, T](
+        self, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> T: ...
     @overload
-    async def arun(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
+    async def arun[**P, T](self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> T: ...
     async def arun(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         """Call a function on the node from async code on any event loop, such as a Django async view, and return its
         result.
@@ -172,7 +172,7 @@ class Background:
             raise end
         return result
 
-    def iterate(
+    def iterate[**P, T](
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> Generator[T]:
         """Iterate over a stream or a followed log from any thread, as in
@@ -195,7 +195,7 @@ class Background:
         finally:
             iteration.ended.cancel()
 
-    async def aiterate(
+    async def aiterate[**P, T](
         self, function: Callable[P, AsyncIterable[T]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> AsyncGenerator[T]:
         """Iterate over a stream or a followed log with ``async for``, on any event loop. Closing the generator closes
@@ -216,7 +216,9 @@ class Background:
         finally:
             iteration.ended.cancel()
 
-    def events(self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs) -> Events:
+    def events[**P](
+        self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
+    ) -> Events:
         """Return a stream or a followed log as the body of a server-sent events response, for a WSGI server. Use it as
         in ``Response(events, headers=events.headers)``.
 
@@ -239,7 +241,7 @@ class Background:
             raise UsageError("events needs a WSGI server: under ASGI, await aevents in an async def")
         return Events(Response(self._other_loop("events", "await aevents"), call))._begin()
 
-    async def aevents(
+    async def aevents[**P](
         self, function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
     ) -> AsyncEvents:
         """Return a stream or a followed log as the body of a server-sent events response, for an async route under
@@ -465,7 +467,7 @@ def _wait_for_casts(loop: asyncio.AbstractEventLoop, limit_s: float) -> None:
     confirmed.wait(limit_s)
 
 
-async def aevents(
+async def aevents[**P](
     function: Callable[P, AsyncIterable[Any]], /, *arguments: P.args, **keywords: P.kwargs
 ) -> AsyncEvents:
     """Return a stream or a followed log as the body of a server-sent events response. Use it in an async route whose
@@ -490,7 +492,7 @@ def _bound(method: str, function: Any, arguments: tuple[Any, ...], keywords: dic
     return partial(_outside_of_request, partial(function, *arguments, **keywords))
 
 
-def _outside_of_request(function: Callable[[], T]) -> T:
+def _outside_of_request[T](function: Callable[[], T]) -> T:
     if (django := imported_django("django.db")) is not None:
         django.leave_request()
     return function()

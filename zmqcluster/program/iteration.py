@@ -10,16 +10,13 @@ import time
 from collections.abc import AsyncIterable, Callable, Iterator
 from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
-from typing import Generic, TypeVar
 
 from zmqcluster.program.web_server import CHECK_S, ServerShutdown, check_wsgi_response, is_gunicorn
 
 __all__ = ["Iteration"]
 
-T = TypeVar("T")
 
-
-class Iteration(Generic[T]):
+class Iteration[T]:
     """``ended`` is done after the last item, or has the exception of the iterable. Cancel it to stop early."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], AsyncIterable[T]]) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, TypeVar, Unpack, overload
+from typing import Any, Unpack, overload
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.child_spec import Child, HasChildSpec
@@ -27,7 +27,6 @@ from zmqcluster.support.lazy_imports import import_all, import_common, uses_dura
 
 __all__ = ["Tree", "is_children", "run", "running", "running_with"]
 
-T = TypeVar("T")
 
 type Tree = type[Any] | HasChildSpec | Sequence[Child]
 
@@ -49,7 +48,7 @@ def _supervised(tree: Any, arguments: tuple[Any, ...]) -> tuple[Any, tuple[Any, 
 
 
 @overload
-def run(
+def run[T](
     main: Callable[..., Coroutine[Any, Any, T]],
     *arguments: Any,
     loop_factory: LoopFactory | None = None,

@@ -17,7 +17,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support.forks import ForkStage, guard_forks, on_fork
@@ -25,7 +25,6 @@ from zmqcluster.support.system.descriptors import empty_selectors, inheritable_s
 
 __all__ = ["BACK_IN_LOOP", "call_or_end_child", "end_child_of_loop", "forbid_loop", "new_runner"]
 
-T = TypeVar("T")
 
 BACK_IN_LOOP = "a forked child must not run the event loop of its parent's node: end the child with sys.exit()"
 
@@ -34,7 +33,7 @@ _forking_task: object = None  # in such a child
 _task_before_fork: object = None  # the current task of the thread that is forking
 
 
-def call_or_end_child(function: Callable[[], T]) -> T:
+def call_or_end_child[T](function: Callable[[], T]) -> T:
     """Call ``function`` in a thread of the node. A child that it forks ends when it returns or raises there."""
     pid = os.getpid()
     try:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Literal, NoReturn, TypeVarTuple, cast, overload
+from typing import Any, Literal, NoReturn, cast, overload
 
 from zmqcluster import core
 from zmqcluster.core import Scheduler, message
@@ -61,7 +61,6 @@ __all__ = [
 Policy = Literal["drop_new", "drop_old", "refuse"]
 Alias = Literal["explicit", "reply"]
 MonitorAlias = Literal["explicit", "demonitor", "reply_demonitor"]
-Ts = TypeVarTuple("Ts")
 
 # These are functions of the core, documented there: a Python function around each would double its cost.
 scheduler: Callable[[], Scheduler] = core.current_scheduler
@@ -103,7 +102,7 @@ async def forever() -> NoReturn:
         await asyncio.get_running_loop().create_future()
 
 
-def spawn_link(function: Callable[[*Ts], object], *arguments: *Ts, name: str | None = None) -> Pid:
+def spawn_link[*Ts](function: Callable[[*Ts], object], *arguments: *Ts, name: str | None = None) -> Pid:
     """Start a process and link it to the current process in one step, so that its exit reason arrives however soon it
     exits.
 
@@ -117,7 +116,7 @@ def spawn_link(function: Callable[[*Ts], object], *arguments: *Ts, name: str | N
     return cast(Pid, core.current_scheduler().spawn(core.coroutine_of(function, arguments), link=True, name=name))
 
 
-def spawn_monitor(function: Callable[[*Ts], object], *arguments: *Ts, name: str | None = None) -> tuple[Pid, Ref]:
+def spawn_monitor[*Ts](function: Callable[[*Ts], object], *arguments: *Ts, name: str | None = None) -> tuple[Pid, Ref]:
     """Start a process and monitor it in one step, so that ``Down`` has its exit reason however soon it exits.
 
     Args:

@@ -24,7 +24,7 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.integrations.sentry import scope_of_caller
 from zmqcluster.runtime.computing import ComputeWatch, RunningFunction
@@ -35,7 +35,6 @@ from zmqcluster.support.system.threads import ThreadExecutor
 
 __all__ = ["ThreadPool", "call_wrapped", "make_default", "pool_for_node", "use_daemon_threads"]
 
-T = TypeVar("T")
 Wrapper = Callable[[Callable[[], Any], Context | None], Any]  # it gets a function, and the context that this runs in
 
 log = logging.getLogger("zmqcluster.node")
@@ -129,7 +128,7 @@ class ThreadPool(ThreadPoolExecutor):
         """Whether ``call_through`` does more than ``call_or_end_child``."""
         return self._wrapper is not None
 
-    def call_through(self, function: Callable[[], T]) -> T:
+    def call_through[T](self, function: Callable[[], T]) -> T:
         """Call ``function`` in the calling thread, as a thread of the pool would."""
         if self._wrapper is None:
             return call_or_end_child(function)
@@ -170,7 +169,7 @@ class ThreadPool(ThreadPoolExecutor):
         kind = DaemonThreads if isinstance(self.executor, DaemonThreads) else ThreadExecutor
         return kind(threads_max, name)
 
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         ticket = object()
         work = partial(function, *arguments, **keywords)
         if self.is_default:  # the other pools get only functions that bring a context
@@ -194,7 +193,7 @@ class ThreadPool(ThreadPoolExecutor):
         for pool in self._other_pools():
             pool.shutdown(wait, cancel_futures=cancel_futures)
 
-    def _call(self, ticket: object, work: partial[T]) -> T:
+    def _call[T](self, ticket: object, work: partial[T]) -> T:
         self._running[ticket] = RunningFunction(_name_of(work), _context_of(work))
         self._end_wait(ticket)
         try:
@@ -226,7 +225,7 @@ class ThreadPool(ThreadPoolExecutor):
             log.warning("a function has waited %.0f s for a thread. %s", now_s - since_s, problem, extra=fields)
 
 
-def call_wrapped(wrapper: Wrapper, function: Callable[[], T]) -> T:
+def call_wrapped[T](wrapper: Wrapper, function: Callable[[], T]) -> T:
     """Call ``function`` through ``wrapper``. A child that it forks ends before the wrapper closes anything."""
     result: T = wrapper(partial(call_or_end_child, function), _context_of(function))
     return result
@@ -240,7 +239,7 @@ def _context_of(function: Any) -> Context | None:
     return owner if isinstance(owner, Context) else None
 
 
-def _with_sentry_scope(work: partial[T]) -> partial[T]:
+def _with_sentry_scope[T](work: partial[T]) -> partial[T]:
     """Give a function of ``run_in_executor`` a fork of its caller's scope, as Sentry does in the standard pool.
 
     Otherwise all functions that run in one thread would share the scope of that thread.

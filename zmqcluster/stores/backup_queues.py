@@ -12,7 +12,7 @@ The queues get a new version, so that running programs read them again before th
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.migrations import WITH_QUEUES
@@ -32,8 +32,6 @@ __all__ = [
     "not_migrated",
     "require_queues",
 ]
-
-Item = TypeVar("Item")
 
 
 class BackupMessage(NamedTuple):
@@ -104,7 +102,7 @@ def has_queue_tables(store: object, tables: Collection[str], applied_count: int)
     return not missing
 
 
-def require_queues(store: object, present: Iterable[Any], items: Iterable[Item]) -> Iterator[Item]:
+def require_queues[Item](store: object, present: Iterable[Any], items: Iterable[Item]) -> Iterator[Item]:
     """Yield the items of a backup. Then raise ConfigError if they lack one of the ``present`` rows of QUEUES."""
     lacking = {queue.definition for queue in map(BackupQueue._make, present) if queue.topics != "[]"}  # or deleted
     for item in items:

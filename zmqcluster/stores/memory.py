@@ -6,7 +6,7 @@ import asyncio
 import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import compress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory_tables import EntryTable, MailTable, RowTable, page_of
@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     import sqlite3
 
 __all__ = ["MemoryStore"]
-
-T = TypeVar("T")
 
 
 class MemoryStore:
@@ -77,7 +75,7 @@ class MemoryStore:
     async def close(self) -> None:
         """Do nothing: the object keeps its rows."""
 
-    async def run_on_queues(self, transact: Callable[[sqlite3.Connection], T]) -> T:
+    async def run_on_queues[T](self, transact: Callable[[sqlite3.Connection], T]) -> T:
         """Call ``transact`` with the database of stored queues, which is one of SQLite in memory."""
         if self._queues is None:
             from zmqcluster.stores.sqlite.queue_database import new_memory_connection  # slow to import

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from zmqcluster.stores.index_store import IndexRange
 from zmqcluster.stores.row_store import (
@@ -21,10 +20,8 @@ from zmqcluster.stores.store import Key
 
 __all__ = ["EntryTable", "MailTable", "RowTable", "page_of"]
 
-T = TypeVar("T")
 
-
-def page_of(items: Iterable[T], count_max: int, size_of: Callable[[T], int]) -> Page[T]:
+def page_of[T](items: Iterable[T], count_max: int, size_of: Callable[[T], int]) -> Page[T]:
     found: list[T] = []
     size_bytes = 0
     for item in items:

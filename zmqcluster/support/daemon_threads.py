@@ -17,13 +17,12 @@ import weakref
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, wait
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.support.system.threads import Thread
 
 __all__ = ["DaemonThreads", "in_own_thread", "new_queue", "perform", "wait_in_virtual_time"]
 
-T = TypeVar("T")
 
 Work = Callable[[], None]
 
@@ -31,7 +30,7 @@ QUICK_S = 0.25  # in virtual time, a thread that ends within this real time take
 STEP_S = 0.002  # after that, virtual time follows real time in these steps
 
 
-async def in_own_thread(name: str, function: Callable[..., T], *arguments: Any) -> T:
+async def in_own_thread[T](name: str, function: Callable[..., T], *arguments: Any) -> T:
     """Call ``function`` in a new thread, which is called ``name``. A caller that is cancelled leaves it running."""
     thread = DaemonThreads(1, name)
     try:
@@ -61,7 +60,7 @@ class DaemonThreads(Executor):
         self._end.atexit = False
         self._is_shut_down = False
 
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         future: Future[T] = Future()
         self.start(partial(perform, future, partial(function, *arguments, **keywords)))
         return future
@@ -112,7 +111,7 @@ def _serve(queued: queue.SimpleQueue[Work | None], idle: queue.SimpleQueue[None]
     queued.put(None)  # for the next thread
 
 
-def perform(future: Future[T], function: Callable[[], T]) -> None:
+def perform[T](future: Future[T], function: Callable[[], T]) -> None:
     """Give ``future`` the outcome of ``function``, unless it is cancelled."""
     if future.set_running_or_notify_cancel():
         try:

@@ -15,11 +15,10 @@ from functools import cache, partial
 from reprlib import recursive_repr
 from sys import modules
 from types import CodeType, FunctionType
-from typing import Any, TypeVar, dataclass_transform
+from typing import Any, dataclass_transform
 
 __all__ = ["frozen", "has_deferred_init", "mutable"]
 
-T = TypeVar("T")
 
 Maker = Callable[[type[Any]], Any]  # returns one method for a class
 
@@ -51,7 +50,7 @@ class DeferredMethod:
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def frozen(cls: type[T]) -> type[T]:
+def frozen[T](cls: type[T]) -> type[T]:
     """Return the class as a frozen dataclass with slots.
 
     Raises:
@@ -64,12 +63,12 @@ def frozen(cls: type[T]) -> type[T]:
 
 
 @dataclass_transform(field_specifiers=(field,))
-def mutable(cls: type[T]) -> type[T]:
+def mutable[T](cls: type[T]) -> type[T]:
     """Return the class as ``@dataclass(slots=True)`` would. Raises as ``frozen``."""
     return _deferred_dataclass(cls, MUTABLE_MAKERS, MUTABLE_ATTRIBUTES)
 
 
-def _deferred_dataclass(cls: type[T], makers: Mapping[str, Maker], shared: Mapping[str, object]) -> type[T]:
+def _deferred_dataclass[T](cls: type[T], makers: Mapping[str, Maker], shared: Mapping[str, object]) -> type[T]:
     deferred = [name for name in makers if vars(cls).get(name) is None]
     made: Any = cls
     if not made.__doc__:

@@ -17,7 +17,6 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from traceback import walk_stack
-from typing import TypeVar
 
 from zmqcluster.errors import UsageError
 from zmqcluster.support import constants
@@ -26,7 +25,6 @@ from zmqcluster.support.forks import check_fork, import_lock
 
 __all__ = ["await_import", "wait_for_import"]
 
-T = TypeVar("T")
 
 THREAD_NAME = "zmqcluster-import"
 REPLACED = (
@@ -40,7 +38,7 @@ INTERRUPTED = (
 LIBRARIES = {*sys.stdlib_module_names, "zmqcluster"}  # all that a late import may need
 
 
-def wait_for_import(load: Callable[[], T]) -> T:
+def wait_for_import[T](load: Callable[[], T]) -> T:
     """Return the result of ``load``, a function that imports. If Ctrl-C ends the wait, the import continues.
 
     Only the main thread needs another thread. The thread of an import must not wait for one, because it holds
@@ -68,7 +66,7 @@ def wait_for_import(load: Callable[[], T]) -> T:
     return outcome.result()
 
 
-async def await_import(load: Callable[[], T]) -> T:
+async def await_import[T](load: Callable[[], T]) -> T:
     """As ``wait_for_import``, for an event loop."""
     return await in_own_thread(THREAD_NAME, lambda: _import(load))
 
@@ -85,7 +83,7 @@ def _has_interrupted_import() -> bool:
     return False
 
 
-def _import(load: Callable[[], T]) -> T:
+def _import[T](load: Callable[[], T]) -> T:
     with suppress(OSError):  # the modules of a frozen program are not files
         if constants.VERSION.encode() not in Path(constants.__file__).read_bytes():
             raise UsageError(REPLACED)

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from string import ascii_lowercase
 from textwrap import indent
-from typing import Any, NoReturn, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.testing.fault_plan import Fault, faults_of, kill_seeds
@@ -20,7 +20,6 @@ from zmqcluster.testing.simulation import replay_line
 
 __all__ = ["check_faults"]
 
-T = TypeVar("T")
 
 NO_COMMIT = "the scenario has changed no worker, so there is nothing to check"
 NO_FAULT = "no fault has met the scenario, so nothing was checked: use more seeds"
@@ -37,7 +36,7 @@ NOT_AWAITED = "{}:{}: {}. Call workers with await, in a scenario or an invariant
 AFTER_ALARM = "It was checked after {}. To check it before, name that alarm in ignore_alarms=."
 
 
-def check_faults(
+def check_faults[T](
     scenario: Callable[[], Awaitable[T]],
     /,
     *children: Any,

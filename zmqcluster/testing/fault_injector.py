@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS
 from zmqcluster.durable.cleanup.sweep_clock import SWEEPS
@@ -21,9 +20,8 @@ from zmqcluster.testing.simulated_store import Commit, CommitFault, Failure
 
 __all__ = ["FaultInjector"]
 
-T = TypeVar("T")
 Wait = float | Callable[[], object]
-Steps = Generator[Wait, None, T]
+type Steps[T] = Generator[Wait, None, T]
 
 HUNG_S = 30.0  # until a request without an answer times out
 RECONNECT_S = 1.5  # after that, so that a successor can commit before the retry arrives

@@ -23,7 +23,6 @@ from zmqcluster.testing.store_contract import (
     LISTED_COUNT,
     OTHER_KEY,
     RACES_COUNT,
-    Contract,
     ContractBase,
     change,
     listed,
@@ -72,7 +71,9 @@ async def with_indexes(store: Store) -> IndexStore:
     return store
 
 
-def index_rule(test: Callable[[Contract, IndexStore], Awaitable[None]]) -> Callable[[Contract], None]:
+def index_rule[Contract: ContractBase](
+    test: Callable[[Contract, IndexStore], Awaitable[None]],
+) -> Callable[[Contract], None]:
     """As ``rule``, for a store with indexes."""
 
     @wraps(test)

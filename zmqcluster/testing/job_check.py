@@ -6,7 +6,7 @@ import dataclasses
 import reprlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
@@ -16,7 +16,6 @@ from zmqcluster.testing.scenario_run import check_scenario
 
 __all__ = ["check_jobs"]
 
-T = TypeVar("T")
 
 SHOWN_MAX = 5  # differences of a run, and further boundaries
 OUTSIDE = "Code outside of steps runs again when a job resumes. Move its effects, and what may change, into steps."
@@ -96,7 +95,7 @@ def _named(value: object, names: Mapping[str, str]) -> str:
     return text
 
 
-def check_jobs(
+def check_jobs[T](
     scenario: Callable[[], Awaitable[T]], /, *children: Any, ignore: Collection[str] = (), within_s: float = 600.0
 ) -> T:
     """Test that jobs survive crashes. The scenario runs in a simulated cluster, first without faults, and then again

@@ -30,7 +30,7 @@ from contextlib import ExitStack
 from functools import partial, wraps
 from pathlib import Path
 from types import MethodType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -50,7 +50,6 @@ pytest.register_assert_rewrite(
     *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_", "server_row_"))
 )
 
-T = TypeVar("T")
 
 WITHIN_S = 600.0  # virtual seconds that a test may take
 MARK = "zmqcluster"
@@ -231,7 +230,7 @@ def _make(request: pytest.FixtureRequest, kind: str, *names: str) -> Any:
     return getattr(environments, kind)(**{name: settings[name] for name in names if name in settings})
 
 
-def _provide(request: pytest.FixtureRequest, environment: Environment, value: T) -> Iterator[T]:
+def _provide[T](request: pytest.FixtureRequest, environment: Environment, value: T) -> Iterator[T]:
     """Yield ``value`` as a fixture, and close the environment after the test."""
     stash = request.node.stash
     if ENVIRONMENT in stash:

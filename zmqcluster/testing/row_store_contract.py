@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.stores.row_store import (
     PAGE_BYTES_MAX,
@@ -26,7 +26,6 @@ from zmqcluster.testing.store_contract import (
     NOW_MS,
     OTHER_KEY,
     RACES_COUNT,
-    Contract,
     ContractBase,
     change,
     load,
@@ -39,8 +38,6 @@ __all__ = ["RowStoreContract"]
 LIFE = 2**63 - 1
 END = b"\xff" * 9  # after all keys of these tests
 THIRD_KEY = Key("funds", "aisha")
-
-T = TypeVar("T")
 
 
 def row_change(
@@ -72,7 +69,7 @@ async def inbox(store: RowStore, key: Key = OTHER_KEY) -> list[bytes]:
     return [each.id for each in page.items]
 
 
-async def all_of(items: AsyncIterator[T]) -> list[T]:
+async def all_of[T](items: AsyncIterator[T]) -> list[T]:
     return [item async for item in items]
 
 
@@ -81,7 +78,9 @@ def with_rows(store: Store) -> RowStore:
     return store
 
 
-def row_rule(test: Callable[[Contract, RowStore], Awaitable[None]]) -> Callable[[Contract], None]:
+def row_rule[Contract: ContractBase](
+    test: Callable[[Contract, RowStore], Awaitable[None]],
+) -> Callable[[Contract], None]:
     """As ``rule``. A node asks for the stage before anything else about rows."""
 
     @wraps(test)

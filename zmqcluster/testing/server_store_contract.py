@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 from unittest import SkipTest
 
 from zmqcluster.stores.store import Change, Key, Store
@@ -33,11 +33,10 @@ __all__ = ["ServerStoreContract"]
 POLL_S = 0.005
 LOCKED_S = 1.0  # a request that takes longer is assumed to wait for a lock of the interrupted transaction
 
-T = TypeVar("T")
 Saving = asyncio.Task[list[bool | None] | None]  # its result is None if the store could not be reached
 
 
-async def retry(request: Callable[[], Awaitable[T]]) -> T:
+async def retry[T](request: Callable[[], Awaitable[T]]) -> T:
     """Retry a request while the store is unreachable, as a node does."""
     while True:
         with suppress(OSError):
@@ -45,7 +44,7 @@ async def retry(request: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(POLL_S)
 
 
-async def _unless_unreachable(request: Awaitable[T]) -> T | None:
+async def _unless_unreachable[T](request: Awaitable[T]) -> T | None:
     with suppress(OSError):  # includes TimeoutError
         return await request
     return None
@@ -107,7 +106,7 @@ class ServerContractBase(ContractBase):
                 return
             yield store, proxy, keys, saving
 
-    async def _release_after(self, proxy: FaultProxy, request: Awaitable[T]) -> T:
+    async def _release_after[T](self, proxy: FaultProxy, request: Awaitable[T]) -> T:
         """Run ``request``, then deliver what is held; earlier only if ``request`` waits for that."""
         running = asyncio.ensure_future(request)
         self._resources.callback(running.cancel)
@@ -115,7 +114,7 @@ class ServerContractBase(ContractBase):
         await asyncio.to_thread(proxy.release, self.timeout_s)
         return await running
 
-    async def _before_cut(self, proxy: FaultProxy, request: Awaitable[T], saving: Saving) -> T:
+    async def _before_cut[T](self, proxy: FaultProxy, request: Awaitable[T], saving: Saving) -> T:
         """Run ``request``, then lose the held answer to ``saving``; earlier only if ``request`` waits for that."""
         running = asyncio.ensure_future(request)
         self._resources.callback(running.cancel)

@@ -15,7 +15,7 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Any, Literal, NoReturn, TypeVar, get_args
+from typing import Any, Literal, NoReturn, get_args
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
@@ -30,7 +30,6 @@ from zmqcluster.testing.virtual_loop import CELL
 
 __all__ = ["LATENCY_S", "Commit", "CommitFault", "Failure", "SimulatedStore"]
 
-T = TypeVar("T")
 Failure = Literal["kill before", "kill after", "lost answer", "late"]
 
 LATENCY_S = 0.02
@@ -154,7 +153,7 @@ class SimulatedStore(MemoryStore):
         await self._travel()
         return await self._commit(commit, partial(self._apply, commit))
 
-    async def _commit(self, commit: Commit, apply: Callable[[], Awaitable[T]]) -> T:
+    async def _commit[T](self, commit: Commit, apply: Callable[[], Awaitable[T]]) -> T:
         fault = self._fault_of(commit)
         if fault is None:
             return await self._answer("commit", apply)
@@ -217,7 +216,7 @@ class SimulatedStore(MemoryStore):
     async def check(self, changes: list[Change]) -> list[bool]:
         return await self._request(partial(super().check, changes))
 
-    async def run_on_queues(self, transact: Callable[[Any], T]) -> T:
+    async def run_on_queues[T](self, transact: Callable[[Any], T]) -> T:
         run: Callable[..., Any] = super().run_on_queues
         observer = self._on_queue_commit
         if observer is None:
@@ -313,11 +312,11 @@ class SimulatedStore(MemoryStore):
 
     # --- the way to the store and back
 
-    async def _request(self, request: partial[Coroutine[Any, Any, T]]) -> T:
+    async def _request[T](self, request: partial[Coroutine[Any, Any, T]]) -> T:
         await self._travel()
         return await self._answer(request.func.__name__, request)
 
-    async def _query(self, query: partial[AsyncIterator[T]]) -> AsyncIterator[T]:
+    async def _query[T](self, query: partial[AsyncIterator[T]]) -> AsyncIterator[T]:
         async def read_all() -> list[T]:
             return [each async for each in query()]
 
@@ -325,7 +324,7 @@ class SimulatedStore(MemoryStore):
         for each in await self._answer(query.func.__name__, read_all):
             yield each
 
-    async def _answer(self, name: str, request: Callable[[], Awaitable[T]]) -> T:
+    async def _answer[T](self, name: str, request: Callable[[], Awaitable[T]]) -> T:
         draw = self._chance.random() if self.loss_share else 1.0
         if draw < self.loss_share:
             self._execute_late(name, request, self._chance.uniform(0.0, LATE_S_MAX))

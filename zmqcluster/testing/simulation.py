@@ -31,7 +31,7 @@ from contextvars import Context
 from dataclasses import dataclass, field, replace
 from functools import partial
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import call_outside, coroutine_of
@@ -59,8 +59,6 @@ from zmqcluster.testing.virtual_loop import CELL, VirtualLoop
 
 __all__ = ["Main", "Simulation", "note", "replay_line"]
 
-S = TypeVar("S")
-T = TypeVar("T")
 Main = Callable[[], object]
 
 START_MS_MAX = 10_000.0  # virtual time limit for the start of a node, and for ``run_on``
@@ -218,7 +216,7 @@ class Simulation:
         """Return the connected peers of each running node, by full names, for ``checkers.full_mesh``."""
         return {self.full_name(name): self.node(name).nodes() for name in self.running}
 
-    def pids_by_id(self, server: type[S], id_of: Callable[[S], str]) -> dict[str, list[Pid]]:
+    def pids_by_id[S](self, server: type[S], id_of: Callable[[S], str]) -> dict[str, list[Pid]]:
         """Return the pids of the live servers of one class on all nodes, by id, for ``checkers.one_process_per_id``.
 
         Args:
@@ -478,9 +476,9 @@ class Simulation:
             raise AssertionError(f"{len(found)} violations after {within_ms} virtual ms:\n" + "\n".join(found[:20]))
 
     @overload
-    def run_on(self, name: str, work: Callable[[], Awaitable[T]], within_ms: float = START_MS_MAX) -> T: ...
+    def run_on[T](self, name: str, work: Callable[[], Awaitable[T]], within_ms: float = START_MS_MAX) -> T: ...
     @overload
-    def run_on(self, name: str, work: Callable[[], T], within_ms: float = START_MS_MAX) -> T: ...
+    def run_on[T](self, name: str, work: Callable[[], T], within_ms: float = START_MS_MAX) -> T: ...
     def run_on(self, name: str, work: Callable[[], Any], within_ms: float = START_MS_MAX) -> Any:
         """Run a function as a process of a node, and run the cluster until the function returns. Its result is
         returned, and its exception is raised in the caller.
@@ -540,7 +538,7 @@ class Simulation:
         if errors:
             raise errors[0]
 
-    def at(self, name: str, function: Callable[[], T]) -> T:
+    def at[T](self, name: str, function: Callable[[], T]) -> T:
         """Call a plain function as if it ran on a node, so that lookups return that node's view, and return its result.
         Virtual time does not advance.
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
@@ -21,8 +21,6 @@ OTHER_KEY = Key("donors", "omar")
 NOW_MS = 1_800_000_000_000  # a Unix time, which does not fit into 32 bits
 LISTED_COUNT = 1_200  # more than a page of a listing
 RACES_COUNT = 20
-
-Contract = TypeVar("Contract", bound="ContractBase")
 
 
 def change(writer: str, loaded: int, state: bytes | None, key: Key = KEY, wake_ms: int | None = None) -> Change:
@@ -50,7 +48,7 @@ async def listed(store: Store, after: str = "", kind: str = KEY.kind) -> list[st
     return [name async for name, _ in store.states(kind, after)]
 
 
-def rule(test: Callable[[Contract, Store], Awaitable[None]]) -> Callable[[Contract], None]:
+def rule[Contract: ContractBase](test: Callable[[Contract, Store], Awaitable[None]]) -> Callable[[Contract], None]:
     """Make a plain test method of an async one that takes a store with an empty database."""
 
     def run(self: Contract) -> None:
@@ -84,7 +82,7 @@ class ContractBase:
         """
         raise NotImplementedError(f"{type(self).__name__} needs the method open_store(database)")
 
-    async def _run(self: Contract, test: Callable[[Contract, Store], Awaitable[None]]) -> None:
+    async def _run[Contract: ContractBase](self: Contract, test: Callable[[Contract, Store], Awaitable[None]]) -> None:
         async with AsyncExitStack() as self._resources:
             self._folder = self._resources.enter_context(TemporaryDirectory())
             self._database = self._create()

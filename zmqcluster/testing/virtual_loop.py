@@ -23,7 +23,7 @@ from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
-from typing import Any, NoReturn, TypeVar, TypeVarTuple
+from typing import Any, NoReturn
 
 from zmqcluster.core import call_outside, current_scheduler
 from zmqcluster.errors import UsageError
@@ -34,8 +34,6 @@ from zmqcluster.testing.callback_queue import Callback, CallbackQueue
 
 __all__ = ["CELL", "Deadlock", "Livelock", "VirtualLoop"]
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 CELL: ContextVar[str | None] = ContextVar("zmqcluster.testing.cell", default=None)
 TURNS_MAX = 100_000  # turns of the loop without a move of the clock
@@ -203,7 +201,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self.run_ms(min(step_ms, left_ms))
         return True
 
-    def run(self, main: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to its end in virtual time, and return its result.
 
         Args:
@@ -272,7 +270,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.call_soon_threadsafe = call_soon_threadsafe  # type: ignore[assignment, method-assign]
         self.run_in_executor = run_in_executor  # type: ignore[assignment, method-assign]
 
-    def run_in_executor(self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+    def run_in_executor[*Ts, T](self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Call ``func`` at once, because a thread would change the order of events in each run."""
         future: asyncio.Future[T] = self.create_future()
         running = asyncio._get_running_loop()

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from itertools import repeat
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
@@ -48,7 +48,6 @@ __all__ = [
 ]
 
 Content = bytes | memoryview  # the arrays in a memoryview are not copied: see native/encoding/array_views.pxi
-C = TypeVar("C", bound=Content)
 
 CLASS = "$class"  # the key under which the commands print the tag of an object
 HEADER_BYTES = {0xC7: 3, 0xC8: 4, 0xC9: 6}  # of extensions, with their type
@@ -111,7 +110,7 @@ def class_name(tag: str) -> str | None:
     return None
 
 
-def open_extension(content: C) -> tuple[int, C]:
+def open_extension[C: Content](content: C) -> tuple[int, C]:
     """Return type and payload of an extension."""
     if content[0] not in HEADER_BYTES:
         raise DecodeError(0, "not an extension")

@@ -10,17 +10,15 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from tests.support.bus.journal import Event, JournalReader
 from tests.support.forked_program import ROOT
 
-T = TypeVar("T")
 WITHIN_S = 60.0
 LEFT_OUT = ("ZMQCLUSTER_", "XDG_", "PYTHONDONTWRITEBYTECODE")  # variables; without bytecode a start is far slower
 
 
-def wait_for(condition: Callable[[], T], what: str, within_s: float = WITHIN_S, step_s: float = 0.05) -> T:
+def wait_for[T](condition: Callable[[], T], what: str, within_s: float = WITHIN_S, step_s: float = 0.05) -> T:
     """Return the first true result of ``condition``."""
     deadline_s = time.monotonic() + within_s
     while not (result := condition()):

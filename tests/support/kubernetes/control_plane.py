@@ -20,7 +20,7 @@ from http.client import HTTPSConnection
 from ipaddress import ip_network
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.support.netlab import namespaces
 from tests.support.netlab.namespaces import run_command
@@ -41,7 +41,6 @@ MACHINE = {
 }
 
 Object = dict[str, Any]
-T = TypeVar("T")
 
 
 def missing_requirement() -> str | None:
@@ -51,7 +50,7 @@ def missing_requirement() -> str | None:
     return namespaces.missing_requirement()
 
 
-def eventually(condition: Callable[[], T], describe: Callable[[], object] = str) -> T:
+def eventually[T](condition: Callable[[], T], describe: Callable[[], object] = str) -> T:
     """Return the first true result of ``condition``. An OSError counts as false: a server may still be starting."""
     deadline_s = time.monotonic() + WITHIN_S
     while True:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import combinations
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from pytest import MonkeyPatch
 
@@ -25,8 +25,6 @@ from zmqcluster.network.protocol import backlog
 from zmqcluster.network.protocol.effects import Broadcast, Core, Effect, Send
 from zmqcluster.network.protocol.replication import parts, replicated_map
 from zmqcluster.network.protocol.transfer import Transfer
-
-C = TypeVar("C", bound=Core)
 
 TICK_MS = 10
 DELAYS_MS = (1, 20)
@@ -54,7 +52,7 @@ class Session:
         self.is_up_on: list[str] = []
 
 
-class CoreNetwork(Generic[C]):
+class CoreNetwork[C: Core]:
     """Runs one core per node. ``on_effect`` gets each Emit and Respond."""
 
     def __init__(self, names: Iterable[str], build: Callable[[Pid], C], seed: int, *, loss: float = 0.2) -> None:

@@ -48,7 +48,7 @@ class Siren:
 
 
 @dataclass
-class Branch(Generic[T]):
+class Branch(Generic[T]):  # noqa: UP046
     item: T
     children: list[Branch[T]] = field(default_factory=list)
     note: str = None  # type: ignore[assignment]

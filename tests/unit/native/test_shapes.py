@@ -113,7 +113,7 @@ class Booking(BaseModel):
         return self
 
 
-class Page(BaseModel, Generic[T]):
+class Page(BaseModel, Generic[T]):  # noqa: UP046
     items: list[T]
 
 
@@ -172,7 +172,7 @@ class Tree:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046
     content: T
 
 
@@ -253,7 +253,7 @@ EXAMPLES = [
 ]
 
 
-def copied(codec: Any, value: T) -> T:
+def copied(codec: Any, value: T) -> T:  # noqa: UP047
     return codec.decode(codec.encode(value))  # type: ignore[no-any-return]
 
 

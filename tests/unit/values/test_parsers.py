@@ -117,7 +117,7 @@ class Script(msgspec.Struct, rename="camel", forbid_unknown_fields=True):
     folder: Path | None = None
 
 
-class Box(msgspec.Struct, Generic[T]):
+class Box(msgspec.Struct, Generic[T]):  # noqa: UP046
     item: T
 
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from types import MethodType
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.handlers.bad_messages import bad_messages
@@ -45,8 +45,7 @@ __all__ = ["HandlerBinding", "Start"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-R = TypeVar("R", bound=Registration)
-Start = Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, R]]
+type Start[R: Registration] = Callable[[BusAttachment, asyncio.AbstractEventLoop | None], Coroutine[Any, Any, R]]
 
 QUICK_RETRIES_COUNT = 8  # without a pause, because a supervisor restarts a server within a few turns of the loop
 RETRY_S_MIN = 0.002  # between two further calls to a server that is not running. The pause doubles
@@ -150,7 +149,7 @@ class HandlerBinding:
             names = {"name": method.name, "method": method.name.rpartition(".")[2], "server": method.dest.key}
             raise ConfigError(COPY_FOR_EACH_NODE.format(topic=topic, **names))
 
-    def starting(self, start: Start[R]) -> Start[R]:
+    def starting[R: Registration](self, start: Start[R]) -> Start[R]:
         """Wrap the function that starts the registration on the node's loop."""
 
         async def start_bound(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> R:

@@ -13,14 +13,12 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context, ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
 
 __all__ = ["HandlerRunner", "finished", "result_of_thread"]
-
-T = TypeVar("T")
 
 
 class HandlerRunner:
@@ -45,12 +43,12 @@ class HandlerRunner:
         self._node_local = scheduler.node_local
         self._task_context = self.context if self.is_on_node_loop else Context()  # the node's are not for other loops
 
-    def set_variable(self, variable: ContextVar[T], value: T) -> None:
+    def set_variable[T](self, variable: ContextVar[T], value: T) -> None:
         """Give ``variable`` this value in all later calls."""
         self.context.run(variable.set, value)
         self._task_context.run(variable.set, value)
 
-    def call_in_thread(self, context: Context, function: Callable[..., T], *arguments: object) -> T:
+    def call_in_thread[T](self, context: Context, function: Callable[..., T], *arguments: object) -> T:
         """In one of ``threads``: call ``function`` with the variables of ``context``."""
         pool = self._node_local.get(THREAD_POOL)
         if pool is None:
@@ -58,7 +56,7 @@ class HandlerRunner:
         result: T = pool.call_through(partial(context.run, function, *arguments))  # manages Django's connections
         return result
 
-    async def run_in_thread(self, work: Callable[..., T], *arguments: object) -> T:
+    async def run_in_thread[T](self, work: Callable[..., T], *arguments: object) -> T:
         """Run ``work`` in one of ``threads``, and wait for its result."""
         return await result_of_thread(self.threads.submit(work, *arguments))
 
@@ -66,7 +64,7 @@ class HandlerRunner:
         """Return the variables for a new task on ``loop``."""
         return self._task_context.copy()
 
-    def start_task(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def start_task[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """In any thread: run ``coroutine`` in a new task on ``loop``."""
         return self.task_context().run(asyncio.run_coroutine_threadsafe, coroutine, self.loop)
 
@@ -88,7 +86,7 @@ async def finished(result: Any) -> Any:
             return result
 
 
-async def result_of_thread(future: Future[T]) -> T:
+async def result_of_thread[T](future: Future[T]) -> T:
     """Wait for a thread on an event loop whose time may be virtual."""
     if not getattr(asyncio.get_running_loop(), "is_virtual", False):
         return await asyncio.wrap_future(future)

@@ -22,7 +22,7 @@ from contextvars import Context
 from enum import Enum, auto
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.callers import is_server_calling
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 
 __all__ = ["CLOSED", "BusAttachment"]
 
-T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -165,7 +164,7 @@ class BusAttachment:
 
     # --- the start
 
-    def assign_node(self, assign: Callable[[BusAttachment], T]) -> T:
+    def assign_node[T](self, assign: Callable[[BusAttachment], T]) -> T:
         """Let ``assign`` give it a node. An exception ends it, unless it has a node by then."""
         try:
             self._assigning_thread = threading.get_ident()

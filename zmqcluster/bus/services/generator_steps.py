@@ -16,7 +16,7 @@ from contextvars import Context
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from zmqcluster.bus.handlers.runner import result_of_thread
 from zmqcluster.bus.services.item_queue import ItemQueue
@@ -31,7 +31,6 @@ from zmqcluster.support.system.threads import Thread
 
 __all__ = ["GENERATOR_THREAD", "GeneratorReader", "StreamThread", "TaskSteps", "ThreadSteps"]
 
-T = TypeVar("T")
 
 ITEM_BYTES_MAX = MESSAGE_BYTES_MAX - 2 * BUFFERED_BYTES_MAX  # it shares a message with the items before it
 STEP_GRACE_S = 1.0  # for a generator that has run ahead of its reader, perhaps into its ``finally``
@@ -67,7 +66,7 @@ class StreamThread:
             run = partial(pool.call_through, run)
         Thread(target=perform, args=(self.ended, run), name="zmqcluster-stream", daemon=True).start()
 
-    def submit(self, function: Callable[[], T]) -> Future[T]:
+    def submit[T](self, function: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()
         self._work.put(partial(perform, future, function))
         return future

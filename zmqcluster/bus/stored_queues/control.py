@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import TypeVar
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.bus_queues import queues_of
@@ -31,7 +30,6 @@ __all__ = ["QueueControl", "cancel_and_warn", "finish_backfill"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-T = TypeVar("T")
 
 MAY_TAKE_EFFECT = (
     "The message {!r} of the stored queue {!r} is cancelled, but its last attempt has timed out or lost its lease. "
@@ -112,7 +110,7 @@ class QueueControl:
             queues.wakeups.wake([queue.id])  # a retry is due, or an ordered queue can go on
         return changed_count
 
-    async def read(self, operation: Operation[T]) -> T:
+    async def read[T](self, operation: Operation[T]) -> T:
         clock = asyncio.get_running_loop().time
         began_s = clock()
         while True:

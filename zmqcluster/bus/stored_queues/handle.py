@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
 from zmqcluster.bus.checks import checked_name, checked_timeout
@@ -23,8 +23,7 @@ from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
 
 __all__ = ["AsyncStoredQueue", "StoredQueue"]
 
-T = TypeVar("T")
-ControlMethod = Callable[..., Coroutine[Any, Any, T]]
+type ControlMethod[T] = Callable[..., Coroutine[Any, Any, T]]
 
 
 class StoredQueueHandle:
@@ -38,7 +37,7 @@ class StoredQueueHandle:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} in {self._lifetime.scope!r}>"
 
-    def _new_call(self, attachment: BusAttachment, method: ControlMethod[T], *arguments: object) -> PortalCall[T]:
+    def _new_call[T](self, attachment: BusAttachment, method: ControlMethod[T], *arguments: object) -> PortalCall[T]:
         if method is QueueControl.join and self._is_own_handler(attachment):
             raise UsageError(f"a handler of the queue {self.name!r} cannot join it: it would wait for its own message")
         return PortalCall(attachment.portal, partial(method, QueueControl(attachment, self.name), *arguments))
@@ -153,7 +152,7 @@ class StoredQueue(StoredQueueHandle):
         refuse_await("queue.purge()")
         return self._call(QueueControl.purge)
 
-    def _call(self, method: ControlMethod[T], *arguments: object) -> T:
+    def _call[T](self, method: ControlMethod[T], *arguments: object) -> T:
         return self._new_call(self._lifetime.attachment(), method, *arguments).result()
 
 
@@ -214,7 +213,7 @@ class AsyncStoredQueue(StoredQueueHandle):
         require_await("queue.purge()")
         return MustAwait(self._call(QueueControl.purge), "queue.purge()")
 
-    async def _call(self, method: ControlMethod[T], *arguments: object) -> T:
+    async def _call[T](self, method: ControlMethod[T], *arguments: object) -> T:
         return await self._new_call(await self._lifetime.async_attachment(), method, *arguments).outcome()
 
 

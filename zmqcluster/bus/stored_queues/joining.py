@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from zmqcluster.errors import ConfigError, NoConnectionError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
@@ -29,8 +29,7 @@ __all__ = ["Operation", "QueueJoin", "poll_pause_s"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-T = TypeVar("T")
-Operation = Callable[[QueueDatabase, QueueDefinition], Awaitable[T]]
+type Operation[T] = Callable[[QueueDatabase, QueueDefinition], Awaitable[T]]
 
 POLL_S_MIN = 0.02
 POLL_S_MAX = 1.0
@@ -60,7 +59,7 @@ class JoinedQueue(Protocol):
     name: str
     problem: str
 
-    async def read(self, operation: Operation[T]) -> T: ...
+    async def read[T](self, operation: Operation[T]) -> T: ...
 
     def command(self, *options: str) -> str: ...
 
@@ -145,7 +144,7 @@ class QueueJoin:
     async def _examine(self, ids: list[str]) -> PageProgress:
         return await self._read(partial(examine_page, ids=ids, matches=matches))
 
-    async def _read(self, operation: Operation[T]) -> T:
+    async def _read[T](self, operation: Operation[T]) -> T:
         """Keep trying during an outage. Raises TimeoutError if the store does not answer in time."""
         limit_s = max(self._deadline_s - self._clock(), 0) + ANSWER_S
         with suppress(TimeoutError):

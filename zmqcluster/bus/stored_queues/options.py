@@ -7,7 +7,7 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.bus.checks import check_callback, check_flag, checked_filters, checked_name, checked_timeout
 from zmqcluster.bus.message import Message
@@ -29,7 +29,6 @@ __all__ = ["ConsumerOptions", "continue_backfill"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-T = TypeVar("T")
 
 BACKFILLED = "Bus(%r): the new queue %r begins with the messages that were enqueued earlier: %d"
 DELETED = (
@@ -130,7 +129,7 @@ def _topic_check(queue: QueueDefinition) -> Callable[[str], bool]:
     return lru_cache(1024)(lambda topic: bool(matcher.matching(topic)))
 
 
-async def _retried(queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
+async def _retried[T](queues: NodeQueues, step: Callable[[], Awaitable[T]]) -> T:
     cause = f"it has not answered within {ENQUEUE_TIMEOUT_S:g} s"
     failed_count = 0
     try:

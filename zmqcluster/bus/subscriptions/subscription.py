@@ -8,7 +8,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
 from zmqcluster.bus.checks import checked_timeout
@@ -29,8 +29,6 @@ from zmqcluster.support.up_channel import is_under_up, report_abandoned
 
 __all__ = ["AsyncSubscription", "Subscription"]
 
-T = TypeVar("T")
-R = TypeVar("R", bound=Reader)
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -48,7 +46,7 @@ def _report_unread(backlog: Backlog) -> None:
         report_abandoned()
 
 
-class BaseSubscription(Generic[R]):
+class BaseSubscription[R: Reader]:
     """What does not depend on how the reader waits."""
 
     _PREFIX: ClassVar[str]  # of ``with`` and ``for``
@@ -123,7 +121,7 @@ class BaseSubscription(Generic[R]):
         __iter__ = __next__ = __aiter__ = __anext__ = __await__ = _refuse
 
 
-class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
+class Subscription[T](GuardedBlock, BaseSubscription[ThreadReader]):
     """A subscription, as returned by ``Bus.subscribe``. It receives messages during its ``with`` block.
 
     Inside the block, iterate over the subscription or call ``get``. Iteration ends when the block is left or the bus
@@ -183,7 +181,7 @@ class Subscription(GuardedBlock, BaseSubscription[ThreadReader], Generic[T]):
         return message
 
 
-class AsyncSubscription(BaseSubscription[TaskReader], Generic[T]):
+class AsyncSubscription[T](BaseSubscription[TaskReader]):
     """A subscription, as returned by ``AsyncBus.subscribe``. It receives messages during its ``async with`` block.
 
     Inside the block, use ``async for`` or await ``get``. Iteration ends when the block is left or the bus closes, and

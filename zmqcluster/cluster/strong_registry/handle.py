@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from zmqcluster.cluster.map_replica import stale_names
 from zmqcluster.cluster.replica import replica_core
@@ -40,7 +40,6 @@ from zmqcluster.runtime.process import Destination, is_duration, send
 
 __all__ = ["StrongRegistry", "StrongRegistryState", "StrongVia"]
 
-T = TypeVar("T")
 TIMEOUT_S_MAX = 1e9  # 30 years; a longer or infinite timeout is clamped to this
 
 _tickets = count(1)
@@ -249,7 +248,7 @@ class StrongRegistry:
         finally:
             send((self._name, me.node), ClaimWithdrawn(me, ticket))  # lost if the registry has ended, and the lock too
 
-    async def trans(
+    async def trans[T](
         self, key: Any, function: Callable[[], Awaitable[T] | T], *, wait: bool = True, timeout_s: float | None = None
     ) -> T:
         """Call a function while the current process holds a cluster-wide lock, and return the function's result.

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, Unpack, cast, overload
 
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
@@ -79,8 +79,6 @@ __all__ = ["ChildState", "ClusterSupervisor", "start_each"]
 if TYPE_CHECKING:
     from zmqcluster.otp.server.start_types import Init  # pyright: ignore[reportMissingModuleSource]
 
-S = TypeVar("S")
-Ts = TypeVarTuple("Ts")
 
 FinalReply = ChildFound | RestartLimitReached | FirstStartFailed | ChildTerminated | ChildNotFound
 
@@ -215,11 +213,11 @@ class ClusterSupervisor:
         )
 
     @overload
-    async def ensure(
+    async def ensure[*Ts, S](
         self, child_id: str, server: type[Init[Callable[[*Ts], Any], S]], *args: *Ts, **options: Unpack[EnsureOptions]
     ) -> S: ...
     @overload
-    async def ensure(
+    async def ensure[S](
         self,
         child_id: str,
         server: type[Init[Callable[..., Any], S]],
@@ -300,7 +298,7 @@ class ClusterSupervisor:
             await _wait_for_name(name, child_id, pid, supervisor)
         return server.at(name)
 
-    async def start_many(
+    async def start_many[S](
         self,
         server: type[S],
         children: Mapping[str, tuple[Any, ...]],

@@ -30,7 +30,7 @@ from collections.abc import Awaitable, Callable, Generator, Hashable, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from zmqcluster.core import (
     ChangeQueue,
@@ -58,8 +58,6 @@ __all__ = ["ROWS_MAX", "Committer", "FirstPage", "LoadBatches", "Wake"]
 
 log = logging.getLogger("zmqcluster.durable")
 
-S = TypeVar("S", bound=CommitTracker)
-T = TypeVar("T")
 
 Load = tuple[Key, AnswerReceiver[Saved]]
 
@@ -255,7 +253,7 @@ class Committer(ChangeQueue):
 
     # --- the process and the requests
 
-    async def read_all(self, reads: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+    async def read_all[T](self, reads: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
         """Run the reads of one request: together if they then share a round trip, and otherwise one after another."""
         if self.queries.shared_reads:
             return await asyncio.gather(*(read() for read in reads))
@@ -369,7 +367,7 @@ class Committer(ChangeQueue):
         self._loads = [load for load in self._loads if load[0] in changed]
         return independent
 
-    async def check_revisions(self, states: list[S]) -> list[S]:
+    async def check_revisions[S: CommitTracker](self, states: list[S]) -> list[S]:
         """Return the stale ones among these servers. An empty list still lets the store detect a restore."""
         if self._locked:  # the next try of a locked change checks its server
             states = [state for state in states if state.store_key not in self._locked]

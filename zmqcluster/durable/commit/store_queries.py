@@ -11,23 +11,19 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from zmqcluster.durable.commit.store_requests import LockedChanges, Request, StoreRequests, key_of
 
 __all__ = ["AnswerReceiver", "Read", "StoreQueries"]
 
-R = TypeVar("R")
-T = TypeVar("T")
-T_contra = TypeVar("T_contra", contravariant=True)
 
-
-class AnswerReceiver(Protocol[T_contra]):
+class AnswerReceiver[T](Protocol):
     """Waits for one answer of the store: an ``asyncio.Future``, or a cheaper equivalent."""
 
     def done(self) -> bool: ...
 
-    def set_result(self, result: T_contra, /) -> None: ...
+    def set_result(self, result: T, /) -> None: ...
 
     def set_exception(self, error: BaseException, /) -> None: ...
 
@@ -69,13 +65,13 @@ class StoreQueries:
     def has_waiting(self) -> bool:
         return bool(self._waiting or self._taken)
 
-    def ask(self, request: Request[R, T], query: R) -> asyncio.Future[T]:
+    def ask[R, T](self, request: Request[R, T], query: R) -> asyncio.Future[T]:
         """Return a future of what ``request``, a method of the store, answers to ``query``. It waits out an outage."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self.add(request, query, answer)
         return answer
 
-    def add(self, request: Request[R, T], query: R, answer: AnswerReceiver[T]) -> None:
+    def add[R, T](self, request: Request[R, T], query: R, answer: AnswerReceiver[T]) -> None:
         """As ``ask``, with a receiver in place of the future."""
         if not answer.done():
             self._waiting.setdefault(request, []).append((query, answer))
@@ -126,15 +122,15 @@ class StoreQueries:
         self.is_answering = False
         return answers[: len(reads)]
 
-    def _defers(self, request: Request[R, T], query: R, answer: AnswerReceiver[T]) -> bool:
+    def _defers[R, T](self, request: Request[R, T], query: R, answer: AnswerReceiver[T]) -> bool:
         """Return whether a query must wait for a locked change of its server. If so, it is added again later."""
         return self._locked.defers(key_of(query), partial(self.add, request, query, answer))
 
-    async def _send(self, request: Request[R, T], queries: list[tuple[R, AnswerReceiver[T]]]) -> None:
+    async def _send[R, T](self, request: Request[R, T], queries: list[tuple[R, AnswerReceiver[T]]]) -> None:
         _hand_out(queries, await self._requests.ask(request, [query for query, _ in queries]))
 
 
-def _hand_out(queries: list[tuple[R, AnswerReceiver[T]]], results: list[T | Exception]) -> None:
+def _hand_out[R, T](queries: list[tuple[R, AnswerReceiver[T]]], results: list[T | Exception]) -> None:
     for (_, answer), result in zip(queries, results, strict=True):
         if answer.done():
             continue  # its process was cancelled

@@ -26,7 +26,7 @@ import logging
 import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from zmqcluster.core import CommitTracker, find_unconfirmed
 from zmqcluster.errors import ConfigError, StoreTimeout
@@ -48,8 +48,6 @@ __all__ = [
 
 log = logging.getLogger("zmqcluster.durable")
 
-R = TypeVar("R")
-T = TypeVar("T")
 
 RETRY_S_MIN = 0.05
 RETRY_S_MAX = 2.0
@@ -63,7 +61,7 @@ FAIL_FAST_S = 10.0  # so long after a row was given up, others get no GRACE_S: m
 SINGLES_MAX = 32  # so many rows are sent one by one after a timeout, which takes far longer than an answer
 PROBE = Key("zc.probes", "store")  # the key that probes write; it never has a state
 
-Request = Callable[[list[R]], Awaitable[Sequence[T]]]  # to the store, about many rows
+type Request[R, T] = Callable[[list[R]], Awaitable[Sequence[T]]]  # to the store, about many rows
 
 PAUSE_FACTOR = 4
 MEMORY_S = 600.0  # the breaker forgets a timeout after this time
@@ -139,7 +137,7 @@ class StoreRequests:
     def _describe_silence(self, asked_ms: int) -> str:
         return f"{self._store!r} has not answered since {_clock(asked_ms)}."
 
-    async def ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+    async def ask[R, T](self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
         """Send a request, and return an answer or an error for each row. A change with an error may have been saved.
 
         Raises:
@@ -171,7 +169,7 @@ class StoreRequests:
             for outcome, (_, rows) in zip(outcomes, reads, strict=True)
         ]
 
-    async def _ask_past_breaker(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+    async def _ask_past_breaker[R, T](self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
         """Send the rows that the breaker lets pass. The others get StoreTimeout at once."""
         now_s = _now_s()
         self._breaker.expire(now_s)
@@ -184,7 +182,7 @@ class StoreRequests:
         left = iter(answers)
         return [next(left) if each is None else StoreTimeout(repr(self._store), each) for each in refusals]
 
-    async def _ask(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+    async def _ask[R, T](self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
         """Send a request. If the request is at fault for an error, split it until the failing rows are alone."""
         outcome = await self._ask_during_outage(request, rows)
         if not isinstance(outcome, Exception):
@@ -205,7 +203,7 @@ class StoreRequests:
             answers += await self._ask(request, rows[first : first + part_count])
         return answers
 
-    async def _ask_during_outage(self, request: Request[R, T], rows: list[R]) -> list[T | Exception] | Exception:
+    async def _ask_during_outage[R, T](self, request: Request[R, T], rows: list[R]) -> list[T | Exception] | Exception:
         """Retry while the store is down. Return the answers, or an error for which the request is at fault."""
         pause_s = RETRY_S_MIN
         began_ms = self._unix_ms()
@@ -262,7 +260,7 @@ class StoreRequests:
         """Whether the open request has been under suspicion for ``wait_s``, or gets no such time at present."""
         return _now_s() >= self._suspect_since_s + wait_s or _now_s() < self._fail_fast_until_s
 
-    def _give_up(self, request: Request[R, T], row: R, cause: str) -> StoreTimeout:
+    def _give_up[R, T](self, request: Request[R, T], row: R, cause: str) -> StoreTimeout:
         """Return the error for a row that keeps timing out, and tell the breaker of it."""
         now_s = _now_s()
         sort, key = _subject(request, row)
@@ -304,7 +302,7 @@ class StoreRequests:
         if self._logged.allows(problem, self._unix_ms()):
             log.error("%r refuses a request: %s", self._store, problem)
 
-    async def _ask_once(self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
+    async def _ask_once[R, T](self, request: Request[R, T], rows: list[R]) -> list[T | Exception]:
         self._asked_ms = self._unix_ms()
         self._late_count = 0
         try:
@@ -336,7 +334,7 @@ def key_of(row: object) -> Hashable:
     return row if isinstance(row, Key) else getattr(row, "key", None)
 
 
-def _subject(request: Request[R, T], row: R) -> tuple[str, Hashable]:
+def _subject[R, T](request: Request[R, T], row: R) -> tuple[str, Hashable]:
     """Return the sort of a request, and the key of one of its rows."""
     return getattr(request, "__name__", "request"), key_of(row)
 

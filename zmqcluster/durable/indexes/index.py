@@ -19,7 +19,7 @@ import copy
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from copy import deepcopy
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 from zlib import crc32
 
 from zmqcluster.core import current_scheduler
@@ -48,7 +48,6 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["ATTRIBUTES_MAX", "Hits", "Index", "IndexReader", "Query", "indexes_in", "install_indexes"]
 
-T = TypeVar("T")
 
 ATTRIBUTES_MAX = 6  # a key must fit an index of PostgreSQL, beside the name of its worker
 PAGE_HITS = 250
@@ -384,7 +383,7 @@ class IndexReader:
     def count(self) -> Awaitable[int]:
         return self._when_ready(self._read_count, self._query.range)
 
-    async def _when_ready(self, read: Callable[[IndexRange], Awaitable[T]], wanted: IndexRange) -> T:
+    async def _when_ready[T](self, read: Callable[[IndexRange], Awaitable[T]], wanted: IndexRange) -> T:
         """Run a read. Retry it once after an error of the connection, and during the grace period of the index."""
         scheduler = current_scheduler()
         index = (self._kind, self._index.name)

@@ -15,7 +15,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
@@ -66,7 +66,6 @@ START: Position = (b"", "")
 RUNNING = status_prefix("running")
 SCANNED = b"\xff"
 
-T = TypeVar("T")
 Visit = tuple[Position, Saved]
 JobPage = tuple[list[tuple[str, JobInfo]], Position | None]  # with the keys of their workers; None after the last page
 
@@ -338,7 +337,7 @@ async def _page(kind: str, wanted: JobFilter, after: Position) -> JobPage:
     return await _with_retry(partial(_read, search, after))
 
 
-async def _with_retry(read: Callable[[], Awaitable[T]]) -> T:
+async def _with_retry[T](read: Callable[[], Awaitable[T]]) -> T:
     try:
         return await read()
     except TimeoutError:

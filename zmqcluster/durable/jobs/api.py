@@ -14,7 +14,7 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import cached_property, partial, wraps
 from types import CoroutineType
-from typing import Any, Concatenate, Generic, NamedTuple, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, overload
+from typing import Any, Concatenate, NamedTuple, NoReturn, Protocol, overload
 
 from zmqcluster.core import CallMethod, new_tuple, running_state
 from zmqcluster.durable.jobs import commands
@@ -53,10 +53,6 @@ __all__ = [
 
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 
-P = ParamSpec("P")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
-Ts = TypeVarTuple("Ts")
 JobLimit = HasTerms | PermitTerms | Callable[..., HasTerms | PermitTerms] | None
 
 
@@ -64,11 +60,13 @@ JobLimit = HasTerms | PermitTerms | Callable[..., HasTerms | PermitTerms] | None
 
 
 class JobDecorator(Protocol):
-    def __call__(self, function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]: ...
+    def __call__[**P, R](
+        self, function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /
+    ) -> JobMethod[P, R]: ...
 
 
 @overload
-def job(function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]: ...
+def job[**P, R](function: Callable[Concatenate[Any, P], Coroutine[Any, Any, R]], /) -> JobMethod[P, R]: ...
 @overload
 def job(*, limit: JobLimit = None) -> JobDecorator: ...
 def job(function: Any = ..., /, *, limit: JobLimit = None) -> Any:
@@ -98,7 +96,7 @@ def job(function: Any = ..., /, *, limit: JobLimit = None) -> Any:
     return partial(JobMethod, limit=limit) if function is ... else JobMethod(function, limit)
 
 
-class JobMethod(JobRunner, Generic[P, R_co]):
+class JobMethod[**P, R](JobRunner):
     """The descriptor that ``@job`` creates; ``function`` is the decorated function."""
 
     def __init__(self, function: Callable[..., Any], limit: JobLimit = None) -> None:
@@ -121,9 +119,9 @@ class JobMethod(JobRunner, Generic[P, R_co]):
         owner._has_jobs = True
 
     @overload
-    def __get__(self, handle: None, owner: type[Any]) -> JobMethod[P, R_co]: ...
+    def __get__(self, handle: None, owner: type[Any]) -> JobMethod[P, R]: ...
     @overload
-    def __get__(self, handle: object, owner: type[Any]) -> BoundJob[P, R_co]: ...
+    def __get__(self, handle: object, owner: type[Any]) -> BoundJob[P, R]: ...
     def __get__(self, handle: Any, owner: type[Any]) -> Any:
         if handle is None:
             return self
@@ -264,7 +262,7 @@ def current_steps(user: str = "this") -> Steps:
 
 
 @overload
-async def step(
+async def step[*Ts, R](
     name: str,
     function: Callable[[*Ts], Awaitable[R]],
     /,
@@ -276,7 +274,7 @@ async def step(
     limit: HasTerms | PermitTerms | None = None,
 ) -> R: ...
 @overload
-async def step(
+async def step[*Ts, R](
     name: str,
     function: Callable[[*Ts], R],
     /,
@@ -287,7 +285,7 @@ async def step(
     timeout_s: float | None = None,
     limit: HasTerms | PermitTerms | None = None,
 ) -> R: ...
-async def step(
+async def step[*Ts](
     name: str,
     function: Callable[[*Ts], Any],
     /,

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import math
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Literal, NamedTuple, NoReturn, Protocol, cast
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.durable.jobs.record import JobRecord, ReusedKey, Status
@@ -57,7 +57,6 @@ __all__ = [
     "terms_of",
 ]
 
-H = TypeVar("H")
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
 CALL = "@job call"
@@ -469,7 +468,7 @@ class Attempt:
             return False
         return any(step.function is not None and not step.is_alone for step in self.steps.open.values())
 
-    def handover(self, cls: type[H]) -> H:
+    def handover[H](self, cls: type[H]) -> H:
         """Return the object through which its job's code and a JobObserver exchange values. The first call makes it."""
         if self._handover is None:
             self._handover = cls()

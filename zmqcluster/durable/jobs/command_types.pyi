@@ -5,33 +5,29 @@ the coroutine that a caller awaits. handles.py finds the missing ``await`` that 
 """
 
 from collections.abc import Awaitable, Coroutine
-from typing import Any, Generic, ParamSpec, TypeVar, overload
+from typing import Any, overload
 
 from zmqcluster.core import BoundCall
-
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-R_co = TypeVar("R_co", covariant=True)
 
 class AwaitableStr(str, Coroutine[Any, Any, str]): ...  # type: ignore[misc]
 class AwaitableBool(bool, Coroutine[Any, Any, bool]): ...  # type: ignore[misc]
 class AwaitableNone(Coroutine[Any, Any, None]): ...  # type: ignore[misc]
 
-class StartCommand(BoundCall[P, str]):  # type: ignore[misc]
+class StartCommand[**P](BoundCall[P, str]):  # type: ignore[misc]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> AwaitableStr: ...
 
-class BoolCommand(BoundCall[P, bool]):  # type: ignore[misc]
+class BoolCommand[**P](BoundCall[P, bool]):  # type: ignore[misc]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> AwaitableBool: ...
 
-class NoneCommand(BoundCall[P, None]):  # type: ignore[misc]
+class NoneCommand[**P](BoundCall[P, None]):  # type: ignore[misc]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> AwaitableNone: ...
 
-class CommandProperty(Generic[P, R_co]):
+class CommandProperty[**P, R]:
     """The type of a method with ``@command``."""
 
     @overload
-    def __get__(self: CommandProperty[Q, bool], job: object, owner: type) -> BoolCommand[Q]: ...
+    def __get__[**Q](self: CommandProperty[Q, bool], job: object, owner: type) -> BoolCommand[Q]: ...
     @overload
-    def __get__(self: CommandProperty[Q, Awaitable[None]], job: object, owner: type) -> NoneCommand[Q]: ...
+    def __get__[**Q](self: CommandProperty[Q, Awaitable[None]], job: object, owner: type) -> NoneCommand[Q]: ...
     @overload
-    def __get__(self: CommandProperty[Q, Awaitable[bool]], job: object, owner: type) -> BoundCall[Q, bool]: ...
+    def __get__[**Q](self: CommandProperty[Q, Awaitable[bool]], job: object, owner: type) -> BoundCall[Q, bool]: ...

@@ -21,7 +21,7 @@ import sys
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, cast
 
 from zmqcluster.core import THREAD_POOL, CallMethod, CastMethod, current_scheduler
 from zmqcluster.durable.jobs import commands
@@ -103,20 +103,17 @@ NO_FOLLOW = ". To follow it, write workers[zc.own_key()].{0}.follow()"
 
 _ABSENT = object()
 
-P = ParamSpec("P")
-R_co = TypeVar("R_co", covariant=True)
-
 
 # --- a job method, as handlers and callers see it
 
 
-def command(in_handler: Callable[Concatenate[Any, P], R_co]) -> CommandProperty[P, R_co]:
+def command[**P, R](in_handler: Callable[Concatenate[Any, P], R]) -> CommandProperty[P, R]:
     """Decorate a method of BoundJob that runs in a handler, and is a call with the same parameters on a handle."""
     bound = property(lambda job: job._command(in_handler.__name__, in_handler), doc=in_handler.__doc__)
-    return cast("CommandProperty[P, R_co]", bound)
+    return cast("CommandProperty[P, R]", bound)
 
 
-class BoundJob(Generic[P, R_co]):
+class BoundJob[**P, R]:
     """Controls the jobs of one ``@zc.job`` method of one server.
 
     In a handler, this object is ``self.method``. From outside it is ``worker.method``, and all its methods must be
@@ -277,7 +274,7 @@ class BoundJob(Generic[P, R_co]):
         jobs: builtins.list[JobInfo] = await self._call(LIST, f"write self.{name}.unfinished()")(name)
         return jobs
 
-    async def result(self, job_id: str, *, timeout_s: float | None = None) -> R_co:
+    async def result(self, job_id: str, *, timeout_s: float | None = None) -> R:
         """Wait until a job has ended, even across failovers, and return its result. Results are retained for at least a
         day.
 
@@ -307,13 +304,13 @@ class BoundJob(Generic[P, R_co]):
             return await self._result(job_id, timeout_s)
 
         ask = StepFunction(wait_for_result, (), 0, Exception, None, None)
-        result: R_co = await steps.run(steps.name_of_failure(job_id), ask)
+        result: R = await steps.run(steps.name_of_failure(job_id), ask)
         return result
 
-    async def _result(self, job_id: str, timeout_s: float | None) -> R_co:
+    async def _result(self, job_id: str, timeout_s: float | None) -> R:
         return self._result_in(await self._wait(job_id, timeout_s), job_id)
 
-    def _result_in(self, outcome: tuple[Any, ...], job_id: str) -> R_co:
+    def _result_in(self, outcome: tuple[Any, ...], job_id: str) -> R:
         """Return the result, or raise the error. ``outcome`` has the fields of an Outcome; none if it is unknown."""
         if not outcome or not self._is_own(outcome[0]):
             raise NoSuchJob(self._method.name, job_id)

@@ -25,7 +25,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from inspect import CORO_CREATED, getcoroutinestate
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, NoReturn, Self
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.commit.pending_rows import LIFE
@@ -65,7 +65,6 @@ __all__ = [
     "unread_range",
 ]
 
-T = TypeVar("T")
 
 _new = object.__new__
 
@@ -192,7 +191,7 @@ class RowSource(RowReader, ABC):
         """Return the type of the keys of a Table, if it is known."""
         return KeyType()
 
-    def expect_await(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    def expect_await[T](self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         """Return ``read``, which the program must await."""
         return read
 
@@ -303,7 +302,7 @@ class Collection:
             self._refuse("await", "await one of its methods, or use `async for`")
 
 
-class RowIteration(AsyncIterator[T]):
+class RowIteration[T](AsyncIterator[T]):
     """Base class of the iterators. They are no generators, because ``break`` leaves those to a finalizer task."""
 
     if not TYPE_CHECKING:  # type checkers reject these without them
@@ -398,7 +397,7 @@ class ServerRows(RowSource):
 
     # --- mistakes of a handler
 
-    def expect_await(self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    def expect_await[T](self, read: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         if self._state.is_running_now():
             self._reads.append(read)
             del self._reads[:-WATCHED_MAX]

@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine, Iterable
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from zmqcluster.durable.rows.collection import PAGE_ROWS, WATCHED_MAX, Collection, Row, RowIteration
 from zmqcluster.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
@@ -27,8 +27,6 @@ from zmqcluster.otp.streams.resumable import ResumePosition
 
 __all__ = ["Log", "LogMark", "Position", "parse_position"]
 
-T = TypeVar("T")
-D = TypeVar("D")
 
 POSITION_MAX = 2**63 - 2
 TEXT = re.compile(r"(-1|[0-9]{1,19})|([0-9]{1,19})-([0-9a-f]{8})([0-9a-f]{8})([0-9a-f]{8})")
@@ -86,7 +84,7 @@ def parse_position(after: object) -> tuple[int | None, LogMark | None]:
     return number, mark
 
 
-class Log(Collection, Generic[T]):
+class Log[T](Collection):
     """A persistent, append-only list that can grow large. Declare it as an attribute of a durable server.
 
     Each item has a position, which counts from 0 and never changes, even after ``trim``. Writes are not awaited, and
@@ -171,7 +169,7 @@ class Log(Collection, Generic[T]):
     @overload
     def get(self, position: int) -> Coroutine[Any, Any, T | None]: ...
     @overload
-    def get(self, position: int, default: D) -> Coroutine[Any, Any, T | D]: ...
+    def get[D](self, position: int, default: D) -> Coroutine[Any, Any, T | D]: ...
     def get(self, position: int, default: object = None) -> Coroutine[Any, Any, object]:
         """Return one item of the log.
 
@@ -301,7 +299,7 @@ class Log(Collection, Generic[T]):
         __hash__ = object.__hash__
 
 
-class _Items(RowIteration[T]):
+class _Items[T](RowIteration[T]):
     """Iterates over the items that a Log had when the iteration began, page by page."""
 
     def __init__(self, log: Log[T]) -> None:

@@ -15,7 +15,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from datetime import date
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from zmqcluster.durable.rows.collection import PAGE_ROWS, Collection, Row, RowIteration, key_after, unread_range
 from zmqcluster.durable.rows.garbage import drop
@@ -41,10 +41,6 @@ from zmqcluster.native.brief_text import outline
 
 __all__ = ["Table", "find_mismatch"]
 
-K = TypeVar("K")
-V = TypeVar("V")
-D = TypeVar("D")
-T = TypeVar("T")
 
 Prefix = str | bytes | tuple[Any, ...]
 
@@ -75,7 +71,7 @@ class _Bounds(NamedTuple):
     given: dict[str, object]
 
 
-class Table(Collection, Generic[K, V]):
+class Table[K, V](Collection):
     """A persistent dict that is ordered by key and can grow large. Declare it as an attribute of a durable server.
 
     A key is a str, int, bytes, UUID, date or datetime, or a tuple of these. Write with ``table[key] = value`` and
@@ -125,7 +121,7 @@ class Table(Collection, Generic[K, V]):
     @overload
     def get(self, key: K, default: V) -> Coroutine[Any, Any, V]: ...
     @overload
-    def get(self, key: K, default: D) -> Coroutine[Any, Any, V | D]: ...
+    def get[D](self, key: K, default: D) -> Coroutine[Any, Any, V | D]: ...
     def get(self, key: K, default: object = None) -> Coroutine[Any, Any, object]:
         """Return a copy of the value of a key.
 
@@ -322,7 +318,7 @@ class Table(Collection, Generic[K, V]):
         __hash__ = object.__hash__
 
 
-class _Entries(RowIteration[T]):
+class _Entries[T](RowIteration[T]):
     """Iterates over a range of a Table, and returns each entry as it is at its turn.
 
     A page that was read ahead may be outdated once the state is settled or the table is cleared, so it is then read

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import ParamSpec
 
 from zmqcluster.core import at_end, current_scheduler, send_as_worker
 from zmqcluster.durable.commit.committer import Committer
@@ -37,10 +36,8 @@ BUS_SENDS = ("publish", "enqueue", "enqueue_many", "request")
 FAILED = "%s %r: after_commit(%s) has failed, and is not retried. Such errors are not logged again for a minute"
 INTERRUPTED = "%s %r: after_commit(%s) was interrupted, and is not retried. Others are not logged for a minute"
 
-P = ParamSpec("P")
 
-
-def after_commit(function: Callable[P, object], /, *arguments: P.args, **keywords: P.kwargs) -> None:
+def after_commit[**P](function: Callable[P, object], /, *arguments: P.args, **keywords: P.kwargs) -> None:
     """Call a function after the change of the current handler has been committed.
 
     Unlike ``saved``, this also works in a call with ``once``, and in a message of ``on_commit`` or ``enqueue``. If the

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.stores.store import Key
@@ -12,10 +11,8 @@ __all__ = ["Orphans"]
 
 KEPT_S = 5.0  # how long they wait for the restart: enough to load the state, and for a backoff
 
-T = TypeVar("T")
 
-
-class Orphans(dict[Key, list[T]], Generic[T]):
+class Orphans[T](dict[Key, list[T]]):
     """The orphans of a node, by the key of their server. The next instance of a server pops those of its key.
 
     ``on_dropped`` gets the orphans that no instance has taken within KEPT_S.

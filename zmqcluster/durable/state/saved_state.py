@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.core import CommitTracker, UndroppableMessage, caller, current_scheduler, dictionary, put_first
 from zmqcluster.core import self as current_pid
@@ -41,7 +41,6 @@ __all__ = [
     "saved",
 ]
 
-F = TypeVar("F", bound=Feature)
 
 ASLEEP = Shutdown("asleep")  # the exit reason after ``sleep_after_s``, or above ``max_awake``
 OWN_KEY = "zmqcluster.own_key"  # in the dictionary of a process that runs beside a durable server
@@ -73,7 +72,7 @@ class SavedState(CommitTracker):
             self._agenda = Agenda(self, self.writer)
         return self._agenda
 
-    def feature(self, cls: Callable[[SavedState], F]) -> F:
+    def feature[F: Feature](self, cls: Callable[[SavedState], F]) -> F:
         """Return the server's feature of this class. It is made at its first use, because most servers have none."""
         agenda = self._agenda or self.agenda
         found = agenda.features.get(cls)
@@ -83,7 +82,7 @@ class SavedState(CommitTracker):
                 agenda.hide()
         return found  # type: ignore[return-value]
 
-    def find(self, cls: type[F]) -> F | None:
+    def find[F: Feature](self, cls: type[F]) -> F | None:
         """Return a feature if the server has used it."""
         return None if self._agenda is None else self._agenda.features.get(cls)  # type: ignore[return-value]
 

@@ -9,13 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from zmqcluster.stores.row_store import Page
 
 __all__ = ["WalkPace", "pages_of", "walk"]
 
-T = TypeVar("T")
 
 SLOW_PAGE_S = 2.0  # a page that takes longer makes the next one smaller
 GROWTH = 4  # the factor by which pages grow and shrink
@@ -38,7 +36,7 @@ class WalkPace:
     pause_share: float | None = None
 
 
-async def walk(
+async def walk[T](
     read_page: Callable[[int], Awaitable[Page[T]]], visit: Callable[[Page[T]], Awaitable[None]], pace: WalkPace
 ) -> None:
     """Visit all pages that are not empty. An exception of ``read_page`` or ``visit`` ends the walk, and is raised.
@@ -65,7 +63,7 @@ async def walk(
             await asyncio.sleep(min(took_s * pace.pause_share, pace.pause_s))
 
 
-def pages_of(listing: AsyncIterator[T]) -> Callable[[int], Awaitable[Page[T]]]:
+def pages_of[T](listing: AsyncIterator[T]) -> Callable[[int], Awaitable[Page[T]]]:
     """Return a ``read_page`` that takes its items from a listing of the store, such as ``Store.states``."""
 
     async def read_page(count: int) -> Page[T]:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, NoReturn, Unpack
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.supervisor.make_spec import ChildSettings, checked_id
@@ -38,7 +38,6 @@ from zmqcluster.otp.server.job_info import JobInfo
 
 __all__ = ["SHARDS_MAX", "Workers"]
 
-S = TypeVar("S", bound=GenServer)
 
 SHARDS_MAX = 65_536  # every node has a record and a name of each shard
 WOKEN_MAX = 1_000  # workers that the waker starts at the same time
@@ -49,7 +48,7 @@ CLASS_SETTINGS = (
 )
 
 
-class Workers(HandleSource, Generic[S]):
+class Workers[S: GenServer](HandleSource):
     """Provides one durable server, called a worker, for each key. Each worker runs on one node of the cluster.
 
     List this object among the children of a supervisor. ``workers[key]`` returns a handle to a worker, and a call or

@@ -16,7 +16,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from django.core.cache import BaseCache, caches
 
@@ -24,7 +24,6 @@ from zmqcluster.support.forks import reset_in_child
 
 __all__ = ["call_with_caches", "client_of_thread", "holds_caches", "release_all_caches", "release_caches"]
 
-T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -82,7 +81,7 @@ def client_of_thread(alias: str) -> BaseCache:
     return loan.caches.client(alias)
 
 
-def call_with_caches(function: Callable[[], T], holder: object = None) -> T:
+def call_with_caches[T](function: Callable[[], T], holder: object = None) -> T:
     """Call ``function`` in this thread. For a ``holder``, its clients stay open until ``release_caches``."""
     outer = getattr(_thread, "lent", None)  # in virtual time, all functions run in one thread
     lent = _thread.lent = _take(holder)

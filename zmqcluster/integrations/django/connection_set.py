@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from weakref import ref
 
 from django.db import Error, connections
@@ -19,7 +19,6 @@ from zmqcluster.integrations.django.private_names import ConnectionInternals, is
 
 __all__ = ["ConnectionSet"]
 
-T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -58,7 +57,7 @@ class ConnectionSet:
             return False
         return any(each.settings_dict["CONN_MAX_AGE"] == 0 for each in connected)
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call ``function`` with these connections as those of its thread. Those that it opens join the set."""
         for each in self._wrappers:
             connections[each.alias] = each
@@ -108,7 +107,7 @@ class ConnectionSet:
             if each in self._wrappers:
                 del connections[each.alias]
 
-    def _track(self, execute: Callable[..., T], sql: str, parameters: Any, many: bool, context: dict[str, Any]) -> T:
+    def _track[T](self, execute: Callable[..., T], sql: str, parameters: Any, many: bool, context: dict[str, Any]) -> T:
         if (cursor := ref(context["cursor"])) not in self._cursors:
             self._cursors = [*filter(_is_open, self._cursors), cursor]
         return execute(sql, parameters, many, context)

@@ -16,7 +16,7 @@ from concurrent.futures import Executor, Future
 from contextlib import nullcontext, suppress
 from contextvars import Context, ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from weakref import ref
 
 from asgiref.sync import sync_to_async
@@ -30,7 +30,6 @@ from zmqcluster.support.private_names import changed_in
 
 __all__ = ["HandlerThreads", "uses_database_server"]
 
-T = TypeVar("T")
 
 SPARE_LANES = 64  # a slow call delays about one in so many of the runs that have made a call before it
 HOLD_S = 0.02  # a run that makes no call for so long gives its connections back
@@ -93,7 +92,7 @@ class HandlerThreads(Executor):
             RUN.set(HandlerRun(task, self._next_lane()))
         return is_new
 
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> Future[T]:
         if (run := RUN.get(None)) is None:
             raise changed_in("asgiref", "sync_to_async testing the truth value of its ThreadSensitiveContext")
         work = partial(call_with_caches, partial(function, *arguments, **keywords), run)
@@ -109,7 +108,7 @@ class HandlerThreads(Executor):
         for lane in self._lanes:
             lane.thread.shutdown()
 
-    def _submit_to_shared_thread(self, run: HandlerRun, work: Callable[[], T]) -> Future[T]:
+    def _submit_to_shared_thread[T](self, run: HandlerRun, work: Callable[[], T]) -> Future[T]:
         """Run ``work`` in asgiref's one thread, which serves each call whose context names no other."""
         if self._shared_thread_id == threading.get_ident():
             raise RuntimeError("sync_to_async would deadlock: this loop runs in its only thread. Use async_to_sync")
@@ -131,7 +130,7 @@ class HandlerThreads(Executor):
                 break
         return self._lanes[self._turn]
 
-    def _enqueue(self, run: HandlerRun, work: Callable[[], T], needs_slot: bool) -> Future[T]:
+    def _enqueue[T](self, run: HandlerRun, work: Callable[[], T], needs_slot: bool) -> Future[T]:
         if run.is_urgent and run.lane.calls and not run.has_calls:
             run.lane = Lane()
         future: Future[T] = Future()
@@ -140,13 +139,13 @@ class HandlerThreads(Executor):
         run.lane.thread.submit(self._perform, run.lane, future, work, needs_slot)
         return future
 
-    def _perform(self, lane: Lane, future: Future[T], work: Callable[[], T], needs_slot: bool) -> None:
+    def _perform[T](self, lane: Lane, future: Future[T], work: Callable[[], T], needs_slot: bool) -> None:
         with self._slots if needs_slot else nullcontext():
             lane.is_running = True
             perform(future, work)
             lane.is_running = False
 
-    def _call(self, run: HandlerRun, function: Callable[[], T]) -> T:
+    def _call[T](self, run: HandlerRun, function: Callable[[], T]) -> T:
         try:
             return self._lender.call(function, run)
         finally:

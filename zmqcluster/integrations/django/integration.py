@@ -13,7 +13,7 @@ from contextlib import suppress
 from contextvars import Context
 from datetime import tzinfo
 from functools import cache, partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 import asgiref
 from asgiref.local import Local
@@ -33,7 +33,6 @@ from zmqcluster.support.private_names import private_attribute
 
 __all__ = ["DjangoIntegration"]
 
-T = TypeVar("T")
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -123,7 +122,7 @@ class DjangoIntegration:
         """Whether Django is set up with a database other than SQLite."""
         return uses_database_server()
 
-    def call_like_request(self, function: Callable[[], T], context: Context | None) -> T:
+    def call_like_request[T](self, function: Callable[[], T], context: Context | None) -> T:
         """Call a function of the thread pool, which runs in ``context``, with caches that are closed afterwards.
 
         One that brings no context gets a new one: that of the thread would keep its language for the next function.
@@ -149,11 +148,13 @@ class DjangoIntegration:
         request_finished.connect(receiver, weak=False)
         return disconnect
 
-    def keeping_locale(self, step: Awaitable[T]) -> Awaitable[T]:
+    def keeping_locale[T](self, step: Awaitable[T]) -> Awaitable[T]:
         """Return ``step`` in a form that restores the active language and time zone when it ends."""
         return keeping_locale(step)
 
-    def _call_with_connections(self, lender: ConnectionLender, function: Callable[[], T], context: Context | None) -> T:
+    def _call_with_connections[T](
+        self, lender: ConnectionLender, function: Callable[[], T], context: Context | None
+    ) -> T:
         return lender.call(partial(self.call_like_request, function, context))
 
 
@@ -168,7 +169,7 @@ def _warn_of_shared_locals() -> None:
         log.warning(SHARED_LOCALS, asgiref.__version__)
 
 
-async def keeping_locale(step: Awaitable[T]) -> T:
+async def keeping_locale[T](step: Awaitable[T]) -> T:
     """Await one try of a step, and then restore the language and time zone, which Django keeps in context variables."""
     before = _active_locale()
     try:

@@ -14,15 +14,12 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from django.apps import apps
 
 from zmqcluster.integrations.django.connection_set import ConnectionSet
 
 __all__ = ["ConnectionLender"]
-
-T = TypeVar("T")
 
 
 class ConnectionLender:
@@ -36,7 +33,7 @@ class ConnectionLender:
         self._held: dict[object, ConnectionSet] = {}
         self._is_closed = False
 
-    def call(self, function: Callable[[], T], holder: object = None) -> T:
+    def call[T](self, function: Callable[[], T], holder: object = None) -> T:
         """Call ``function`` in this thread. A ``holder`` makes one call at a time, and later calls ``release``."""
         if not apps.ready or asyncio._get_running_loop() is not None:  # the latter: no thread can start any more
             return function()

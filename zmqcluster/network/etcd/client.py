@@ -20,7 +20,7 @@ import socket
 from base64 import b64decode
 from collections.abc import AsyncGenerator, Callable
 from ssl import SSLContext
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import aiohttp
 from aiohttp.abc import AbstractResolver
@@ -45,8 +45,6 @@ BUSY = {4, 13, 14}  # deadline exceeded, internal, unavailable of gRPC: another 
 TOO_BUSY = "too many requests"  # matched by text: it shares its code with a full disk, which no retry helps
 OLD_LOGIN = ("invalid auth token", "revision of auth store is old")
 COMMON_NAME = "CommonName of client"  # the start of a gateway error that is not JSON
-
-T = TypeVar("T")
 
 
 class EtcdAccess(Protocol):
@@ -157,7 +155,7 @@ class EtcdClient:
 
     # --- requests
 
-    async def _request(
+    async def _request[T](
         self, path: str, body: dict[str, Any], answer_s: float, read_answer: Callable[[dict[str, Any]], T]
     ) -> T:
         """Return what ``read_answer`` finds in the answer of the first endpoint that gives one."""

@@ -14,13 +14,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import repeat
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.network.protocol.effects import Effect
 
 __all__ = ["STEP_ITEMS_MAX", "WorkBacklog"]
 
-T = TypeVar("T")
 
 STEP_ITEMS_MAX = 200  # an item takes 1 to 15 microseconds, and several steps may run before the next timer does
 
@@ -36,7 +35,7 @@ class WorkBacklog:
     def __len__(self) -> int:
         return len(self._work)
 
-    def do(self, items: Iterable[T], step: Callable[[list[T]], list[Effect]], items_max: int = 0) -> list[Effect]:
+    def do[T](self, items: Iterable[T], step: Callable[[list[T]], list[Effect]], items_max: int = 0) -> list[Effect]:
         """Call ``step`` with at most ``items_max`` of ``items`` at a time, by default ``STEP_ITEMS_MAX``.
 
         A deque is not copied, so the caller may take items from it that it handles earlier itself.

@@ -6,11 +6,10 @@ A core returns ``Send(peer, transfer)``. The parts arrive in their order, but la
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 __all__ = ["PART_BYTES_MAX", "Transfer", "count_for_part"]
 
-T = TypeVar("T")
 
 PART_BYTES_MAX = 96 * 1024  # unless a single item is larger; other messages on the connection wait for a part
 
@@ -32,7 +31,7 @@ class Transfer:
             yield self.next_part()
 
 
-def count_for_part(items: Sequence[T], bytes_of: Callable[[T], int]) -> int:
+def count_for_part[T](items: Sequence[T], bytes_of: Callable[[T], int]) -> int:
     """Return how many leading ``items`` fit into one part: at least 1 if there are any."""
     left_bytes = PART_BYTES_MAX
     if sum(map(bytes_of, items)) > left_bytes:  # seldom, and the sum is much faster than this loop

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVarTuple
+from typing import Any
 
 __all__ = ["callback", "untyped"]
 
-Ts = TypeVarTuple("Ts")
 
-
-def callback(method: Callable[[*Ts], Any]) -> Callable[[*Ts], Any]:
+def callback[*Ts](method: Callable[[*Ts], Any]) -> Callable[[*Ts], Any]:
     """Tell type checkers that an override may rename the parameters. A ``/`` would also refuse keywords at run time."""
     return method
 

@@ -12,40 +12,30 @@ has overloads of its own, one with ``name`` and one with ``timeout_s``. There is
 # pyright: reportOverlappingOverload=false
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Concatenate, Protocol, TypedDict, Unpack, overload
 
 from zmqcluster.runtime.process import Via
 
 __all__ = ["Init", "Starter"]
 
-A = TypeVar("A")
-B = TypeVar("B")
-C = TypeVar("C")
-D = TypeVar("D")
-E = TypeVar("E")
-P = ParamSpec("P")
-S = TypeVar("S")
-S_co = TypeVar("S_co", covariant=True)
-InitMethod_co = TypeVar("InitMethod_co", covariant=True)
-
 Name = str | Via | None
 Seconds = float | None
-Started = Coroutine[Any, Any, S]
+type Started[S] = Coroutine[Any, Any, S]
 
-class Init(Protocol[InitMethod_co, S_co]):
-    """A server class with this ``init``, and handles of the type ``S_co``."""
+class Init[InitMethod, S](Protocol):
+    """A server class with this ``init``, and handles of the type ``S``."""
 
     @property
-    def init(self) -> InitMethod_co: ...
-    def at(self, dest: Any, /) -> S_co: ...
+    def init(self) -> InitMethod: ...
+    def at(self, dest: Any, /) -> S: ...
 
 # Server classes whose init takes at least so many positional arguments.
-Takes0 = Init[Callable[..., Any], S]
-Takes1 = Init[Callable[Concatenate[A, ...], Any], S]
-Takes2 = Init[Callable[Concatenate[A, B, ...], Any], S]
-Takes3 = Init[Callable[Concatenate[A, B, C, ...], Any], S]
-Takes4 = Init[Callable[Concatenate[A, B, C, D, ...], Any], S]
-Takes5 = Init[Callable[Concatenate[A, B, C, D, E, ...], Any], S]
+type Takes0[S] = Init[Callable[..., Any], S]
+type Takes1[A, S] = Init[Callable[Concatenate[A, ...], Any], S]
+type Takes2[A, B, S] = Init[Callable[Concatenate[A, B, ...], Any], S]
+type Takes3[A, B, C, S] = Init[Callable[Concatenate[A, B, C, ...], Any], S]
+type Takes4[A, B, C, D, S] = Init[Callable[Concatenate[A, B, C, D, ...], Any], S]
+type Takes5[A, B, C, D, E, S] = Init[Callable[Concatenate[A, B, C, D, E, ...], Any], S]
 
 class StartOptions(TypedDict, total=False):
     name: Name
@@ -59,31 +49,31 @@ class Starter:
 
     @overload
     @classmethod
-    def start(cls: type[Init[Callable[P, Any], S]], *arguments: P.args, **keywords: P.kwargs) -> Started[S]: ...
+    def start[**P, S](cls: type[Init[Callable[P, Any], S]], *arguments: P.args, **keywords: P.kwargs) -> Started[S]: ...
     @overload
     @classmethod
-    def start(cls: type[Init[Callable[[], Any], S]], **options: Unpack[StartOptions]) -> Started[S]: ...
+    def start[S](cls: type[Init[Callable[[], Any], S]], **options: Unpack[StartOptions]) -> Started[S]: ...
     @overload
     @classmethod
-    def start(cls: type[Init[Callable[[A], Any], S]], a: A, /, **options: Unpack[StartOptions]) -> Started[S]: ...
+    def start[A, S](cls: type[Init[Callable[[A], Any], S]], a: A, /, **options: Unpack[StartOptions]) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, S](
         cls: type[Init[Callable[[A, B], Any], S]], a: A, b: B, /, **options: Unpack[StartOptions]
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, S](
         cls: type[Init[Callable[[A, B, C], Any], S]], a: A, b: B, c: C, /, **options: Unpack[StartOptions]
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, S](
         cls: type[Init[Callable[[A, B, C, D], Any], S]], a: A, b: B, c: C, d: D, /, **options: Unpack[StartOptions]
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, E, S](
         cls: type[Init[Callable[[A, B, C, D, E], Any], S]],
         a: A,
         b: B,
@@ -95,77 +85,83 @@ class Starter:
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(cls: type[Takes0[S]], *, name: Name, timeout_s: Seconds = None) -> InitNeedsMoreArguments: ...
+    def start[S](cls: type[Takes0[S]], *, name: Name, timeout_s: Seconds = None) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(cls: type[Takes0[S]], *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
+    def start[S](cls: type[Takes0[S]], *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(cls: type[Takes1[A, S]], a: A, /, *, name: Name, timeout_s: Seconds = None) -> InitNeedsMoreArguments: ...
+    def start[A, S](
+        cls: type[Takes1[A, S]], a: A, /, *, name: Name, timeout_s: Seconds = None
+    ) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(cls: type[Takes1[A, S]], a: A, /, *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
+    def start[A, S](cls: type[Takes1[A, S]], a: A, /, *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, S](
         cls: type[Takes2[A, B, S]], a: A, b: B, /, *, name: Name, timeout_s: Seconds = None
     ) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(cls: type[Takes2[A, B, S]], a: A, b: B, /, *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
+    def start[A, B, S](cls: type[Takes2[A, B, S]], a: A, b: B, /, *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, S](
         cls: type[Takes3[A, B, C, S]], a: A, b: B, c: C, /, *, name: Name, timeout_s: Seconds = None
     ) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(cls: type[Takes3[A, B, C, S]], a: A, b: B, c: C, /, *, timeout_s: Seconds) -> InitNeedsMoreArguments: ...
+    def start[A, B, C, S](
+        cls: type[Takes3[A, B, C, S]], a: A, b: B, c: C, /, *, timeout_s: Seconds
+    ) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, S](
         cls: type[Takes4[A, B, C, D, S]], a: A, b: B, c: C, d: D, /, *, name: Name, timeout_s: Seconds = None
     ) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, S](
         cls: type[Takes4[A, B, C, D, S]], a: A, b: B, c: C, d: D, /, *, timeout_s: Seconds
     ) -> InitNeedsMoreArguments: ...
     @overload
     @classmethod
-    def start(cls: type[Takes0[S]], *, name: Name, timeout_s: Seconds = None, **keywords: Any) -> Started[S]: ...
+    def start[S](cls: type[Takes0[S]], *, name: Name, timeout_s: Seconds = None, **keywords: Any) -> Started[S]: ...
     @overload
     @classmethod
-    def start(cls: type[Takes0[S]], *, timeout_s: Seconds, **keywords: Any) -> Started[S]: ...
+    def start[S](cls: type[Takes0[S]], *, timeout_s: Seconds, **keywords: Any) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, S](
         cls: type[Takes1[A, S]], a: A, /, *, name: Name, timeout_s: Seconds = None, **keywords: Any
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(cls: type[Takes1[A, S]], a: A, /, *, timeout_s: Seconds, **keywords: Any) -> Started[S]: ...
+    def start[A, S](cls: type[Takes1[A, S]], a: A, /, *, timeout_s: Seconds, **keywords: Any) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, S](
         cls: type[Takes2[A, B, S]], a: A, b: B, /, *, name: Name, timeout_s: Seconds = None, **keywords: Any
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(cls: type[Takes2[A, B, S]], a: A, b: B, /, *, timeout_s: Seconds, **keywords: Any) -> Started[S]: ...
+    def start[A, B, S](
+        cls: type[Takes2[A, B, S]], a: A, b: B, /, *, timeout_s: Seconds, **keywords: Any
+    ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, S](
         cls: type[Takes3[A, B, C, S]], a: A, b: B, c: C, /, *, name: Name, timeout_s: Seconds = None, **keywords: Any
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, S](
         cls: type[Takes3[A, B, C, S]], a: A, b: B, c: C, /, *, timeout_s: Seconds, **keywords: Any
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, S](
         cls: type[Takes4[A, B, C, D, S]],
         a: A,
         b: B,
@@ -179,12 +175,12 @@ class Starter:
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, S](
         cls: type[Takes4[A, B, C, D, S]], a: A, b: B, c: C, d: D, /, *, timeout_s: Seconds, **keywords: Any
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, E, S](
         cls: type[Takes5[A, B, C, D, E, S]],
         a: A,
         b: B,
@@ -199,7 +195,7 @@ class Starter:
     ) -> Started[S]: ...
     @overload
     @classmethod
-    def start(
+    def start[A, B, C, D, E, S](
         cls: type[Takes5[A, B, C, D, E, S]],
         a: A,
         b: B,

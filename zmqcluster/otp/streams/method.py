@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
-from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Concatenate, NoReturn, Protocol, overload
 
 from zmqcluster.core import BoundCall, CallMethod, current_scheduler
 from zmqcluster.core import self as current_pid
@@ -23,9 +23,6 @@ from zmqcluster.runtime.process import is_duration, spawn_link
 
 __all__ = ["BoundStream", "StreamMethod", "stream"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 Raises = type[Exception] | tuple[type[Exception], ...]
 
 
@@ -55,7 +52,7 @@ class MethodReading(Reading):
         return source
 
 
-class BoundStream(Generic[P, T_co]):
+class BoundStream[**P, T]:
     """A stream method of one server. Call it, or use ``within`` for a timeout."""
 
     __slots__ = ("_name", "_opener", "_timeout_s")
@@ -65,11 +62,11 @@ class BoundStream(Generic[P, T_co]):
         self._opener = opener
         self._timeout_s = timeout_s
 
-    def __call__(self, /, *arguments: P.args, **keywords: P.kwargs) -> Stream[T_co]:
+    def __call__(self, /, *arguments: P.args, **keywords: P.kwargs) -> Stream[T]:
         """Return the items, for ``async for``. Nothing is sent until the first one is awaited."""
         return Stream(MethodReading(self._name, self._opener, arguments, keywords, self._timeout_s))
 
-    def within(self, timeout_s: float | None) -> BoundStream[P, T_co]:
+    def within(self, timeout_s: float | None) -> BoundStream[P, T]:
         """Return the same method with a timeout in seconds for the start, and for each item."""
         if timeout_s is not None and not is_duration(timeout_s):
             raise ConfigError(f"a timeout is None or a number of seconds of at least 0, not {timeout_s!r}")
@@ -82,14 +79,14 @@ class BoundStream(Generic[P, T_co]):
         of_worker: MethodTarget = opener._bus_target()
         return of_worker._replace(kind="stream", name=self._name)
 
-    def _with_opener(self, opener: Opener) -> BoundStream[P, T_co]:
+    def _with_opener(self, opener: Opener) -> BoundStream[P, T]:
         return BoundStream(self._name, opener, self._timeout_s)
 
     def __aiter__(self) -> NoReturn:
         raise UsageError(f"{self._name} is a method: write `async for item in server.{self._name}(...)`")
 
 
-class StreamMethod(Generic[P, T_co]):
+class StreamMethod[**P, T]:
     """The descriptor that ``@stream`` creates; ``function`` is the decorated function.
 
     It adds the call ``opening`` to its class, under a name that no attribute can have.
@@ -112,9 +109,9 @@ class StreamMethod(Generic[P, T_co]):
         setattr(owner, self.opening.name, self.opening)
 
     @overload
-    def __get__(self, handle: None, owner: type[Any]) -> StreamMethod[P, T_co]: ...
+    def __get__(self, handle: None, owner: type[Any]) -> StreamMethod[P, T]: ...
     @overload
-    def __get__(self, handle: object, owner: type[Any]) -> BoundStream[P, T_co]: ...
+    def __get__(self, handle: object, owner: type[Any]) -> BoundStream[P, T]: ...
     def __get__(self, handle: Any, owner: type[Any]) -> Any:
         if handle is None:
             return self
@@ -155,11 +152,11 @@ def _open(server: GenServer, name: str, stand_in: Pid, arguments: tuple[Any, ...
 
 
 class _Decorator(Protocol):
-    def __call__(self, function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> StreamMethod[P, T]: ...
+    def __call__[**P, T](self, function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> StreamMethod[P, T]: ...
 
 
 @overload
-def stream(function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> StreamMethod[P, T]: ...
+def stream[**P, T](function: Callable[Concatenate[Any, P], AsyncIterator[T]], /) -> StreamMethod[P, T]: ...
 @overload
 def stream(*, raises: Raises = ()) -> _Decorator: ...
 def stream(function: Any = None, /, *, raises: Raises = ()) -> Any:

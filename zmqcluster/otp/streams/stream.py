@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.streams.reading import Reading
 
 __all__ = ["Stream"]
 
-T_co = TypeVar("T_co", covariant=True)
 
-
-class Stream(AsyncIterator[T_co]):
+class Stream[T](AsyncIterator[T]):
     """An async iterator over the items of one call of a ``@stream`` method.
 
     The generator is stopped when this object is closed or no longer referenced, when a read is cancelled or times out,
@@ -25,9 +23,9 @@ class Stream(AsyncIterator[T_co]):
     def __init__(self, reading: Reading) -> None:
         self._reading = reading  # does not refer to this object, so ``break`` frees it
 
-    async def __anext__(self) -> T_co:
+    async def __anext__(self) -> T:
         """Return the next item. Raises as a call does, also after the first item."""
-        item: T_co = await self._reading.next()
+        item: T = await self._reading.next()
         return item
 
     async def aclose(self) -> None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 import threading
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.support.private_names import PYTHON, private_attribute
 
 __all__ = ["SharedFuture", "settle"]
 
-T = TypeVar("T")
 
 private_attribute(PYTHON, Future(), "_condition")  # SharedFuture replaces it
 
@@ -31,7 +30,7 @@ class SignalSafeCondition(threading.Condition):
         self.__exit__ = lock.__exit__  # type: ignore[method-assign]
 
 
-class SharedFuture(Future[T]):
+class SharedFuture[T](Future[T]):
     """A plain ``Future`` that stayed locked would block the loop forever, and with it the end of the program."""
 
     def __init__(self) -> None:

@@ -15,7 +15,7 @@ import importlib
 import inspect
 from collections.abc import Callable, Sequence
 from functools import reduce
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.wire_names import wire_name
@@ -24,7 +24,6 @@ from zmqcluster.support.lazy_imports import import_all, import_common, uses_dura
 
 __all__ = ["Function", "exported_function", "function_name", "remote"]
 
-F = TypeVar("F", bound=Callable[..., Any])
 Function = Callable[..., Any] | str  # the function, or the name under which it is exported
 
 _exported: dict[str, Callable[..., Any]] = {}
@@ -32,10 +31,10 @@ _names: dict[Callable[..., Any], str] = {}
 
 
 @overload
-def remote(function: F, /) -> F: ...
+def remote[F: Callable[..., Any]](function: F, /) -> F: ...
 @overload
-def remote(*, name: str) -> Callable[[F], F]: ...
-def remote(function: F | None = None, /, *, name: str | None = None) -> F | Callable[[F], F]:
+def remote[F: Callable[..., Any]](*, name: str) -> Callable[[F], F]: ...
+def remote[F: Callable[..., Any]](function: F | None = None, /, *, name: str | None = None) -> F | Callable[[F], F]:
     """Decorate a function so that other nodes may run it on this node, with ``erpc`` or ``spawn_on``. The function
     itself is unchanged.
 
@@ -53,7 +52,7 @@ def remote(function: F | None = None, /, *, name: str | None = None) -> F | Call
     return lambda decorated: _export(decorated, name)
 
 
-def _export(function: F, name: str) -> F:
+def _export[F: Callable[..., Any]](function: F, name: str) -> F:
     if not callable(function):
         raise ConfigError(f"@remote exports a function, not {function!r}")
     _exported[name] = function

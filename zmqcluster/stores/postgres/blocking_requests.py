@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import psycopg
 from psycopg import pq
@@ -18,7 +18,6 @@ from zmqcluster.stores.postgres.url import PostgresUrl
 
 __all__ = ["ONE_WRITE_BYTES_MAX", "BlockingRequests", "PipelinedStatement", "run_on_new_loop", "size_of"]
 
-T = TypeVar("T")
 
 ONE_WRITE_BYTES_MAX = 8_000  # libpq writes to the socket whenever it has 8 KiB
 STATEMENT_BYTES = 64  # of the messages around the text of a statement
@@ -146,7 +145,7 @@ class BlockingRequests:
             watch.cancel()
 
 
-def run_on_new_loop(work: Coroutine[Any, Any, T]) -> T:
+def run_on_new_loop[T](work: Coroutine[Any, Any, T]) -> T:
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         return runner.run(work)
 

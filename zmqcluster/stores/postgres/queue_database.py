@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.postgres.client import ANSWER_S_MAX
@@ -19,8 +18,6 @@ from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransact
 from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["PostgresQueueDatabase"]
-
-T = TypeVar("T")
 
 
 class PostgresQueueDatabase:
@@ -41,10 +38,10 @@ class PostgresQueueDatabase:
     async def read(self, *queries: Query) -> list[Rows]:
         return await self._in_thread(lambda transact: transact(*queries, in_one_trip=True))
 
-    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    async def run[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._in_thread(transaction.run_on_postgres)
 
-    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    def run_blocking[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         self._check_open()
         return self._call(transaction.run_on_postgres)
 
@@ -54,11 +51,11 @@ class PostgresQueueDatabase:
         self._thread.shutdown()
         self._disconnect_unless_used()
 
-    async def _in_thread(self, work: Callable[[Transact], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[Transact], T]) -> T:
         self._check_open()
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._call, work)
 
-    def _call(self, work: Callable[[Transact], T]) -> T:
+    def _call[T](self, work: Callable[[Transact], T]) -> T:
         if not self._in_use.acquire(timeout=ANSWER_S_MAX):
             raise NotCommitted(f"{self._url}: an earlier transaction has not ended within {ANSWER_S_MAX:g} s")
         try:

@@ -15,7 +15,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
@@ -62,7 +62,6 @@ if TYPE_CHECKING:
 
 __all__ = ["PostgresStore"]
 
-R = TypeVar("R", RowRange, InboxRange)
 
 PAGE_ROWS = 500  # rows per page of a listing
 BATCH_COUNT_MIN, BATCH_COUNT_MAX = 250, 1_000
@@ -378,7 +377,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
         new_values = columns_of([] if new is None else [row_of_letter(new)], LETTER_TYPES)
         return await self._delete(row_queries.REPLACE_LETTER, *old_values, *new_values) == 1
 
-    async def _read_pages(
+    async def _read_pages[R: (RowRange, InboxRange)](
         self, query: str, ranges: list[R], values_of: Callable[[list[R]], list[Array]], *before: Statement
     ) -> list[list[Row]]:
         """Return the rows of each range. An answer that is cut off is continued with the range that it ends in."""

@@ -15,7 +15,7 @@ even as its last, and reads all of it. So each statement must fit only the index
 from __future__ import annotations
 
 from sqlite3 import Connection as SqliteConnection
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.stores.queues.records import queue_id
 
@@ -40,9 +40,6 @@ __all__ = [
     "scope_lock_key",
     "within_step",
 ]
-
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 
 class Sql(NamedTuple):
@@ -112,14 +109,14 @@ class Transact(Protocol):
         ...
 
 
-class QueueTransaction(Protocol[T_co]):
+class QueueTransaction[T](Protocol):
     """A change of the tables, written out for each database. Its methods may be called in any thread."""
 
-    def run_on_sqlite(self, connection: SqliteConnection, now_ms: int) -> T_co:
+    def run_on_sqlite(self, connection: SqliteConnection, now_ms: int) -> T:
         """Execute the statements. The connection is in a write transaction, which commits when this returns."""
         ...
 
-    def run_on_postgres(self, transact: Transact) -> T_co:
+    def run_on_postgres(self, transact: Transact) -> T:
         """Call ``transact``. If it is called twice, an error of the second call says nothing about the first."""
         ...
 
@@ -146,7 +143,7 @@ class QueueDatabase(Protocol):
         """Commit the statements together, and return the rows of each."""
         ...
 
-    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    async def run[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         """Commit the transaction, and return its result. If the caller is cancelled, it may still be committed.
 
         Args:
@@ -154,7 +151,7 @@ class QueueDatabase(Protocol):
         """
         ...
 
-    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    def run_blocking[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         """``run`` in the calling thread, which must be neither that of an event loop, nor the main thread.
 
         In the main thread, Ctrl-C could interrupt it while it holds a lock.

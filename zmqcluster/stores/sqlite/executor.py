@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager, suppress
 from contextvars import Context
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.file import IDLE_S, SqliteFile, explain_error, explained_errors, is_busy
@@ -28,8 +28,6 @@ from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.support.daemon_threads import DaemonThreads
 
 __all__ = ["SqliteExecutor"]
-
-T = TypeVar("T")
 
 
 class SqliteExecutor:
@@ -57,23 +55,23 @@ class SqliteExecutor:
 
     # --- on an event loop
 
-    async def run(self, function: Callable[..., T], *arguments: Any, lock_s: float | None = None) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any, lock_s: float | None = None) -> T:
         """Run ``call`` in the executor's thread."""
         return await self._start(self._thread, partial(self.call, function, *arguments, lock_s=lock_s))
 
-    async def query(self, query: Callable[..., T], *arguments: Any) -> T:
+    async def query[T](self, query: Callable[..., T], *arguments: Any) -> T:
         """Call ``query`` with the connection and the arguments, outside a transaction."""
         return await self.run(lambda: query(self.reader(), *arguments))
 
-    async def read(self, query: Callable[..., T], *arguments: Any) -> T:
+    async def read[T](self, query: Callable[..., T], *arguments: Any) -> T:
         """As ``query``, and all its statements see one snapshot."""
         return await self.run(self._read, query, *arguments)
 
-    async def write(self, change: Callable[..., T], *arguments: Any) -> T:
+    async def write[T](self, change: Callable[..., T], *arguments: Any) -> T:
         """Call ``change`` with the connection and the arguments, and commit."""
         return await self.run(self._write, change, *arguments)
 
-    async def read_long(self, query: Callable[..., T], *arguments: Any) -> T:
+    async def read_long[T](self, query: Callable[..., T], *arguments: Any) -> T:
         """As ``query``, on a second connection and thread, so that commits continue. The query has one statement."""
         return await self._start(self._long_thread, self._read_long, query, *arguments)
 
@@ -92,7 +90,7 @@ class SqliteExecutor:
         if closing.done():
             closing.result()
 
-    def _start(self, thread: DaemonThreads, function: Callable[..., T], *arguments: Any) -> asyncio.Future[T]:
+    def _start[T](self, thread: DaemonThreads, function: Callable[..., T], *arguments: Any) -> asyncio.Future[T]:
         self._check_open()
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
@@ -113,7 +111,7 @@ class SqliteExecutor:
 
     # --- in any thread that may block
 
-    def call(self, function: Callable[..., T], *arguments: Any, lock_s: float | None = None) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any, lock_s: float | None = None) -> T:
         """Call ``function``, which may use ``reader`` and ``transaction``. Repeat it while it meets a lock."""
         pauses = None
         began_s = 0.0
@@ -143,7 +141,7 @@ class SqliteExecutor:
         file = self._file
         return file is not None and file.was_usable
 
-    def _attempt(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    def _attempt[T](self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         self._locks.register()
         with self._locks.request:
             if self._is_closed and not self._reopens:
@@ -167,16 +165,16 @@ class SqliteExecutor:
             self._file = SqliteFile(self._path, only_reads=self._only_reads(), is_synced=self._is_synced, waits=False)
         return self._file
 
-    def _read(self, query: Callable[..., T], *arguments: Any) -> T:
+    def _read[T](self, query: Callable[..., T], *arguments: Any) -> T:
         with self.reader() as database:
             database.execute("BEGIN")
             return query(database, *arguments)
 
-    def _write(self, change: Callable[..., T], *arguments: Any) -> T:
+    def _write[T](self, change: Callable[..., T], *arguments: Any) -> T:
         with self.transaction() as database:
             return change(database, *arguments)
 
-    def _read_long(self, query: Callable[..., T], *arguments: Any) -> T:
+    def _read_long[T](self, query: Callable[..., T], *arguments: Any) -> T:
         self._locks.register()
         with self._locks.long_query, explained_errors(self._path, was_usable=self._was_usable):
             return self.call(self._long_reader).read(query, *arguments)

@@ -10,13 +10,11 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX
 
 __all__ = ["LongReader"]
-
-T = TypeVar("T")
 
 
 class LongReader:
@@ -34,7 +32,7 @@ class LongReader:
             self._database.close()
             raise
 
-    def read(self, query: Callable[..., T], *arguments: Any) -> T:
+    def read[T](self, query: Callable[..., T], *arguments: Any) -> T:
         """Call ``query``, which executes one statement. Raises OSError if it is closed meanwhile."""
         with self._in_use:
             try:

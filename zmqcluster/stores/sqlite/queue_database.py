@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows
 from zmqcluster.stores.sqlite.executor import SqliteExecutor
@@ -17,8 +17,7 @@ from zmqcluster.stores.sqlite.schema import create_tables
 
 __all__ = ["FileQueueDatabase", "MemoryQueueDatabase", "new_memory_connection"]
 
-T = TypeVar("T")
-Work = Callable[[sqlite3.Connection, int], T]  # it gets the Unix time in ms
+type Work[T] = Callable[[sqlite3.Connection, int], T]  # it gets the Unix time in ms
 
 CLOSE_S_MAX = 1.0  # for the last checkpoint. Without it the commits stay in the log
 
@@ -38,22 +37,22 @@ class FileQueueDatabase:
     async def write(self, *queries: Query) -> list[Rows]:
         return await self._commit(partial(run_queries, queries))
 
-    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    async def run[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._commit(transaction.run_on_sqlite, lock_s)
 
-    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    def run_blocking[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         with FileCommit(self._executor, transaction.run_on_sqlite) as commit:
             return self._executor.call(commit, lock_s=lock_s)
 
     async def close(self) -> None:
         await self._executor.close(CLOSE_S_MAX)
 
-    async def _commit(self, work: Work[T], lock_s: float | None = None) -> T:
+    async def _commit[T](self, work: Work[T], lock_s: float | None = None) -> T:
         with FileCommit(self._executor, work) as commit:
             return await self._executor.run(commit, lock_s=lock_s)
 
 
-class FileCommit(Generic[T]):
+class FileCommit[T]:
     """A function for the executor. ``with`` turns an OSError into NotCommitted where that is certain."""
 
     def __init__(self, executor: SqliteExecutor, work: Work[T]) -> None:
@@ -108,16 +107,16 @@ class MemoryQueueDatabase:
 
     read = write
 
-    async def run(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    async def run[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         return await self._commit(transaction.run_on_sqlite)
 
-    def run_blocking(self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
+    def run_blocking[T](self, transaction: QueueTransaction[T], lock_s: float | None = None) -> T:
         raise NotImplementedError("a store in memory works only on the event loop: see can_block")
 
     async def close(self) -> None:
         """Do nothing: the store keeps the database."""
 
-    async def _commit(self, work: Work[T]) -> T:
+    async def _commit[T](self, work: Work[T]) -> T:
         loop = asyncio.get_running_loop()
 
         def transact(connection: sqlite3.Connection) -> T:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.last_commit import LastCommit
@@ -42,8 +42,6 @@ LIST = """
 SELECT name, revision, version, state FROM zmqcluster_state
 WHERE kind = ? AND name > ? AND state IS NOT NULL ORDER BY name LIMIT ?
 """
-
-T = TypeVar("T")
 
 
 class SqliteStore(SqlStore):
@@ -176,7 +174,7 @@ class SqliteStore(SqlStore):
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
         return await self._executor.write(row_writes.replace_letter, old, new)
 
-    async def _listing(self, page_after: Callable[..., Page[T]], *arguments: Any) -> AsyncIterator[T]:
+    async def _listing[T](self, page_after: Callable[..., Page[T]], *arguments: Any) -> AsyncIterator[T]:
         """Iterate over pages. The last argument of ``page_after`` is the last item so far, or None."""
         last: T | None = None
         while True:

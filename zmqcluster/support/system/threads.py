@@ -15,12 +15,9 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import ParamSpec, TypeVar
 
 __all__ = ["Thread", "ThreadExecutor", "ensure_stack_size", "is_running"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 STACK_BYTES = 8 * 1024 * 1024  # glibc's usual default. These are addresses: only the pages in use take memory
 
@@ -48,7 +45,7 @@ def ensure_stack_size() -> None:
 
 
 def is_running(thread: threading.Thread) -> bool:
-    """Replaces ``Thread.is_alive``, which may raise for a thread that ``threading`` has not started."""
+    """Replaces ``Thread.is_alive``, which misses the end of a thread that ``threading`` has not started."""
     if thread is threading.current_thread():
         return True
     if thread is threading.main_thread():  # it stays listed after its end. Signal handlers run in no other thread
@@ -65,6 +62,6 @@ class Thread(threading.Thread):
 class ThreadExecutor(ThreadPoolExecutor):
     if HAS_SMALL_STACKS:  # elsewhere a function costs nothing more
 
-        def submit(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> Future[T]:
+        def submit[**P, T](self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> Future[T]:
             ensure_stack_size()
             return super().submit(function, *arguments, **keywords)

@@ -6,7 +6,7 @@ import argparse
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.bus.blocking import Bus
 from zmqcluster.bus.portal import PortalCall
@@ -32,7 +32,6 @@ from zmqcluster.tools.monitoring.hidden_node import TIMEOUT_S, full_name_of
 
 __all__ = ["CommandBus", "add_bus_options"]
 
-T = TypeVar("T")
 
 ANSWER_S_MAX = 1.0  # a blocked node delays the command by this much
 TAPS_S_MAX = 2.0
@@ -81,7 +80,7 @@ class CommandBus(Bus):
         endpoint = self._lifetime.attachment().endpoint
         return self._on_node(lambda: endpoint.start_services(Services).caller.request(name, arguments, timeout_s))
 
-    def _on_node(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def _on_node[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         portal = self._lifetime.attachment().portal
         return PortalCall(portal, work).result()
 

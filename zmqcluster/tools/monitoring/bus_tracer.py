@@ -13,7 +13,7 @@ import inspect
 import logging
 from asyncio import CancelledError
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from opentelemetry import context as contexts
 from opentelemetry import propagate, trace
@@ -33,8 +33,6 @@ from zmqcluster.tools.monitoring.opentelemetry import (
 __all__ = ["BusTracer"]
 
 log = logging.getLogger("zmqcluster.bus")
-
-T = TypeVar("T")
 
 
 class BusTracer(CallTracer):
@@ -141,6 +139,6 @@ class BusSpan(CallSpan):
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self.end(None if isinstance(error, CancelledError | GeneratorExit) else error)
 
-    async def end_after(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def end_after[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         with self:
             return await coroutine

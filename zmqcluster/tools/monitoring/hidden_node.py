@@ -9,7 +9,7 @@ dials, and reaches clients through the nodes. It listens at no port.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
@@ -26,14 +26,13 @@ from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 
 __all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "nodes_called", "run_hidden_node"]
 
-T = TypeVar("T")
 
 # The peer may have any timing, so this sends heartbeats as often as the fastest preset and waits like the slowest.
 PATIENT_TIMING = Timing.of(Timing.local().beat_ms, beats_lost=100, delay_ms=2_000)
 TIMEOUT_S = 10 * PATIENT_TIMING.round_trip_ms / 1000  # a connection to a distant region takes seven round trips
 
 
-def run_hidden_node(
+def run_hidden_node[T](
     main: Callable[..., Awaitable[T]],
     *arguments: Any,
     peer: NodeName | None = None,

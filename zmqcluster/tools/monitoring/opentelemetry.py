@@ -11,7 +11,7 @@ for RPC and messaging. The core calls the methods of ``CallTracer`` and ``CallSp
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from opentelemetry import context as contexts
 from opentelemetry import propagate, trace
@@ -30,8 +30,6 @@ __all__ = ["BROKEN", "SYSTEM", "CallSpan", "CallTracer", "address_attributes", "
 SYSTEM = "zmqcluster"
 BROKEN = "OpenTelemetry has raised an error, and a span is lost. The work continues. This is logged only once"
 FUNCTION_CALLS = ("$call", "$spawn")  # of remote functions, whose name is the first part of the request
-
-T = TypeVar("T")
 
 
 class CallTracer:
@@ -90,7 +88,7 @@ class CallSpan:
         """Let the plain handler that is called next run in the context. The core restores the one before."""
         contexts.attach(self._context)
 
-    async def run(self, handling: Awaitable[T]) -> T:
+    async def run[T](self, handling: Awaitable[T]) -> T:
         """Run an async handler in the context, and end the span with it."""
         token = contexts.attach(self._context)
         try:

@@ -11,7 +11,7 @@ import heapq
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.durable.commit.pending_rows import LIFE
@@ -48,7 +48,6 @@ from zmqcluster.tools.monitoring.shown_values import ShownValues, sendable
 
 __all__ = ["SavedAlarm", "load_saved", "saved_alarms", "saved_worker", "shown_job", "shown_letter"]
 
-T = TypeVar("T")
 Fields = dict[str, Any]
 
 ROWS_SHOWN = 10  # of each Log and Table
@@ -100,7 +99,7 @@ async def saved_worker(key: Key, values: ShownValues) -> Fields:
     return found
 
 
-async def _query(read: Callable[[], Awaitable[T]]) -> T:
+async def _query[T](read: Callable[[], Awaitable[T]]) -> T:
     async def request(_: list[None]) -> list[T]:
         return [await read()]
 

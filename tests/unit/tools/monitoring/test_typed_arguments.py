@@ -45,7 +45,7 @@ class Cash:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046
     items: list[T]
 
 

@@ -11,7 +11,7 @@ each event once for each. Source: pg:monitor/2 and pg:monitor_scope/1.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from zmqcluster.core import message
 from zmqcluster.ids import Pid, Ref
@@ -21,7 +21,6 @@ from zmqcluster.support.frozen import frozen
 
 __all__ = ["GroupMonitors", "Joined", "Left", "MembershipChange"]
 
-K = TypeVar("K")
 
 MembershipChange = tuple[Key, Pid, int]  # a group, a process, and by how much its number of joins changed
 
@@ -137,7 +136,7 @@ def _grouped(changes: Iterable[MembershipChange]) -> list[tuple[Key, bool, list[
     return runs
 
 
-def _discard(table: dict[K, dict[Ref, None]], key: K, ref: Ref) -> None:
+def _discard[K](table: dict[K, dict[Ref, None]], key: K, ref: Ref) -> None:
     refs = table[key]
     del refs[ref]
     if not refs:

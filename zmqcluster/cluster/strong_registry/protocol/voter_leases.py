@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken, LeaseRenewal, LeaseRenewed
@@ -24,8 +24,6 @@ __all__ = ["LONG_AGO_MS", "NEVER_MS", "OutsideVoter", "VoterLeases", "agreed", "
 LONG_AGO_MS = -(1 << 60)
 NEVER_MS = 1 << 60
 UNHEARD_REQUESTS_MAX = 10_000  # claims and lookups since a voter was last heard; then it is left behind
-
-A = TypeVar("A")
 
 
 class OutsideVoter(Protocol):
@@ -201,7 +199,7 @@ def majorities_meet(some: tuple[str, ...], others: tuple[str, ...]) -> bool:
     return len(set(some) ^ set(others)) <= 1
 
 
-def agreed(answers: Iterable[tuple[Any, A, int]], majority: int) -> tuple[Any, A, int] | None:
+def agreed[A](answers: Iterable[tuple[Any, A, int]], majority: int) -> tuple[Any, A, int] | None:
     """Return the (claim, pid, token) that a majority of ``answers`` has. Until a majority knows a token, that is 0."""
     answers = list(answers)
     for claim, pid, _ in answers:

@@ -7,13 +7,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TypeVar
 
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 
 __all__ = ["LazyTopicIndex", "TopicIndex"]
 
-K = TypeVar("K")
 TopicSet = dict[str, None]  # unlike a set, it has the same order in every process
 
 TOKENS_MAX = 16  # that are indexed of one topic
@@ -81,7 +79,7 @@ class LazyTopicIndex:
         return self._index.candidates(pattern)
 
 
-def _remove(sets: dict[K, TopicSet], key: K, topic: str) -> None:
+def _remove[K](sets: dict[K, TopicSet], key: K, topic: str) -> None:
     del sets[key][topic]
     if not sets[key]:
         del sets[key]

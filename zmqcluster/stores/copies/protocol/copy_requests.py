@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
@@ -21,7 +21,6 @@ __all__ = ["CopyRequests", "Countdown", "Then"]
 
 OPEN_REQUESTS_MAX = 64  # to one peer; above it, that peer is not asked if the answers of the others are enough
 
-R = TypeVar("R", bound=tuple[Any, ...])
 Then = Callable[[Any], list[Effect]]
 
 
@@ -66,7 +65,9 @@ class CopyRequests:
     def _open_count(self, node: str) -> int:
         return len(self._open.get(node, ()))
 
-    def ask_first_holders(self, rows: list[R], content_of: Callable[[list[R]], Any], then: Then) -> list[Effect]:
+    def ask_first_holders[R: tuple[Any, ...]](
+        self, rows: list[R], content_of: Callable[[list[R]], Any], then: Then
+    ) -> list[Effect]:
         """Ask the first holder of each server; ``then`` gets an answer for each row, None where the holder was lost.
 
         Args:

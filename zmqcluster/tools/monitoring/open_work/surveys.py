@@ -11,7 +11,6 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Generic, TypeVar
 
 from zmqcluster.core import Scheduler
 from zmqcluster.durable.indexes.hosts import HOSTED
@@ -26,7 +25,6 @@ __all__ = ["Readings", "Surveys", "hosted_kinds", "kind_lists_of", "surveys_of"]
 
 log = logging.getLogger("zmqcluster.node")
 
-R = TypeVar("R", Survey, KindList)
 
 SURVEYS: NodeKey[dict[str, Surveys]] = NodeKey("monitoring.surveys")
 KIND_LISTS: NodeKey[Readings[KindList]] = NodeKey("monitoring.kind_lists")
@@ -51,7 +49,7 @@ def surveys_of(scheduler: Scheduler, kind: str) -> Surveys:
     return known.get(kind) or known.setdefault(kind, Surveys(scheduler, kind))
 
 
-class Readings(Generic[R]):
+class Readings[R: (Survey, KindList)]:
     """Repeated readings of the store. ``last`` is None before the first, and after one has failed with ``problem``.
 
     Args:

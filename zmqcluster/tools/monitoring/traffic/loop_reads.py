@@ -10,21 +10,20 @@ import asyncio
 import sys
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["read_safely"]
 
-T = TypeVar("T")
 
 IS_FREE_THREADED = "t" in sys.abiflags
 ANSWER_S_MAX = 1.0
 OVERDUE_READ = NodeKey[Future[Any]]("traffic.overdue_read")
 
 
-def read_safely(node: Node, read: Callable[[], T]) -> T | None:
+def read_safely[T](node: Node, read: Callable[[], T]) -> T | None:
     """Return the result of ``read``, or None if it needs the node's loop and that does not answer in time."""
     loop, node_local = node.scheduler.loop, node.scheduler.node_local
     if not IS_FREE_THREADED or not loop.is_running() or _is_on(loop):
@@ -51,7 +50,7 @@ def _is_on(loop: asyncio.AbstractEventLoop) -> bool:
         return False
 
 
-def _answer(answer: Future[T], read: Callable[[], T]) -> None:
+def _answer[T](answer: Future[T], read: Callable[[], T]) -> None:
     try:
         answer.set_result(read())
     except Exception as error:

@@ -7,17 +7,15 @@ and hold their live messages until it has ended. So a hole shares its turn only 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 __all__ = ["plan_turns"]
 
-Key = TypeVar("Key")
 
 SINGLE_TURN_BYTES = 32 * 1024  # so little is not worth a further round trip
 SIZE_RATIO_MAX = 4  # within a turn
 
 
-def plan_turns(sizes_bytes: Mapping[Key, int]) -> list[list[Key]]:
+def plan_turns[Key](sizes_bytes: Mapping[Key, int]) -> list[list[Key]]:
     """Return the keys of each turn, those with the smallest sizes first."""
     if sum(sizes_bytes.values()) <= SINGLE_TURN_BYTES:
         return [list(sizes_bytes)]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from itertools import count
 from math import inf
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 
@@ -24,10 +24,7 @@ class FilteredSubscriber(Protocol):
     filters: tuple[Filter, ...]
 
 
-S = TypeVar("S", bound=FilteredSubscriber)
-
-
-class UnconfirmedSubscribers(Generic[S]):
+class UnconfirmedSubscribers[S: FilteredSubscriber]:
     """A subscription is *complete* as long as it cannot have missed a message."""
 
     def __init__(self) -> None:
