@@ -14,7 +14,7 @@ import pytest
 
 from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED
 
-pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux, and a Python with os.memfd_create")
+pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 
 # Evaluates each line of its input.
 PROGRAM = """

@@ -14,7 +14,7 @@ from tests.support.node_process import ROOT
 from tests.support.releases import NEW, OLD, needs_release
 from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED
 
-pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux, and a Python with os.memfd_create")
+pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 
 
 class Program(subprocess.Popen[str]):

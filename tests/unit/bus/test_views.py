@@ -128,7 +128,7 @@ def test_a_cut_off_payload_is_a_decode_error() -> None:
             Decoder(copy=False).decode(payload[:length])
 
 
-@pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux, and a Python with os.memfd_create")
+@pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 def test_views_keep_three_slots_of_a_segment_and_twelve_in_all() -> None:
     decoder = Decoder(copy=False)
     payloads = [encode_payload(DEPTHS, arena.allocate) for arena in [Arena() for _ in range(5)] for _ in range(4)]

@@ -9,8 +9,8 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
                     The affinity of a process; without it all cores count.
                     ``/proc/loadavg``; without it an overloaded host is not recognized.
                     Control groups; without them a caller spins for its replies even under a CPU quota
-    memory.py       ``/proc/PID/statm``; without it the collector is not paced.
-                    ``memfd_create`` with seals; without it long messages pass through sockets
+    memory.py       ``/proc/PID/statm``; without it the collector is not paced
+    memfd.pyx       ``memfd_create`` with seals; without it long messages pass through sockets
     descriptors.py  ``/dev/fd``; without it every descriptor is polled.
                     epoll, which only has to be emptied in a forked child where it exists
     files.py        locks of open file descriptions; without them SQLite's locks are taken again and again.

@@ -13,6 +13,8 @@ import os
 import resource
 import sys
 
+from zmqcluster.support.system.memfd import create_memfd
+
 __all__ = [
     "HAS_ANONYMOUS_FILES",
     "ResidentMemory",
@@ -22,7 +24,13 @@ __all__ = [
     "resident_bytes",
 ]
 
-HAS_ANONYMOUS_FILES = sys.platform == "linux" and hasattr(os, "memfd_create") and hasattr(fcntl, "F_ADD_SEALS")
+HAS_ANONYMOUS_FILES = sys.platform == "linux"
+
+# A Python that was built with old headers lacks these names. Source: linux/fcntl.h
+F_ADD_SEALS = 1033
+F_GET_SEALS = 1034
+F_SEAL_SHRINK = 2
+F_SEAL_GROW = 4
 
 
 class ResidentMemory:
@@ -59,14 +67,12 @@ def peak_resident_bytes() -> int:
 
 def create_anonymous_file(name: str, size_bytes: int) -> int:
     """Return the descriptor of a new file, which others can only read. Raises OSError."""
-    if sys.platform != "linux":
-        raise OSError(errno.ENOSYS, "this system has no anonymous files")
     with contextlib.ExitStack() as undo:
-        fd = os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        fd = create_memfd(name)
         undo.callback(os.close, fd)
         os.fchmod(fd, 0o400)
         os.ftruncate(fd, size_bytes)
-        fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW)
+        fcntl.fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW)
         undo.pop_all()
     return fd
 
@@ -87,7 +93,7 @@ def open_anonymous_file(pid: int, peer_fd: int, name: str, size_bytes: int) -> i
         os.close(handle)
     with contextlib.ExitStack() as undo:
         undo.callback(os.close, fd)
-        is_sealed = fcntl.fcntl(fd, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK
+        is_sealed = fcntl.fcntl(fd, F_GET_SEALS) & F_SEAL_SHRINK
         status = os.fstat(fd)
         if not is_sealed or status.st_uid != os.geteuid() or status.st_size != size_bytes:
             raise PermissionError("the file is no segment of this user")

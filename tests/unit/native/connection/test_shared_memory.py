@@ -27,9 +27,11 @@ from zmqcluster.network.transport.shared_memory.arena import SLOT_BYTES_MAX, SLO
 from zmqcluster.network.transport.shared_memory.segments import IS_SUPPORTED, SEGMENT_BYTES, open_segment
 from zmqcluster.network.transport.shared_memory.sharing import PROCESS, Sharing
 from zmqcluster.support.constants import WINDOW_BYTES_MAX
+from zmqcluster.support.system import memory
 from zmqcluster.support.system.clocks import real_monotonic_s
+from zmqcluster.support.system.memfd import create_memfd
 
-pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux, and a Python with os.memfd_create")
+pytestmark = pytest.mark.skipif(not IS_SUPPORTED, reason="needs Linux")
 
 LONG_BYTES = 600_000
 
@@ -88,7 +90,7 @@ def used_bytes() -> int:
 
 
 def skip_unless_pages_are_freed() -> None:
-    with open(os.memfd_create("probe"), "w+b", buffering=0) as file:
+    with open(create_memfd("probe"), "w+b", buffering=0) as file:
         file.write(bytes(mmap.PAGESIZE))
         with mmap.mmap(file.fileno(), 0) as mapping:
             mapping.madvise(mmap.MADV_REMOVE)
@@ -263,16 +265,16 @@ def test_no_python_code_runs_when_a_reader_drops_its_slots(shared: SharingNetwor
     assert borrower.may_keep()
 
 
-@pytest.mark.parametrize("function", ["memfd_create", "ftruncate", "readlink"])
+@pytest.mark.parametrize(("module", "function"), [(memory, "create_memfd"), (os, "ftruncate"), (os, "readlink")])
 def test_the_socket_takes_over_when_the_system_refuses(
-    shared: SharingNetwork, monkeypatch: pytest.MonkeyPatch, function: str
+    shared: SharingNetwork, monkeypatch: pytest.MonkeyPatch, module: object, function: str
 ) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, "refused")
 
     receiver = Recorder(shared["b"])
     with monkeypatch.context() as patch:
-        patch.setattr(os, function, refuse)
+        patch.setattr(module, function, refuse)
         shared.send(receiver, long(1), long(2))
         assert shared.run_counting() > 2 * LONG_BYTES
     assert receiver.messages == [long(1), long(2)]
@@ -281,8 +283,8 @@ def test_the_socket_takes_over_when_the_system_refuses(
 def test_the_socket_takes_over_when_the_system_has_no_pages(shared: SharingNetwork) -> None:
     receiver = shared.warmed_up("b")
     assert PROCESS.arena is not None
-    with open(os.memfd_create("full", os.MFD_ALLOW_SEALING), "wb") as full:
-        fcntl.fcntl(full, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+    with open(create_memfd("full"), "wb") as full:
+        fcntl.fcntl(full, memory.F_ADD_SEALS, memory.F_SEAL_GROW)
         os.dup2(full.fileno(), PROCESS.arena.segment.fileno(), inheritable=False)
     shared.send(receiver, long(1) * 2)
     assert shared.run_counting() > 2 * LONG_BYTES
