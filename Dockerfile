@@ -6,7 +6,7 @@
 #
 # It runs as a user without rights, and its file system may be read-only. Settings come from ZMQCLUSTER_… variables.
 
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.15-slim
 
 FROM ${BASE} AS build
 RUN command -v gcc >/dev/null || (apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev)

@@ -1,5 +1,5 @@
-# Each target does all its own set-up. Needed: make, gcc and Python 3.11+ with venv; nothing is installed outside
-# this folder. PYTHON=python3.14 uses that one, in a .venv of its own.
+# Each target does all its own set-up. Needed: make, gcc and Python 3.15+ with venv; nothing is installed outside
+# this folder. PYTHON=python3.15t uses that one, in a .venv of its own.
 
 PYTHON ?=
 INPUT ?=
@@ -50,14 +50,15 @@ library_tests := tests/unit/network/transport tests/unit/network/wire tests/unit
 	tests/unit/stores $(wildcard tests/netlab/test_postgres*.py) \
 	tests/unit/testing tests/conformance/test_plugin.py tests/conformance/test_asyncio_interoperability.py \
 	tests/unit/durable/server/test_fields.py tests/unit/durable/mail/test_transactional.py tests/unit/test_django_tasks.py \
-	tests/cluster/django_apps/test_django_orm.py tests/cluster/django_apps/test_django_caches.py
+	tests/cluster/django_apps/test_django_orm.py tests/cluster/django_apps/test_django_caches.py \
+	tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py tests/cluster/web/test_socketio.py
 sanitized_tests := tests/unit/bus tests/unit/native/bus tests/fuzz tests/cluster/bus/test_view_lifetimes.py \
 	$(patsubst %,tests/simulation/bus/test_%.py,bus_endpoints cached_heads history services stamps)
 libraries_of = $$($(1) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 # Install an extra of pyproject.toml, and say so: $(call install,EXTRA)
 install = echo "installing $(if $(LOWEST),the lowest versions of all libraries,$(purpose_of_$(1)))" \
-	&& $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements.txt \
-	&& $(pip) -r $(venv)/requirements.txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
+	&& $(python) .ci/requirements $(if $(LOWEST),--lowest) $(1) >$(venv)/requirements-$(1).txt \
+	&& $(pip) -r $(venv)/requirements-$(1).txt 2>$(venv)/pip.log || { cat $(venv)/pip.log; exit 1; }
 purpose_of_dashboard := what the build, the package and the demo need
 purpose_of_quick-test := pytest, and the libraries of the quick tests
 purpose_of_test := the libraries of all other tests, such as Django, pandas and Playwright
@@ -89,7 +90,7 @@ demo: $(venv)/.compiled  ## 3 nodes process donations, one is killed: make demo 
 	@$(python) -m zmqcluster demo $(if $(INPUT),"$(INPUT)")
 
 test: $(if $(names_tests),$(venv)/.built,$(venv)/.quick-test $(venv)/.compiled)
-test:  ## run the quick tests, or all tests of a path: make test [ARGS=tests/unit/otp] [PYTHON=python3.14]
+test:  ## run the quick tests, or all tests of a path: make test [ARGS=tests/unit/otp] [PYTHON=python3.15t]
 	@$(pytest) -n auto --selection=quick $(ARGS)
 
 # The examples and tests/typing use the cache that the check of the package has filled.
@@ -140,7 +141,7 @@ test-all: $(venv)/.built tools releases  ## run all tests, with all their seeds 
 instructions: $(venv)/.built  ## compare the instructions of the hot paths with recorded ones: ARGS=--record writes them
 	@$(python) -m benchmarks.core.instructions $(ARGS)
 
-asyncio-suite: $(venv)/.built  ## run CPython's asyncio tests with every Task replaced by a Process: [PYTHON=python3.14]
+asyncio-suite: $(venv)/.built  ## run CPython's asyncio tests with every Task replaced by a Process: [PYTHON=python3.15t]
 	@$(python) -m tests.support.native.asyncio_suite $(ARGS)
 
 fuzz: $(venv)/.built  ## feed decoders and handshakes with changed input: make fuzz [ARGS="decoder 60"]
@@ -150,19 +151,14 @@ test-upgrade: $(venv)/.built releases  ## upgrade from the last release under lo
 	@$(if $(released_python),,echo "$(call no_commit,$(released))" && exit 1)
 	@$(with_released) $(with_earlier) $(pytest) -rs $(upgrade_tests) $(ARGS)
 
-# In a copy of this folder, which has its own venv and extension, and on the oldest Python: old releases have wheels for it.
-# Pydantic AI and the tests' client of Socket.IO need newer versions of other libraries, so their tests run afterwards.
+# In a copy of this folder, which has its own venv and extension.
 test-lowest:  ## install the lowest versions that pyproject.toml allows, and run the tests that use them
 	@mkdir -p $(lowest) && find $(lowest) -name '*.py' -not -path '$(lowest)/.venv*' -delete
 	@tar -c -f - --exclude '*.so' --exclude __pycache__ --exclude $(notdir $(development)) \
 		$(filter-out build dist %.egg-info,$(wildcard *)) .ci | tar -x -f - -C $(lowest)
-	@$(MAKE) --no-print-directory -C $(lowest) develop PYTHON=python3.11 LOWEST=yes
-	@cd $(lowest) && $(call pytest_of,.venv-python3.11/bin/python) -n auto $(or $(ARGS),$(library_tests))
-	@$(if $(ARGS),,cd $(lowest) && rm .venv-python3.11/.test && python=.venv-python3.11/bin/python \
-		&& $$python -m pip install --quiet $$($$python .ci/requirements --lowest pydantic-ai) 'python-engineio[asyncio-client]' \
-		&& $(call pytest_of,$$python) -n auto tests/unit/pydantic_ai tests/conformance/test_pydantic_ai_engine.py \
-		tests/cluster/web/test_socketio.py)
-	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. .venv-python3.11/bin/python docs/site/build.py build/docs)
+	@$(MAKE) --no-print-directory -C $(lowest) develop LOWEST=yes
+	@cd $(lowest) && $(call pytest_of,$(python)) -n auto $(or $(ARGS),$(library_tests))
+	@$(if $(ARGS),,cd $(lowest) && PYTHONPATH=. $(python) docs/site/build.py build/docs)
 
 # In a copy of this folder. Python and Cython must return each object to malloc, or the sanitizer misses its later use.
 # libstdc++ is loaded first for the exceptions of libzmq. Python does not free everything at its end, so leaks are ignored.
@@ -195,7 +191,7 @@ test-musl: $(venv)/.compiled $(venv)/.cross  ## cross-compile for musl, the C li
 test-arm64: $(venv)/.required  ## cross-compile, and run the core's tests under qemu-user; needs Debian on x86-64
 	@.ci/arm64 $(python) $(or $(ARGS),tests/unit/native)
 
-test-image: $(venv)/.built  ## build the image with buildah, podman or docker, and scrape it: [BASE=python:3.13-slim]
+test-image: $(venv)/.built  ## build the image with buildah, podman or docker, and scrape it: [BASE=python:3.15-slim]
 	@BASE_IMAGE=$(BASE) $(pytest) -m image -rs tests/kubernetes $(ARGS)
 
 test-kubernetes: $(venv)/.built  ## apply the manifests to a real control plane and run their pods; needs root
@@ -237,8 +233,7 @@ bench-peers: $(venv)/.built  ## install the optional baselines of `make bench`, 
 		&& .venv-restate/bin/python -m pip install --quiet --disable-pip-version-check restate-sdk granian aiohttp uvloop
 	@if command -v npm >/dev/null; then npm install --silent --ignore-scripts --prefix .venv-restate @restatedev/restate-server; \
 		else echo "npm is not in PATH, so the server of Restate is not installed"; fi
-	@python=$$(.ci/python python3.12) && "$$python" -m venv .venv-casty \
-		&& .venv-casty/bin/python -m pip install --quiet --disable-pip-version-check casty
+	@$(python) -m venv .venv-casty && .venv-casty/bin/python -m pip install --quiet --disable-pip-version-check casty
 
 ### The manual
 
@@ -280,8 +275,7 @@ $(venv)/.python:
 
 # What pyproject.toml requires to build and for the demo; a path file that leads to this folder, and the metadata that
 # pytest finds our plugin by. Not an editable install: that recompiles everything, here the compile is incremental.
-# The metadata lists no files. Otherwise pytest would parse each module of the package again, to rewrite its assertions,
-# in whichever thread imports it; the parser of Python 3.11 can fail if two threads use it at once.
+# The metadata lists no files. Otherwise pytest would parse each module of the package again, to rewrite its assertions.
 $(venv)/.required: $(venv)/.python pyproject.toml
 	@$(call install,dashboard)
 	@echo '$(CURDIR)' >"$(call libraries_of,$(python))/zmqcluster.pth"

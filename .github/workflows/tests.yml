@@ -20,16 +20,16 @@ jobs:
           fetch-depth: 0 # the upgrade tests build the releases from the history
       - uses: actions/setup-python@v6
         with:
-          python-version: |
-            3.15
-            3.11
-          allow-prereleases: true
+          python-version: "3.15"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
       - name: Allow the user namespaces of make test-macos
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
       - name: Run all tests for a release
         if: github.ref_type == 'tag'
-        run: make test-all && make test-all PYTHON=python3.15
+        run: make test-all
 
   core:
     strategy:
@@ -44,7 +44,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: make demo
       - run: make test ARGS=tests/unit/native
 
@@ -57,5 +57,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14t"
-      - run: make ${{ github.ref_type == 'tag' && 'test-all' || 'test test-sample' }} PYTHON=python3.14t
+          python-version: "3.15t"
+      - run: make ${{ github.ref_type == 'tag' && 'test-all' || 'test test-sample' }} PYTHON=python3.15t

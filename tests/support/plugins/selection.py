@@ -1,8 +1,8 @@
 """Plugin that selects tests by the times in tests/durations.txt. Without ``--selection``, all tests run.
 
-    quick         make test          the cheapest files, whole, within a fixed budget
-    sample        make test-sample   a sample of each other file
-    interpreter   CI's newer Python  a sample of each file that depends on the version of Python
+    quick    make test            the cheapest files, whole, within a fixed budget
+    sample   make test-sample     a sample of each other file
+    loop     CI, without uvloop   a sample of each file that depends on the event loop
 
 A test is *slow* if tests/durations.txt lists its function, unless it has the mark ``always``. So a new test is not slow
 until its time is recorded. A *sample* has all other tests of its file, and one in SAMPLE_STEP of the slow ones. A file
@@ -31,8 +31,8 @@ from tests.support.plugins.quick_libraries import hide_others, needs_more
 __all__ = [
     "ALWAYS_QUICK",
     "BUDGET_S",
-    "INTERPRETER",
     "LONG_S",
+    "LOOP",
     "NETLAB",
     "REAL_PROCESSES",
     "SAMPLE_STEP",
@@ -62,13 +62,10 @@ COLLECTION_S = 0.2  # for each file: every worker imports it, which the recorded
 SAMPLE_STEP = 20
 LONG_S = 30.0
 
-# These depend on the version of Python, and so does each file that mentions sys.version_info.
-INTERPRETER = (
-    # The compiled core, and the shapes of classes
+# These depend on the event loop, which is uvloop in all other runs.
+LOOP = (
+    # The compiled core, and asyncio
     "tests/unit/native/",
-    "tests/unit/durable/server/test_releases_of_classes.py",
-    "tests/unit/test_errors.py",
-    # asyncio, whose own loop is the default only on the newer Python: the older one has uvloop
     "tests/conformance/test_asyncio_interoperability.py",
     "tests/conformance/test_processes.py",
     "tests/unit/durable/jobs/test_lost_signals.py",
@@ -85,10 +82,6 @@ INTERPRETER = (
     "tests/cluster/runtime/test_threads.py",
     "tests/unit/program/",
     "tests/unit/runtime/lifecycle/",
-    # Django 6, which needs Python 3.12
-    "tests/cluster/django_apps/test_django_tutorial.py",
-    "tests/unit/integrations/test_django",
-    "tests/unit/test_django",
 )
 
 
@@ -143,8 +136,8 @@ def _quick_files() -> set[str]:
 
 
 def _has_file(selection: str, name: str) -> bool:
-    if selection == "interpreter":
-        return name.startswith(INTERPRETER) or "sys.version_info" in (ROOT / name).read_text("utf-8")
+    if selection == "loop":
+        return name.startswith(LOOP)
     if selection == "quick":
         return name in _quick_files()
     return name not in _quick_files()
@@ -192,7 +185,7 @@ def _selection(config: pytest.Config) -> str | None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    choices = ("quick", "sample", "interpreter")
+    choices = ("quick", "sample", "loop")
     parser.addoption("--selection", choices=choices, help="see tests/support/plugins/selection.py")
     parser.addoption("--sample-key", help="take another sample than that of this commit")
 

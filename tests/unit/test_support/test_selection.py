@@ -15,8 +15,8 @@ from tests.support.plugins.durations import ROOT, SLOW_S, file_of, function_of, 
 from tests.support.plugins.selection import (
     ALWAYS_QUICK,
     BUDGET_S,
-    INTERPRETER,
     LONG_S,
+    LOOP,
     SAMPLE_STEP,
     sample_of,
     within_budget,
@@ -63,8 +63,8 @@ def test_the_printed_key_repeats_a_sample_and_another_key_changes_it() -> None:
     assert collected("--selection=sample", "--sample-key=a") != collected("--selection=sample", "--sample-key=b")
 
 
-def test_the_newer_python_has_only_what_depends_on_the_interpreter() -> None:
-    assert files_of(collected("--selection=interpreter")) == {"tests/unit/native/test_heartbeat.py"}
+def test_the_run_without_uvloop_has_only_what_depends_on_the_loop() -> None:
+    assert files_of(collected("--selection=loop")) == {"tests/unit/native/test_heartbeat.py"}
 
 
 def test_a_named_path_runs_completely() -> None:
@@ -126,7 +126,7 @@ def test_more_files_displace_the_slowest_and_keep_the_budget() -> None:
 
 def test_the_files_that_the_selections_name_exist() -> None:
     names = [path.relative_to(ROOT).as_posix() for path in (ROOT / "tests").rglob("test_*.py")]
-    assert [each for each in (*ALWAYS_QUICK, *INTERPRETER) if not any(name.startswith(each) for name in names)] == []
+    assert [each for each in (*ALWAYS_QUICK, *LOOP) if not any(name.startswith(each) for name in names)] == []
 
 
 def test_make_help_lists_every_target_and_the_everyday_ones_first() -> None:
