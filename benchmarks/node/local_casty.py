@@ -1,4 +1,4 @@
-"""Baseline casty: an actor framework with a core in Rust. It needs Python 3.12: see ``make bench-peers``."""
+"""Baseline casty: an actor framework with a core in Rust. ``make bench-peers`` installs it."""
 
 from __future__ import annotations
 

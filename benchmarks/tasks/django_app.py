@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import django
+from django.tasks import task
 
 from benchmarks.tasks.loads import note_start
-
-if django.VERSION >= (6,):
-    from django.tasks import task
-else:
-    from django_tasks import task
 
 
 @task

@@ -7,7 +7,6 @@ The worker's key is the id of the result.
 
     backend.py       ``TaskBackend``, the class that ``TASKS`` names
     options.py       the backend's settings, and the workers and limits that follow from the settings
-    framework.py     imports ``django.tasks``, or its backport
     records.py       the stored format of a task
     submission.py    a new task on its way to the store
     lookup.py        finds a task in the store

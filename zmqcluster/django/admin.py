@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-import django
 from django.contrib import admin, messages
 from django.contrib.admin.utils import unquote
 from django.core.exceptions import BadRequest, PermissionDenied
@@ -107,7 +106,6 @@ class TaskAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         common = {
             "opts": self.opts,
             "may_change": self.has_change_permission(request),
-            "has_list_of_breadcrumbs": django.VERSION >= (6, 1),
         }
         context = self.admin_site.each_context(request) | common | context
         return TemplateResponse(request, f"admin/zmqcluster/{template}", context)

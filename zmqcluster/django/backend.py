@@ -17,19 +17,15 @@ from django.conf import settings
 from django.core import checks
 from django.core.signals import setting_changed
 from django.dispatch import receiver
+from django.tasks import signals, task_backends
+from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.base import Task, TaskResult
+from django.tasks.exceptions import TaskResultDoesNotExist
 from django.urls import get_resolver
 from django.utils import timezone, translation
 
 from zmqcluster.core import is_in_durable
 from zmqcluster.django.execution import Execution
-from zmqcluster.django.framework import (
-    BaseTaskBackend,
-    Task,
-    TaskResult,
-    TaskResultDoesNotExist,
-    signals,
-    task_backends,
-)
 from zmqcluster.django.lookup import Found, find_task
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import ID, Record, new_request, now_s, result_of, with_attempt

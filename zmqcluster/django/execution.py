@@ -20,9 +20,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from asgiref.sync import async_to_sync, iscoroutinefunction
+from django.tasks import signals, task_backends
+from django.tasks.base import TaskContext, TaskResult
 from django.utils.module_loading import import_string
 
-from zmqcluster.django.framework import TaskContext, TaskResult, signals, task_backends
 from zmqcluster.django.records import Record, awaiting_retry, now_s, result_of, to_json
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.errors import ProcessExit

@@ -18,10 +18,12 @@ from functools import lru_cache
 from typing import Any
 
 from django.conf import settings
+from django.tasks.base import Task, TaskError, TaskResult, TaskResultStatus
+from django.tasks.exceptions import InvalidTask
 from django.utils import timezone
+from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
-from zmqcluster.django.framework import InvalidTask, Task, TaskError, TaskResult, TaskResultStatus, normalize_json
 from zmqcluster.errors import EncodeError
 from zmqcluster.integrations.django.private_names import set_return_value
 from zmqcluster.native.annotations import signature

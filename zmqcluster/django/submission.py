@@ -10,9 +10,10 @@ from typing import Any
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.tasks import signals
+from django.tasks.base import TaskResult
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S
-from zmqcluster.django.framework import TaskResult, signals
 from zmqcluster.django.lookup import Found
 from zmqcluster.django.options import Options
 from zmqcluster.django.records import Record, delay_s_of

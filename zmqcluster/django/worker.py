@@ -17,8 +17,10 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, ClassVar, NamedTuple
 
+from django.tasks.base import Task, TaskResult
+from django.tasks.exceptions import InvalidTask
+
 from zmqcluster.django.execution import Ending, Execution, failure, has_late_success, take_late_success, why_no_thread
-from zmqcluster.django.framework import InvalidTask, Task, TaskResult
 from zmqcluster.django.records import (
     INDEX_PARTS,
     Record,

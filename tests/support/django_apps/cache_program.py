@@ -16,7 +16,6 @@ import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
-from importlib import import_module
 from typing import Any
 from unittest import mock
 
@@ -31,11 +30,11 @@ from django.core.cache import cache, caches
 from django.core.cache.backends.memcached import PyMemcacheCache
 from django.core.management import call_command
 from django.db import connection
+from django.tasks import task
 from django.test import override_settings
 from django.utils import timezone, translation
 
 import zmqcluster as zc
-from tests.support.django_apps.django_project import FRAMEWORK
 from tests.support.node_process import free_port
 from zmqcluster.django.backend import the_backend
 from zmqcluster.integrations.django.integration import NodeContext
@@ -65,7 +64,6 @@ django.setup()
 DEFAULTS = ["en-us", "UTC"]
 KEYS = [str(number) for number in range(4)]
 functions: list[Callable[[], Any]] = []  # a handler or a job takes the index of one
-task = import_module(FRAMEWORK).task
 
 
 def travel() -> list[str]:

@@ -5,19 +5,18 @@ import html
 import io
 import re
 from datetime import timedelta
-from importlib import import_module
 from itertools import count
 
 import pytest
 from django.apps import apps
 from django.core.management import call_command
 from django.db import connection
+from django.tasks import task
 from django.test import Client, override_settings
 from django.utils import timezone
 
 import tests.support.django_apps.django_site  # noqa: F401
 import zmqcluster as zc
-from tests.support.django_apps.django_project import FRAMEWORK
 from zmqcluster.django import operations
 from zmqcluster.django.admin import PAGE_TASKS, READ_S
 from zmqcluster.django.backend import the_backend
@@ -30,7 +29,6 @@ from zmqcluster.stores.store import Key
 LIST = "/admin/zmqcluster/task/"
 RETRY_ALL = {"retry": "all", "confirmed": "yes"}
 MARKUP = '<img src=x onerror="alert(1)">'
-task = import_module(FRAMEWORK).task
 broken = set()
 user_numbers = count()
 
@@ -262,7 +260,7 @@ def test_index_that_is_not_ready_is_explained(monkeypatch):
 
 def test_project_with_another_backend_is_told_so():
     client = staff("view")
-    with override_settings(TASKS={"default": {"BACKEND": f"{FRAMEWORK}.backends.dummy.DummyBackend"}}):
+    with override_settings(TASKS={"default": {"BACKEND": "django.tasks.backends.dummy.DummyBackend"}}):
         assert "TASKS needs one entry" in client.get(LIST).text
 
 

@@ -13,23 +13,20 @@ from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-import django
-
 from tests.support.cookie import COOKIE
 from tests.support.node_process import free_port
 
 ROOT = Path(__file__).parents[3]
 WITHIN_S = 45
-FRAMEWORK = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
 SERVERS = {
     "runserver": "manage.py runserver --noreload 127.0.0.1:{}",
     "gunicorn": "-m gunicorn shop.wsgi --preload --workers 2 --bind 127.0.0.1:{}",
     "uvicorn": "-m uvicorn shop.asgi:application --port {}",
 }
 GATE = 'while __import__("os").path.exists("gate"): time.sleep(0.01)'
-SHELL = f"""
+SHELL = """
 from shop.tasks import *
-from {FRAMEWORK}.exceptions import TaskResultDoesNotExist
+from django.tasks.exceptions import TaskResultDoesNotExist
 
 def outcome(result_id):
     try:
@@ -111,5 +108,5 @@ def tutorial_project(folder: Path, *, has_cookie: bool = False) -> Iterator[Proj
         project.run("-m", "django", "startproject", "shop", ".")
         (folder / "shop/urls.py").unlink()
         for name, code in re.findall(r"`shop/(\w+\.py)`:\n\n```[\w ]+\n(.*?)^```", page, re.S | re.M):
-            project.append(name, code.replace("django.tasks", FRAMEWORK).replace("time.sleep(5)", GATE))
+            project.append(name, code.replace("time.sleep(5)", GATE))
         yield project

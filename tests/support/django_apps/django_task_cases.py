@@ -2,11 +2,9 @@
 
 import asyncio
 import json
-import runpy
 import sys
 import threading
 from datetime import timedelta
-from importlib import import_module
 from itertools import product
 from types import SimpleNamespace
 
@@ -16,17 +14,17 @@ from django.conf import settings
 from django.core.checks import run_checks
 from django.core.management import call_command
 from django.db import connections
+from django.tasks import signals, task
+from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.test import override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils import timezone
 
 import zmqcluster as zc
-from tests.support.django_apps.django_project import FRAMEWORK
 from zmqcluster.__main__ import main
 from zmqcluster.core import encode
-from zmqcluster.django import execution, framework, operations
+from zmqcluster.django import execution, operations
 from zmqcluster.django.backend import the_backend
-from zmqcluster.django.framework import InvalidTask, TaskResultDoesNotExist, signals
 from zmqcluster.django.options import Options
 from zmqcluster.durable.indexes.job_search import JobFilter
 from zmqcluster.runtime.current_test import BACKGROUNDS
@@ -44,7 +42,6 @@ OPTIONS = {"STORE": "unused.db", "LIMITS": {"mail": {"running": 1}}, "KEEP_RESUL
 ENTRY = {"BACKEND": "zmqcluster.django.TaskBackend", "QUEUES": ["default", "mail"], "OPTIONS": OPTIONS}
 settings.configure(INSTALLED_APPS=["zmqcluster.django"], TASKS={"default": ENTRY})
 django.setup()
-task = import_module(FRAMEWORK).task
 runs = []
 
 
@@ -152,23 +149,6 @@ def test_project_without_a_database_still_dumps_nothing(capsys):
     assert capsys.readouterr().out.strip() == "[]"
 
 
-def test_missing_backport_is_named(monkeypatch):
-    monkeypatch.setattr(django, "VERSION", (5, 2))
-    monkeypatch.setitem(sys.modules, "django_tasks", None)
-    with pytest.raises(ImportError, match="pip install django-tasks"):
-        runpy.run_path(framework.__file__)
-
-
-@pytest.mark.skipif(django.VERSION >= (6,), reason="Django has the framework itself")
-@pytest.mark.parametrize("name", ["InvalidTaskError", "InvalidTask"])
-def test_backport_may_have_either_name_for_an_invalid_task(monkeypatch, name):
-    exceptions = import_module("django_tasks.exceptions")
-    for each in ("InvalidTaskError", "InvalidTask"):
-        monkeypatch.delattr(exceptions, each, raising=False)
-    monkeypatch.setattr(exceptions, name, InvalidTask, raising=False)
-    assert runpy.run_path(framework.__file__)["InvalidTask"] is InvalidTask
-
-
 async def test_task_waits_for_run_after(node):
     await Tree.start_link()
     when = timezone.now() + timedelta(seconds=300)
@@ -186,7 +166,7 @@ async def test_failure_is_kept_and_logged(node, caplog, how, kind):
     result = await after(5, await fail.aenqueue(how))
     assert (result.status, result.attempts, result.errors[0].exception_class) == ("FAILED", 1, kind)
     assert "Traceback" in result.errors[0].traceback
-    assert [each.exc_info[0] for each in caplog.records if each.name == FRAMEWORK and each.exc_info] == [kind]
+    assert [each.exc_info[0] for each in caplog.records if each.name == "django.tasks" and each.exc_info] == [kind]
 
 
 async def test_signals_are_sent_and_their_receivers_may_raise(node):

@@ -74,7 +74,7 @@ HOME_OF = {
     "msgpack": f"{PACKAGE}/network/wire/msgpack_codec.py",
     "aiohttp": f"{PACKAGE}/network/etcd/client.py",
 }
-DJANGO_LIBRARIES = {"django", "django_tasks", "asgiref"}
+DJANGO_LIBRARIES = {"django", "asgiref"}
 DJANGO_INTEGRATION = f"{PACKAGE}.integrations.django"
 DJANGO_DOORS = {f"{DJANGO_INTEGRATION}.detection", f"{DJANGO_INTEGRATION}.private_names"}
 DJANGO_HOMES = (DJANGO_INTEGRATION, f"{PACKAGE}.django", f"{DURABLE_PACKAGE}.mail.transactional.django_adapter")

@@ -20,7 +20,7 @@ OPTIONS = {"STORE": STORE, "LIMITS": {"default": {"running": 50}}}
 TASKS = {"default": {"BACKEND": "zmqcluster.django.TaskBackend", "OPTIONS": OPTIONS}}
 settings.configure(INSTALLED_APPS=["zmqcluster.django"], TASKS=TASKS)
 django.setup()
-framework = import_module("django.tasks" if django.VERSION >= (6,) else "django_tasks")
+framework = import_module("django.tasks")
 options = import_module("zmqcluster.django.backend").the_backend().parsed_options
 
 runs = []

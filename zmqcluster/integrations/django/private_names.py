@@ -145,6 +145,5 @@ class ConnectionInternals:
 
 def set_return_value(result: object, value: object) -> None:
     """Give a frozen ``TaskResult`` its return value, as Django's own backends do."""
-    library = "django-tasks" if type(result).__module__.startswith("django_tasks.") else DJANGO
-    private_attribute(library, result, "_return_value")
+    private_attribute(DJANGO, result, "_return_value")
     object.__setattr__(result, "_return_value", value)

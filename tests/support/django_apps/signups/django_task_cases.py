@@ -7,19 +7,18 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from importlib import import_module
 
 import django
 import pytest
 from django.conf import settings
 from django.db import DataError, IntegrityError, OperationalError, connection, connections, transaction
+from django.tasks import signals, task
+from django.tasks.exceptions import TaskResultDoesNotExist
 from django.test import override_settings
 from psycopg import IsolationLevel
 from psycopg.conninfo import conninfo_to_dict
 
-from tests.support.django_apps.django_project import FRAMEWORK
 from tests.support.postgres_server import sql
-from zmqcluster.django.framework import TaskResultDoesNotExist, signals
 
 URL, OTHER_URL = os.environ["URLS"].split()
 MODULE = "tests.support.django_apps.signups.django_task_cases"
@@ -42,7 +41,7 @@ settings.configure(DATABASES={"default": DEFAULT, "other": database(OTHER_URL), 
 django.setup()
 
 
-@import_module(FRAMEWORK).task
+@task
 def greet() -> None:
     pass
 
