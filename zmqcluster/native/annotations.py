@@ -34,7 +34,8 @@ def scope_of(defined: Any, local: Scope) -> Scope:
     """Return where the names in the annotations of a class or function are looked up; ``local`` are those around it."""
     module = sys.modules.get(getattr(defined, "__module__", ""))
     of_module = getattr(defined, "__globals__", None) or getattr(module, "__dict__", {})
-    scopes: list[Any] = [local, of_module, vars(builtins)]
+    parameters = {each.__name__: each for each in getattr(defined, "__type_params__", ())}
+    scopes: list[Any] = [parameters, local, of_module, vars(builtins)]
     return ChainMap(inner_classes(defined) if isinstance(defined, type) else {}, *scopes)
 
 

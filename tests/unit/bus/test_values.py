@@ -54,6 +54,11 @@ class Branch(Generic[T]):  # noqa: UP046
     note: str = None  # type: ignore[assignment]
 
 
+@dataclass
+class Leaf[Item]:
+    item: Item
+
+
 @dataclass(eq=False)
 class Survey:
     probes: list[Probe | None]
@@ -130,6 +135,7 @@ FITTING: list[tuple[Any, Any, Any]] = [
     (Probe | Siren, Siren(1), Siren(1)),
     (Siren | Probe, {"value": 1, "scale": "CELSIUS"}, Probe(1)),
     (Probe | dict[str, int], {"value": 1}, {"value": 1}),
+    (Leaf[Siren], Leaf({"value": 1}), Leaf(Siren(1))),
     (Branch[Siren], Branch({"value": 1}, [Branch({"value": 2})]), Branch(Siren(1), [Branch(Siren(2))])),
     (dict, Siren(1), {"value": 1}),
     (tuple[date, Decimal], ["2030-01-31", 1.1], (date(2030, 1, 31), Decimal("1.1"))),
