@@ -171,7 +171,7 @@ class Lab:
         if self._control is not None:
             self._control.close()
         if self._switch is not None:
-            self._switch.wait(5)
+            self._switch.wait()  # on a busy machine, the kernel takes seconds to remove the tap devices
         for host in self:
             namespaces.remove(host.namespace)
         self._folder.cleanup()
