@@ -1,5 +1,7 @@
 """Stored queues in scripts, threads and forked children, and beside other programs."""
 
+import signal
+
 import pytest
 
 from tests.support.bus.queue_scripts import DATABASES, await_value, next_line, query
@@ -13,6 +15,14 @@ MEMBER = """
     bus.consume("work", lambda message: print(message.value), queue="q")
     bus.enqueue("work", "ready")
     bus.wait()
+"""
+# The close of a script waits only briefly for its connections, which may take longer on a busy machine.
+PATIENT = """
+    from zmqcluster.bus.lifecycle import closing
+    from zmqcluster.network.discovery import node_entries
+    from zmqcluster.network.discovery.protocol import dial_plan
+    closing.OFFERS_S = 30
+    dial_plan.PATIENCE_MS = node_entries.SUSPENDED_MS = 30_000
 """
 PRODUCER = """
     import multiprocessing
@@ -55,8 +65,24 @@ PRODUCERS = {
 def test_short_script_wakes_an_idle_member(queues):
     member = queues.start(MEMBER)
     for source in ("zc.Bus('f').enqueue('work', 1)", "asyncio.run(zc.AsyncBus('f').enqueue('work', 1))"):
-        assert queues.start(source).communicate() == ("", "")
+        assert queues.start(PATIENT, source).communicate() == ("", "")
         assert next_line(member) == "1"
+
+
+def test_short_script_wakes_a_member_that_connects_only_during_its_close(queues):
+    member = queues.start(MEMBER)
+    await_value(queues.tasks, [])
+    member.send_signal(signal.SIGSTOP)
+    source = f"""
+        meet = closing.meet
+        async def thaw_and_meet(*arguments):
+            os.kill({member.pid}, {signal.SIGCONT})
+            await meet(*arguments)
+        closing.meet = thaw_and_meet
+        zc.Bus("f").enqueue("work", 1)
+    """
+    output(queues.start(PATIENT, source))
+    assert next_line(member) == "1"
 
 
 @pytest.mark.parametrize("database", DATABASES)

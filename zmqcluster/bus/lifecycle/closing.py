@@ -56,9 +56,9 @@ async def finish_work(
         await finish(limit_s)
         limit_s = DRAIN_SHARE * deadline.left_s
     await _wait_for(asyncio.gather(endpoint.close_services(limit_s), *drains), endpoint, limit_s)
-    await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
-    if endpoint.stored_queues is not None:  # the wake-ups have not waited for their connections
+    if endpoint.stored_queues is not None:  # a consumer that connects after they have closed would not be woken
         await meet(current_scheduler(), min(OFFERS_S, DRAIN_SHARE * deadline.left_s))
+    await endpoint.close_stored_queues(DRAIN_SHARE * deadline.left_s)  # last, because all of these may enqueue
 
 
 def stop_stages(endpoint: Endpoint) -> None:
