@@ -36,7 +36,7 @@ class Releases:
         """Add a module to the present release. ``is_lazy``: with ``from __future__ import annotations``."""
         made = sys.modules[f"{PACKAGE}.{module}"] = ModuleType(f"{PACKAGE}.{module}")
         future = "from __future__ import annotations" if is_lazy else ""
-        exec(compile(future + IMPORTS + source, module, "exec", dont_inherit=True), vars(made))
+        exec(compile(future + IMPORTS + source, f"<{module}>", "exec", dont_inherit=True), vars(made))
         return made
 
     def forget(self) -> None:

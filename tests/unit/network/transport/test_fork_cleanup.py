@@ -53,6 +53,7 @@ def test_open_descriptors_are_found_without_proc(monkeypatch: pytest.MonkeyPatch
     os.close(reading)
 
 
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_callback_runs_in_the_child_unless_it_was_removed() -> None:
     reading, writing = os.pipe()
     fails = on_fork(partial(os.close, -1))  # the others run all the same
