@@ -9,6 +9,7 @@ import ast
 import dataclasses
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from functools import cache, cached_property
 from importlib import import_module
@@ -146,7 +147,7 @@ def _function_entry(name: str, kind: str, function: Any) -> Entry:
         result = ast.unparse(stub.returns) if stub.returns else ""
         is_async = isinstance(stub, ast.AsyncFunctionDef)
         return Entry(name, kind, _text(function), _stub_parameters(stub), result, is_async)
-    result = _shown(str(function.__annotations__.get("return", "")))
+    result = _shown(get_annotations(function, format=Format.STRING).get("return", ""))
     awaited = re.fullmatch(r"Coroutine\[Any, Any, (.*)\]", result)
     is_async = bool(awaited) or inspect.iscoroutinefunction(function)
     return Entry(name, kind, _text(function), _parameters(function), awaited[1] if awaited else result, is_async)
@@ -168,7 +169,7 @@ def _public_classes() -> set[type]:
 
 def _parameters(function: Any) -> tuple[str, ...]:
     written: list[str] = []
-    parameters = list(inspect.signature(function).parameters.values())
+    parameters = list(inspect.signature(function, annotation_format=Format.STRING).parameters.values())
     for each in parameters:
         if each.kind is each.KEYWORD_ONLY and not any(earlier.startswith("*") for earlier in written):
             written.append("*")

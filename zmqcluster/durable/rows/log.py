@@ -12,8 +12,6 @@ The life changes with ``forget``, and the era with the command ``restore``. The 
 that has gone back in time by other means, and has given the number to another item since.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine, Iterable

@@ -9,8 +9,6 @@ and a view in ``zc.states`` has no annotation, so the keys themselves decide: a 
 keys to compare it with, and none of them has its type at that place.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
