@@ -1,14 +1,12 @@
-"""The releases of asgiref that Django still allows. ``make test-lowest`` runs Django's tests with a real one."""
+"""The releases of asgiref that Django still allows."""
 
 from __future__ import annotations
 
 import threading
-from types import SimpleNamespace
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
 import zmqcluster as zc
-from zmqcluster.integrations.django import integration
 from zmqcluster.integrations.django.handler_threads import HandlerThreads
 
 
@@ -28,12 +26,3 @@ def test_a_context_without_the_argument_executor_gets_our_threads(monkeypatch):
     monkeypatch.setattr(HandlerThreads, "submit", submit)
     assert zc.run(main) != threading.get_ident()
     assert len(submitted) == 1
-
-
-def test_only_a_local_that_contexts_share_is_reported(monkeypatch, caplog):
-    warn = integration._warn_of_shared_locals.__wrapped__
-    warn()
-    assert not caplog.text
-    monkeypatch.setattr(integration, "Local", SimpleNamespace)
-    warn()
-    assert "Install asgiref 3.9" in caplog.text

@@ -6,17 +6,14 @@ They get the one instance from detection.py.
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import Context
 from datetime import tzinfo
-from functools import cache, partial
+from functools import partial
 from typing import Any, Protocol, cast
 
-import asgiref
-from asgiref.local import Local
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.apps import apps
 from django.core.cache import caches
@@ -32,14 +29,6 @@ from zmqcluster.integrations.django.lender import ConnectionLender
 from zmqcluster.support.private_names import private_attribute
 
 __all__ = ["DjangoIntegration"]
-
-
-log = logging.getLogger("zmqcluster.node")
-
-SHARED_LOCALS = (
-    "asgiref %s shares Django's active language and time zone between asyncio tasks, so one that a handler, step or "
-    "task activates can reach the others. Install asgiref 3.9 or later"
-)
 
 
 class NodeContext(ThreadSensitiveContext):
@@ -109,8 +98,6 @@ class DjangoIntegration:
         context.run(use_cache_proxies)
         if pool is None:
             return
-        if apps.ready:
-            _warn_of_shared_locals()
         if pool.extension is None:  # the nodes of a loop share it
             lender = ConnectionLender(2 * pool.threads_max)  # so many functions run at a time in the two pools
             pool.extend(partial(self._call_with_connections, lender), HandlerThreads(lender, pool.threads_max))
@@ -156,17 +143,6 @@ class DjangoIntegration:
         self, lender: ConnectionLender, function: Callable[[], T], context: Context | None
     ) -> T:
         return lender.call(partial(self.call_like_request, function, context))
-
-
-@cache
-def _warn_of_shared_locals() -> None:
-    """Warn once if a copy of a context changes the ``Local`` of the original, as with asgiref 3.8."""
-    local = Local()
-    original = Context()
-    original.run(setattr, local, "owner", "original")
-    original.copy().run(setattr, local, "owner", "copy")
-    if original.run(getattr, local, "owner") != "original":
-        log.warning(SHARED_LOCALS, asgiref.__version__)
 
 
 async def keeping_locale[T](step: Awaitable[T]) -> T:
