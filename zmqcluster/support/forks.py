@@ -12,9 +12,8 @@ through these steps:
 A program that forks in C, as uWSGI does, *bypasses* Python's hooks. If a node was running, the child has that node's
 state without its threads, and would lose messages silently. ``check_fork`` raises an error there. It compares
 two counters, so it is cheap enough for every call; the compiled outbox of a Bus makes the same comparison.
-uWSGI's ``--py-call-osafterfork`` skips only step 1. That counts as a bypass if another thread had a lock of this
-module, and stores/sqlite/forks.py checks its own locks. With either kind of fork, a child hangs inside uWSGI if another
-thread had the GIL, before any Python code runs. So program/host/host_thread.py warns in uWSGI's master.
+A child hangs inside uWSGI if another thread had the GIL, before any Python code runs. So program/host/host_thread.py
+warns in uWSGI's master.
 
 Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
 """

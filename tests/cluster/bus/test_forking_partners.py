@@ -157,7 +157,7 @@ def test_worker_of_uwsgi_needs_a_hook_before_the_fork_beside_a_consumer(tmp_path
     with uwsgi(tmp_path, CONSUMES, "--py-call-uwsgi-fork-hooks") as get:
         assert get("/enqueue") == "done"
     assert stored_orders(tmp_path) == 1
-    assert "use --py-call-uwsgi-fork-hooks" not in (tmp_path / "log").read_text()
+    assert "a node is starting in uWSGI's master" not in (tmp_path / "log").read_text()
 
 
 def test_child_of_a_refused_worker_of_uwsgi_publishes(start, tmp_path):

@@ -41,10 +41,6 @@ UWSGI_MASTER = (
     "a node is starting in uWSGI's master. If it still runs when uWSGI forks, the workers cannot use zmqcluster, and "
     "may hang: start uWSGI with --lazy-apps"
 )
-UWSGI_WITHOUT_GIL = (
-    "a node is starting in uWSGI's master. With --py-call-osafterfork, uWSGI forks without the GIL, and a worker that "
-    "is forked while any thread is busy hangs: use --py-call-uwsgi-fork-hooks instead, or --lazy-apps"
-)
 FINALIZING = (
     "Python is shutting down and runs no more threads, so nothing was sent: "
     "do this at the end of a `with` block or in a function of atexit, and not in __del__"
@@ -140,8 +136,7 @@ def _warn_in_uwsgi_master() -> None:
         return
     will_fork = uwsgi.worker_id() == 0 and (uwsgi.masterpid() or uwsgi.numproc > 1)
     if will_fork and "py-call-uwsgi-fork-hooks" not in uwsgi.opt:
-        has_hook_in_child = any(option.endswith(("fork-hooks", "osafterfork")) for option in uwsgi.opt)
-        log.warning(UWSGI_WITHOUT_GIL if has_hook_in_child else UWSGI_MASTER)
+        log.warning(UWSGI_MASTER)
 
 
 def check_not_finalizing() -> None:
