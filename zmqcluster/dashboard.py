@@ -6,7 +6,6 @@ The implementation is in tools/dashboard/.
 from __future__ import annotations
 
 import logging
-import secrets
 from types import EllipsisType
 from typing import TYPE_CHECKING
 
@@ -20,6 +19,11 @@ __all__ = ["app"]
 
 log = logging.getLogger("zmqcluster.dashboard")
 
+NO_TOKEN = (
+    'the dashboard needs a token: write zc.dashboard.app(token=os.environ["DASHBOARD_TOKEN"]), and open the page with '
+    "?token=... Behind your own authentication, pass token=None"
+)
+
 
 def app(token: str | EllipsisType | None = ...) -> ASGIApp:
     """Return the web dashboard as an ASGI application. Mount it in an application that runs a node, for example with
@@ -30,11 +34,13 @@ def app(token: str | EllipsisType | None = ...) -> ASGIApp:
         app.mount("/cluster", zc.dashboard.app(token=os.environ["DASHBOARD_TOKEN"]))
 
     Args:
-        token: The secret that is required to open the page, as ``?token=...``. By default a new token is generated and
-            logged. None disables the check, for a page that is behind your own authentication.
+        token: The secret that opens the page, as ``?token=...``. This argument is required. None disables the check,
+            for a page that is behind your own authentication.
     Raises:
-        ConfigError: The token is empty, or the extra ``zmqcluster[dashboard]`` is not installed.
+        ConfigError: The token is missing or empty, or the extra ``zmqcluster[dashboard]`` is not installed.
     """
+    if token is ...:
+        raise ConfigError(NO_TOKEN)
     if token == "":
         raise ConfigError("an empty token would let everybody in; pass token=None if that is intended")
     with needs_extra("dashboard"):
@@ -44,7 +50,4 @@ def app(token: str | EllipsisType | None = ...) -> ASGIApp:
     if token is None:
         log.warning("the dashboard requires no token: put it behind your own authentication")
         return page
-    if token is ...:
-        token = secrets.token_urlsafe(16)
-        log.warning("the dashboard opens with ?token=%s", token)
     return TokenRequired(page, token=token, cookie="zmqcluster-dashboard")

@@ -1,7 +1,7 @@
 """Dashboard: one page that says in sentences what is wrong in a cluster, and shows its traffic and its workers.
 
     python -m zmqcluster dashboard a                     beside the cluster, on loopback
-    app.mount("/cluster", zc.dashboard.app())            in a web application that is a node itself
+    app.mount("/cluster", zc.dashboard.app(token))       in a web application that is a node itself
 
     page <──server-sent events── app <── ClusterHistory <── NodeReport of each node, once a second while a page is open
 
