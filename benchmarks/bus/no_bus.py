@@ -29,6 +29,7 @@ from benchmarks.bus.roles import IMAGE_BYTES, Role
 from benchmarks.harness.contender import SMALL
 from benchmarks.messages.loads import Tick, run_on_best_loop
 from zmqcluster.native.codec import decode, encode_declaring
+from zmqcluster.support.system.memfd import create_memfd
 
 BATCH_BYTES_MAX = 128 * 1024
 REQUESTS_BATCH_MAX = 25  # so that the callers and the server work at the same time
@@ -70,7 +71,7 @@ class Inbox:
 def burst_sender(role: Role, inbox: Inbox) -> Callable[[list[Any]], None]:
     if role.shape.load != "frames":
         return lambda burst: inbox.send(1, [encode_declaring(tick) for tick in burst])
-    descriptor = os.memfd_create("slot")
+    descriptor = create_memfd("slot")
     os.ftruncate(descriptor, IMAGE_BYTES)
     os.symlink(f"/proc/{os.getpid()}/fd/{descriptor}", f"{role.folder}/slot")
     slot = mmap.mmap(descriptor, IMAGE_BYTES)
