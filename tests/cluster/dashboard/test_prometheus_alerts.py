@@ -11,11 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
-from urllib.request import urlopen
 
 import pytest
 
 import zmqcluster as zc
+from tests.support.http_body import http_body
 from tests.support.node_process import free_name, free_port
 from zmqcluster.runtime.overload import report_overload
 
@@ -37,8 +37,9 @@ class Prometheus:
 
     def query(self, text: str) -> list[dict[str, str]]:
         """Return the labels of the series; none while it starts."""
-        with suppress(OSError), urlopen(f"http://{self.address}/api/v1/query?{urlencode({'query': text})}") as answer:
-            return [series["metric"] for series in json.load(answer)["data"]["result"]]
+        with suppress(OSError):
+            answer = json.loads(http_body(f"http://{self.address}/api/v1/query?{urlencode({'query': text})}"))
+            return [series["metric"] for series in answer["data"]["result"]]
         return []
 
     async def wait_for(self, text: str) -> None:

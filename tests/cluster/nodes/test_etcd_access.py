@@ -16,11 +16,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from urllib.error import URLError
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 import pytest
 
 from tests.support.discovery.etcd_cluster import STARTED_WITHIN_S, needs_etcd
+from tests.support.http_body import http_body
 from tests.support.node_process import free_port
 from zmqcluster.network.discovery import etcd as discovery
 from zmqcluster.network.etcd.client import EtcdClient
@@ -75,8 +76,7 @@ class SecuredEtcd:
         """Ask as the administrator."""
         headers = {"Authorization": self.token} if self.token else {}
         request = Request(f"{self.url}/v3/{path}", json.dumps(body).encode(), headers)
-        with urlopen(request, context=self.context()) as answer:
-            return json.load(answer)
+        return json.loads(http_body(request, context=self.context()))
 
     def add_user(self, name: str) -> None:
         self.ask("auth/user/add", name=name, password="secret")

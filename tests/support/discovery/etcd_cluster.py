@@ -10,10 +10,10 @@ import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
+from tests.support.http_body import http_body
 from tests.support.node_process import free_port
 
 STARTED_WITHIN_S = 30.0
@@ -66,8 +66,8 @@ class Member:
         self._process.send_signal(signal.SIGCONT)
 
     def is_healthy(self) -> bool:
-        with contextlib.suppress(OSError), urlopen(f"{self.endpoint}/health", timeout=2.0) as answer:
-            return b"true" in answer.read()
+        with contextlib.suppress(OSError):
+            return b"true" in http_body(f"{self.endpoint}/health", timeout=2.0)
         return False
 
     def said(self) -> str:
