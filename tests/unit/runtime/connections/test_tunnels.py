@@ -44,3 +44,24 @@ async def test_only_a_probe_after_an_ack_shows_that_the_peer_has_dropped_its_end
     assert events == []
     sender.tunnels.on_packet("slow", receiver.answer(probe))
     assert events == [DialEvent.DISCONNECTED]
+
+
+def checks_that_probe(end: End, checks_count: int) -> list[int]:
+    found = []
+    for check in range(checks_count):
+        end.sent.clear()
+        end.tunnels.check()
+        found += [check] * len(end.sent)
+    return found
+
+
+async def test_probes_of_an_overdue_frame_back_off_until_it_is_acknowledged(node) -> None:
+    """A probe at every check would keep a busy node too busy to forward the frames."""
+    sender = End("x@h", "y@h")
+    tunnel = sender.tunnels.dial("y@h", lambda _: None, print)
+    for frame in (b"first", b"second"):
+        tunnel.frame_sender.push_bytes(frame)
+    assert checks_that_probe(sender, 100) == [1, 2, 4, 8, 16, 32, 64, 96]
+
+    sender.tunnels.on_packet("fast", Packet(ACK, "y@h", tunnel.number, 1))
+    assert checks_that_probe(sender, 5) == [1, 2, 4]

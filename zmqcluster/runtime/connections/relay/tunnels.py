@@ -35,6 +35,7 @@ DELTA = bytes((Kind.DELTA,))
 # The body of a PROBE before the first ACK, which MISSING repeats. An ACK may overtake that answer through another node.
 EARLY = b"\x01"
 NO_ROUTE = "it accepts no connections, and no node has a session with both"
+CHECKS_PER_PROBE_MAX = 32  # about three seconds with the default timing
 
 
 class Tunnel:
@@ -61,6 +62,7 @@ class Tunnel:
         self._window = SendWindow()
         self._is_blocked = False
         self._awaited_count = self._probes_count = 0  # sent by the last check; since the last progress
+        self._overdue_count = 0  # the consecutive checks that have found the oldest frame unacknowledged
 
     def established(self, source: bytes = b"") -> None:
         """Nothing to do."""
@@ -97,9 +99,15 @@ class Tunnel:
             self._send(via, Packet(DATA, self.peer, self.number, number, frame))
 
     def check(self, routes: Sequence[str]) -> None:
-        """Called periodically. If a frame is overdue, ask through each node in turn whether it has arrived."""
+        """Called periodically. If a frame is overdue, ask through each node in turn whether it has arrived.
+
+        The interval between probes doubles. A frame is usually overdue because its node is busy, and frequent probes
+        of hundreds of tunnels would keep that node busy.
+        """
         window = self._window
-        if window.unacked and window.acked_count < self._awaited_count:
+        is_overdue = window.unacked and window.acked_count < self._awaited_count
+        self._overdue_count = self._overdue_count + 1 if is_overdue else 0
+        if is_overdue and (self._overdue_count.bit_count() == 1 or self._overdue_count % CHECKS_PER_PROBE_MAX == 0):
             via = routes[(routes.index(self.via) + self._probes_count) % len(routes)]
             self._probes_count += 1
             body = b"" if window.acked_count else EARLY
