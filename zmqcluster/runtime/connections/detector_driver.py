@@ -45,7 +45,7 @@ from zmqcluster.network.protocol.session.handshake import DIALS, HIDDEN, RELAYED
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.wire.frames import Kind, LostFrame, lost_frame
 from zmqcluster.network.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe, is_authentic
-from zmqcluster.support.node_log import log_fields
+from zmqcluster.support.node_log import RateLimit, log_fields
 
 __all__ = ["DetectorDriver", "PeerSessions"]
 
@@ -134,6 +134,8 @@ class DetectorDriver:
         self._without_heartbeat: dict[str, tuple[int, str]] = {}  # by peer: when to log it, and its gossip endpoint
         self._first_heartbeat_ms_max = FIRST_HEARTBEAT_SILENCES_MAX * timing.silence_ms
         self._lost_frames = BroadcastQueue(TRANSMITS_MULT)
+        self._stall_logs = RateLimit()
+        self._logged_stalls: set[str] = set()  # the peers whose current stall is in the log
 
     def call_on_watched_changed(self, callback: Callable[[list[str] | None], None]) -> None:
         """From now on, call it with the peers whose heartbeats are needed; None: all."""
@@ -213,6 +215,7 @@ class DetectorDriver:
         self._received.pop(peer, None)
         self._udp_endpoints.pop(peer, None)
         self._without_heartbeat.pop(peer, None)
+        self._logged_stalls.discard(peer)
         self.perform(self.core.on_node_down(peer, now_ms))
         self.watch_list.on_node_down(peer, now_ms)
         self._quiet_nodes.pop(peer, None)
@@ -374,26 +377,37 @@ class DetectorDriver:
                 EVENT_HANDLERS[type(effect.event)](self, effect.event)
 
     def _on_stalled(self, event: PeerStalled) -> None:
-        self._report("stalled", "the event loop of %s has been blocked for %d ms", peer=event.peer, lag_ms=event.lag_ms)
+        """Log one stall of each peer a minute.
+
+        On an overloaded host a busy peer stalls several times a second, and the log lines of all its partners would
+        keep the host overloaded.
+        """
+        is_logged = self._stall_logs.allows(event.peer, self._sessions.now_ms())
+        if is_logged:
+            self._logged_stalls.add(event.peer)
+        text = "the event loop of %s has been blocked for %d ms"
+        self._report("stalled", text, not is_logged, peer=event.peer, lag_ms=event.lag_ms)
         self.watch_list.on_stalled(event.peer)
         self._watch_if_quiet(event.peer, self._sessions.now_ms())  # this may be the last heartbeat of an earlier watch
 
     def _on_resumed(self, event: PeerResumed) -> None:
-        self._report("resumed", "the event loop of %s has resumed", peer=event.peer)
+        is_logged = event.peer in self._logged_stalls
+        self._logged_stalls.discard(event.peer)
+        self._report("resumed", "the event loop of %s has resumed", not is_logged, peer=event.peer)
         self.watch_list.on_resumed(event.peer)
 
     def _on_suspected(self, event: PeerSuspected) -> None:
         text = "nothing from %s for %d ms; asked: %s"
-        self._report("suspect", text, peer=event.peer, silent_ms=event.silent_ms, helpers=event.helpers)
+        is_routine = self._lacks_gossip(event.peer)
+        self._report("suspect", text, is_routine, peer=event.peer, silent_ms=event.silent_ms, helpers=event.helpers)
         self.perform(self.watch_list.on_suspected(event.peer))
 
     def _on_refuted(self, event: PeerRefuted) -> None:
-        self._report("refuted", "%s is alive", peer=event.peer)
+        self._report("refuted", "%s is alive", self._lacks_gossip(event.peer), peer=event.peer)
         self.watch_list.on_refuted(event.peer)
 
-    def _report(self, event: str, text: str, **fields: object) -> None:
+    def _report(self, event: str, text: str, is_routine: bool, **fields: object) -> None:
         """Log ``text`` with the values of ``fields``, and emit the event with them."""
-        is_routine = event in ("suspect", "refuted") and self._lacks_gossip(str(fields["peer"]))
         level = logging.DEBUG if is_routine else logging.INFO
         extra = log_fields(f"node.{event}", node=self._name, **fields)
         log.log(level, f"%s: {text}", self._name, *fields.values(), extra=extra)

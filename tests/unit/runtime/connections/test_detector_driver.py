@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 from random import Random
 
 import pytest
 
+from zmqcluster import telemetry
 from zmqcluster.errors import DecodeError
 from zmqcluster.network.protocol.failure_detector.detector_events import PeerHung, PeerStalled
 from zmqcluster.network.protocol.failure_detector.probes import Ack, Lost, Ping, PingRequest, Probe
@@ -249,3 +251,23 @@ def test_blocked_peer_is_logged_in_the_words_of_the_watchdog(caplog: pytest.LogC
         detector._on_stalled(PeerStalled(B, 300))
         detector._on_hung(PeerHung(B, 60_000))
     assert caplog.text.count(f"the event loop of {B} has been blocked for") == 2
+
+
+def test_a_peer_that_stalls_often_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+    node = RecordingNode().up(B, C)
+    events = []
+    numbers = itertools.count(1)
+
+    def stall_and_resume(peer: str) -> None:
+        for lag_ms in (300, 0):
+            node.detector.perform(node.detector.core.on_heartbeat(peer, next(numbers), lag_ms, node.now_ms()))
+
+    with caplog.at_level(logging.INFO, "zmqcluster"), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(telemetry, "emit", lambda event, **_: events.append(event))
+        for peer in (B, B, C, B):
+            stall_and_resume(peer)
+        node.now_ms = lambda: 60_000
+        stall_and_resume(B)
+    endings = ("has been blocked for 300 ms", "has resumed")
+    assert caplog.messages == [f"{A}: the event loop of {peer} {ending}" for peer in (B, C, B) for ending in endings]
+    assert events == ["zmqcluster.node.stalled", "zmqcluster.node.resumed"] * 5
