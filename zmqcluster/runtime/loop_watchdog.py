@@ -212,7 +212,7 @@ class Watchdog:
         is_long = lag_s - block.first_lag_s > LOG_AGAIN_FACTOR * self._limit_s
         if was_on_time and block.lasting.has_user_code:
             cause = IN_USER_CODE
-        elif is_long and not stack.is_own_import and not is_host_overloaded():
+        elif is_long and not block.is_importing and not is_host_overloaded():
             cause = STILL_UNKNOWN
         else:
             return
@@ -232,6 +232,7 @@ class Block:
         self.lasting = Stack()  # the calls that the last two looks have both found
         self.last_of_user = Stack()
         self.has_own_import = False
+        self.is_importing = False  # at either of the last two looks
         self.shown = Stack()  # in the log and in telemetry
         self.reported_lag_s = 0.0
         self.is_logged = False  # a report that repeats another is not
@@ -240,8 +241,8 @@ class Block:
     def add_look(self, stack: Stack, lag_s: float, late_s: float) -> None:
         self.first_lag_s = self.first_lag_s or lag_s
         self.late_s += late_s
-        is_importing = stack.is_own_import or self._last.is_own_import  # the caller of that import is not the cause
-        self.lasting = Stack() if is_importing else stack.shared_with(self._last)
+        self.is_importing = stack.is_own_import or self._last.is_own_import  # the import's caller is not the cause
+        self.lasting = Stack() if self.is_importing else stack.shared_with(self._last)
         self._last = stack
         self.has_own_import |= stack.is_own_import
         if stack.has_user_code:

@@ -299,3 +299,22 @@ def test_loop_that_turns_then_no_log_and_no_telemetry(
 def test_stop_then_the_thread_has_ended(watchdog: Watchdog) -> None:
     watchdog.stop()
     assert not watchdog._thread.is_alive()
+
+
+def test_a_look_just_after_our_own_import_does_not_hide_that_cause(
+    watchdog: Watchdog, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    watchdog.stop()  # the test takes the looks itself
+    caller = ("asynchronous.py", 1, "consume", "zmqcluster")
+    importing = Stack((caller, ("<frozen importlib._bootstrap>", 1, "_find_and_load", "importlib")))
+    watchdog._turned_s = time.monotonic()
+    caplog.clear()
+    with caplog.at_level(logging.INFO, "zmqcluster"):
+        for stack in (importing, importing, Stack((caller,))):
+            monkeypatch.setattr(Stack, "of_callback", lambda _, stack=stack: stack)
+            watchdog._turned_s -= 1.0
+            watchdog._block.since_s = watchdog._turned_s  # the same block, a second older
+            watchdog._look(0.0)
+        watchdog.turned()
+    (record,) = caplog.records
+    assert record.levelname == "INFO" and "has imported a part of itself" in record.getMessage()
