@@ -271,3 +271,15 @@ def test_a_peer_that_stalls_often_is_logged_once_a_minute(caplog: pytest.LogCapt
     endings = ("has been blocked for 300 ms", "has resumed")
     assert caplog.messages == [f"{A}: the event loop of {peer} {ending}" for peer in (B, C, B) for ending in endings]
     assert events == ["zmqcluster.node.stalled", "zmqcluster.node.resumed"] * 5
+
+
+def test_a_logged_stall_is_forgotten_when_its_session_ends(caplog: pytest.LogCaptureFixture) -> None:
+    node = RecordingNode().up(B)
+    detector = node.detector
+    with caplog.at_level(logging.INFO, "zmqcluster"):
+        detector.perform(detector.core.on_heartbeat(B, 1, 300, 0))
+        detector.on_down(B, nodedown_reasons.CONNECTION_CLOSED, 0)
+        node.up(B)
+        for number, lag_ms in ((2, 300), (3, 0)):
+            detector.perform(detector.core.on_heartbeat(B, number, lag_ms, 0))
+    assert caplog.messages == [f"{A}: the event loop of {B} has been blocked for 300 ms"]
