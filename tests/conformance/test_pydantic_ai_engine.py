@@ -51,7 +51,8 @@ class Engine:
         with pytest.raises(zc.JobFailed, match="keeps its steps"):
             await cells["cell"].run.result(job_id, timeout_s=30)
         store, key = Engine.attempt.writer.row_store, Engine.attempt.key
-        (job,) = await jobs_with_steps(store, key, (await store.load([key]))[0].state)
+        jobs = await jobs_with_steps(store, key, (await store.load([key]))[0].state)
+        (job,) = (each for each in jobs if each.id == job_id)
         output = Engine.output
         del Engine.output
         assert job.steps or isinstance(output, Exception)
