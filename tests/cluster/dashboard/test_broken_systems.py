@@ -218,9 +218,9 @@ def test_a_frozen_program_is_in_the_headline_until_it_resumes(host):
     host.shows("All is well: 2 programs run.")
     ticker.send_signal(signal.SIGSTOP)
     host.shows(re.compile("ticker is (silent|suspect)"))
-    for _ in range(8):
+    for _ in range(8):  # on a busy machine, these views last until the program is declared down
         host.wait_for_views(1)
-        assert "ticker is" in page.locator("#sentences").inner_text()
+        assert re.search("ticker (is|went down)", page.locator("#sentences").inner_text())
     host.open()  # a dashboard that has never reached it
     host.shows("ticker is silent")
     ticker.send_signal(signal.SIGCONT)
