@@ -74,10 +74,14 @@ class PatroniCluster:
         for process in self._processes.values():
             process.kill()
             process.wait()
+        self._until(self._stop_servers, "PostgreSQL has stopped")
+        shutil.rmtree(self.folder)
+
+    def _stop_servers(self) -> bool:
+        """Signal the servers, and return whether all have stopped. A server that is just starting may miss a signal."""
         for host in self._members:
             self.send_signal(host, signal.SIGQUIT)  # an immediate shutdown, which frees the shared memory
-        self._until(lambda: not any(self._pids(host) for host in self._members), "PostgreSQL has stopped")
-        shutil.rmtree(self.folder)
+        return not any(self._pids(host) for host in self._members)
 
     # --- the way to the database
 
