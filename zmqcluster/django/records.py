@@ -84,7 +84,7 @@ def awaiting_retry(progress: Record, error: Record) -> Record:
 
 def errors_of(progress: Record) -> list[Record]:
     """Return the errors of a task's tries, the oldest first. Each has a "class" and a "traceback"."""
-    errors = list(progress.get("earlier_errors", ()))
+    errors: list[Record] = list(progress.get("earlier_errors", ()))
     return [*errors, progress["error"]] if "error" in progress else errors
 
 

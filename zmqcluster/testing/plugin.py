@@ -62,7 +62,8 @@ ENVIRONMENT = pytest.StashKey["Environment"]()
 ISOLATION: pytest.StashKey[IsolatedTest] = pytest.StashKey()  # in the stash of the config, while one of our tests runs
 VARIABLES = pytest.StashKey[dict[object, set[tuple[str, str]]]]()  # what each fixture of a wider scope has set
 FIXTURE = pytest.StashKey[str]()  # the fixture of this plugin that the test uses: node or cluster
-CLOSURE_HAS_OVERRIDDEN = pytest.version_tuple[:2] >= (9, 1)  # ``fixturenames`` has what an overridden fixture requests
+# Whether ``fixturenames`` has what an overridden fixture requests.
+CLOSURE_HAS_OVERRIDDEN = tuple(map(int, pytest.version_tuple[:2])) >= (9, 1)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -83,7 +83,7 @@ class KeptReplies:
 
     def find(self, method: str, key: str) -> Found:
         """Return the reply that ``method`` has given for ``key``, or MISSING, and its record."""
-        replies = self._entries.get(REPLIES, ())
+        replies: dict[str, Any] = self._entries.get(REPLIES, {})
         own_key = f"{key}\0{method}"
         if own_key in replies:
             return replies[own_key], self._record_of(own_key)

@@ -214,7 +214,7 @@ def summary(
 def _work_line(work: Fields) -> Iterator[str]:
     """Yield a line unless the kind is known to have no open work."""
     counts = work.get("counts", {})
-    more = dict.fromkeys(work.get("lower_bounds", ()), "+")
+    more: dict[str, str] = dict.fromkeys(work.get("lower_bounds", ()), "+")
     parts = [f"{label} {counts[key]:,}{more.get(key, '')}" for key, label in WORK.items() if counts.get(key)]
     if "problem" in work:
         parts = [f"unknown, {work['problem']}"]
