@@ -4,6 +4,7 @@ import asyncio
 import json
 import logging
 import random
+from collections import Counter
 from contextlib import contextmanager
 
 import pytest
@@ -19,6 +20,7 @@ from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.discovery.protocol import dial_plan
 from zmqcluster.network.discovery.protocol.needs import PATHS_MAX
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
+from zmqcluster.runtime.connections.relay.driver import RelayDriver
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -91,6 +93,20 @@ def test_listening_bus_does_not_introduce_its_clients_to_each_other(host):
         world.publish(1)
         assert reader.read() == [1]
         assert partners(world, "abch") == ["bh", "ah", "h", "abc"]
+
+
+def test_client_looks_up_a_peer_once_although_each_listener_introduces_it(host, monkeypatch):
+    capabilities_in = RelayDriver._capabilities_in
+    lookups = Counter()
+
+    def count_lookup(driver, introduction):
+        lookups[driver, introduction.peer] += 1
+        return capabilities_in(driver, introduction)
+
+    monkeypatch.setattr(RelayDriver, "_capabilities_in", count_lookup)
+    with host(listeners="ghi") as world:
+        assert partners(world) == ["ghi", "ghi", "ghi"]
+        assert set(lookups.values()) == {1}
 
 
 @any_age

@@ -136,8 +136,11 @@ class RelayDriver:
         elif packet.kind == DIED:
             self._observer.on_died_at_relay(packet.peer, packet.number)
         elif packet.kind == UP and sender.dial:
-            body = [self._capabilities_in(packet), moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
-            self.tunnels.on_packet(sender.name, packet._replace(body=body))
+            known = self.tunnels.neighbour(packet.peer)
+            if known is None or known.incarnation < packet.number:  # the other nodes only add a route to that peer
+                body = [self._capabilities_in(packet), moved_to(sender.dial.endpoint, tuple(packet.body[1]))]
+                packet = packet._replace(body=body)
+            self.tunnels.on_packet(sender.name, packet)
             if DIALS in packet.body[0]:  # a topology may have named it, and a dial has failed for lack of a tunnel
                 self._driver.forget_problem(packet.peer)
             self._mesh(self.tunnels.mesh(packet.peer))
