@@ -129,6 +129,8 @@ class PeerConnections:
         self._redials = RateLimit(timing.retry_ms, keys_max=REDIALS_MAX)
         self._offers = RateLimit(OFFER_MS, keys_max=OFFERS_MAX)
         self._is_leaving = False
+        self._is_host_overloaded = False
+        self._load_due_ms = 0
         self.relay = RelayDriver(own, self.peers, self._driver, scheduler, observer, timing, counters, self._dial_named)
 
     def _make_session(self, name: str) -> Session:
@@ -513,8 +515,14 @@ class PeerConnections:
         return has_progress or self.is_host_overloaded()
 
     def is_host_overloaded(self) -> bool:
-        """The load of the real host must not change a simulation."""
-        return not self._scheduler.virtual and processes.is_host_overloaded()
+        """Ask the system about once a tick, although the answer is needed for each peer that is late.
+
+        The load of the real host must not change a simulation.
+        """
+        if not self._scheduler.virtual and (now_ms := self.now_ms()) >= self._load_due_ms:
+            self._load_due_ms = now_ms + self._timing.tick_ms // 2  # ticks jitter
+            self._is_host_overloaded = processes.is_host_overloaded()
+        return self._is_host_overloaded
 
 
 def split_neighbours(neighbours: Iterable[Neighbour]) -> Iterator[tuple[Neighbour, ...]]:
