@@ -6,6 +6,7 @@ import logging
 import random
 from collections import Counter
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -21,6 +22,8 @@ from zmqcluster.network.discovery.protocol import dial_plan
 from zmqcluster.network.discovery.protocol.needs import PATHS_MAX
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.connections.relay.driver import RelayDriver
+from zmqcluster.runtime.connections.relay.outbox import encode_packet
+from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -95,7 +98,7 @@ def test_listening_bus_does_not_introduce_its_clients_to_each_other(host):
         assert partners(world, "abch") == ["bh", "ah", "h", "abc"]
 
 
-def test_client_looks_up_a_peer_once_although_each_listener_introduces_it(host, monkeypatch):
+def test_client_looks_up_each_incarnation_of_a_peer_once_although_each_listener_introduces_it(host, monkeypatch):
     capabilities_in = RelayDriver._capabilities_in
     lookups = Counter()
 
@@ -107,6 +110,14 @@ def test_client_looks_up_a_peer_once_although_each_listener_introduces_it(host, 
     with host(listeners="ghi") as world:
         assert partners(world) == ["ghi", "ghi", "ghi"]
         assert set(lookups.values()) == {1}
+
+        links, peer = world.cluster.node("a").links, world.cluster.node("b").links.own
+        body = [list(peer.capabilities), list(peer.endpoints)]
+        restart = encode_packet(Packet(UP, peer.name, 0, peer.incarnation + 1, body))
+        for name in "gh":  # before any listener has reported the end of the earlier incarnation
+            listener = links.peers.get(world.cluster.node(name).name)
+            world.cluster.at("a", partial(links.relay.on_frame, listener, restart))
+        assert lookups[links.relay, peer.name] == 2
 
 
 @any_age
