@@ -515,12 +515,12 @@ class PeerConnections:
         return has_progress or self.is_host_overloaded()
 
     def is_host_overloaded(self) -> bool:
-        """Ask the system about once a tick, although the answer is needed for each peer that is late.
+        """Return whether the host is overloaded. In a simulation it never is, whatever the load of the real host.
 
-        The load of the real host must not change a simulation.
+        Each tick asks this for every peer that is late, so the answer is cached for half a tick.
         """
         if not self._scheduler.virtual and (now_ms := self.now_ms()) >= self._load_due_ms:
-            self._load_due_ms = now_ms + self._timing.tick_ms // 2  # ticks jitter
+            self._load_due_ms = now_ms + self._timing.tick_ms // 2
             self._is_host_overloaded = processes.is_host_overloaded()
         return self._is_host_overloaded
 
