@@ -28,7 +28,8 @@ def test_hangs():
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a run in the background inherits SIG_IGN
     server_pid = subprocess.check_output("sleep 300 >&2 & echo $!", shell=True, start_new_session=True)
     print(json.dumps({"server": int(server_pid), "pytest": os.getpid(), "group": -os.getpgrp()}), flush=True)
-    time.sleep(300)
+    for _ in range(3000):  # Python handles a signal that arrives just before a sleep only after that sleep
+        time.sleep(0.1)
 """
 CASES = [(target, signal) for target in ("group", "pytest") for signal in (SIGINT, SIGTERM, SIGKILL)]
 CASES += [("make", SIGTERM), ("make", SIGKILL)]  # after a SIGINT to it alone, make lets the run finish
