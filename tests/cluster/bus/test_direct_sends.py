@@ -312,8 +312,8 @@ def test_no_interpreted_code_runs_in_a_direct_send(program):
             except zc.CallTimeout as error:
                 timed_out.append(error)
         timed_out = []
-        probe.until_direct(time_out)
-        assert timed_out
+        while not timed_out:  # the peer's other threads still reply until one thread has handled SIGSTOP
+            probe.until_direct(time_out)
         for _ in range(200):  # they fill the socket and the window
             probe.is_direct(partial(bus.publish, "feed", large, wait=False))
         os.kill({peer.pid}, signal.SIGCONT)
