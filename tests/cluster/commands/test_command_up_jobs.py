@@ -7,6 +7,7 @@ from tests.support.command_line.launcher import up
 pytestmark = pytest.mark.cluster
 
 COUNT = 150
+START_TIMED_OUT = "starting the next entry without it"
 READ = f"""
 import zmqcluster as zc
 
@@ -180,7 +181,7 @@ def test_late_and_slow_stages_get_every_message(job, kind, style):
     with job(entries, "--scale", "work=2") as system:
         assert system.wait() == 0, system.output()
         assert numbers_of(system, "write.1") == list(range(COUNT)), system.output()
-        assert "has not subscribed" not in system.output()
+        assert START_TIMED_OUT not in system.output()
 
 
 def test_main_function_of_a_node_is_ready_when_it_has_subscribed(job):
@@ -205,7 +206,7 @@ def test_chain_within_one_program_is_finished(job, second):
 def test_viewer_cycle_and_node_do_not_hold_a_job(job):
     with job("view: python stuck.py latest\ncycle: python cycle.py\nnode: python node.py") as system:
         assert system.wait() == 0, system.output()
-        assert "view.1 is finishing" not in system.output() and "has not subscribed" not in system.output()
+        assert "view.1 is finishing" not in system.output() and START_TIMED_OUT not in system.output()
 
 
 def test_job_fails_if_a_subscription_is_not_read(job):
