@@ -26,8 +26,9 @@ commit_0_5 := 2c7c1638
 commit_0_6 := c50cb55c
 commit_0_7 := 802a2752
 commit_0_8 := cadc14e3
-released := ef3c8d591
-earlier := 0_1 0_2 0_3 0_4 0_5 0_6 0_7 0_8
+commit_0_9 := ef3c8d591
+released := cd25c7df8
+earlier := 0_1 0_2 0_3 0_4 0_5 0_6 0_7 0_8 0_9
 # A checkout without a release, such as a shallow clone, can still run all other tests: $(call if_present,COMMIT,TEXT)
 if_present = $(if $(shell git cat-file -e $(1) 2>/dev/null && echo yes),$(2))
 # The Python that has a release, and the file that stands for its build: $(call python_of,COMMIT)

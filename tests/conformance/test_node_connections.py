@@ -20,7 +20,7 @@ from zmqcluster.exits import NoConnection, NoProcess
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.network.protocol.session.handshake import ENUMS, HIDDEN, MESH, ROOM, TEXTS, WATCH, Terms
+from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, TEXTS, WATCH, Terms
 from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
@@ -34,7 +34,7 @@ CAPABILITIES = (  # nodes of the last release look for these
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
     *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets", "stamps", "digests", "ends"),
-    "credit",
+    *("credit", "enums", "room"),
 )
 
 
@@ -208,7 +208,7 @@ def test_connect_to_one_of_two_connected_nodes_then_connected_to_both(cluster: M
         ["NodeUp a", "NodeUp c"],
         ["NodeUp a", "NodeUp b"],
     ]
-    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, TEXTS, ENUMS, ROOM, WATCH))))
+    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, TEXTS, WATCH))))
 
 
 def test_connect_two_pairs_then_one_mesh_of_four(cluster: MemoryCluster) -> None:
@@ -633,7 +633,7 @@ def test_session_up_and_down_then_structured_log_records(
         "node_type": "visible",
         "incarnation": 2,
         "version": 1,
-        "capabilities": (MESH, *CAPABILITIES, TEXTS, ENUMS, ROOM, WATCH),
+        "capabilities": (MESH, *CAPABILITIES, TEXTS, WATCH),
         "links": ("tcp://10.0.0.2:7100",),
     }
     assert down.items() >= {"event": "node.down", "node": A, "peer": B, "reason": "left"}.items()
@@ -643,6 +643,6 @@ def test_capabilities_of_one_node_only_then_not_agreed_on(cluster: MemoryCluster
     one = cluster.node(A)
     other = cluster.node(B, hidden=True)
     assert cluster.run(one.connect(B))
-    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, TEXTS, ENUMS, ROOM))))
+    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, TEXTS))))
     assert one.terms(C) is None
     assert HIDDEN in other.capabilities

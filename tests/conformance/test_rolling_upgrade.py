@@ -141,7 +141,7 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
         assert not cluster.run(asyncio.wait_for(attempt, 10))
     cluster.loop.run_ms(50)
     advice = (
-        f"{A} runs a release before 0.9.0: upgrade the cluster to zmqcluster 0.9.0 first, "
+        f"{A} runs a release before 0.10.0: upgrade the cluster to zmqcluster 0.10.0 first, "
         "or stop all nodes of the older release before you start this one"
     )
     assert {f"{B} refused {A}: {advice}", f"{A} was refused by {B}: {advice}"} <= set(caplog.messages)

@@ -9,17 +9,7 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.network.protocol.session.handshake import (
-    CLIENT,
-    DIALS,
-    ENUMS,
-    HIDDEN,
-    MESH,
-    REQUIRED,
-    ROOM,
-    TEXTS,
-    WATCH,
-)
+from zmqcluster.network.protocol.session.handshake import CLIENT, DIALS, HIDDEN, MESH, REQUIRED, TEXTS, WATCH
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -74,8 +64,8 @@ def start_time_s(incarnation: int) -> float:
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED, TEXTS, ENUMS, ROOM)
-    return (MESH, *REQUIRED, TEXTS, ENUMS, ROOM, WATCH) if connect_all else (*REQUIRED, TEXTS, ENUMS, ROOM)
+        return (HIDDEN, *REQUIRED, TEXTS)
+    return (MESH, *REQUIRED, TEXTS, WATCH) if connect_all else (*REQUIRED, TEXTS)
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

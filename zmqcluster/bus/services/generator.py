@@ -152,6 +152,6 @@ async def _items(
         request.end_step()
         if item is None:
             break
-        yield request.payload_for_caller(item)
+        yield item
     if steps.error is not None:
         raise Refusal(failure_of(steps.error))

@@ -77,10 +77,3 @@ cpdef tuple split_enum_values(object payload):
     if headers is None:
         return None, payload
     return headers.get(ENUM_HEADER), without_headers(payload)
-
-
-cdef inline object payload_for_peer(PeerConnection connection, object payload):
-    """In any thread: return an argument or a result as the peer can read it. ``connection`` is None for this node."""
-    if is_bytes_with_headers(payload) and connection is not None and not connection.reads_enum_values:
-        return without_headers(payload)
-    return payload

@@ -230,12 +230,11 @@ cdef class PendingRequest(Runnable):
 
     cdef int send(self, InstanceLoad instance, double now_s) except -1:
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
-        arguments = self.arguments_for(instance.pid)
         try:
             if self.span is None:
-                self.call = call_to(self.scheduler, instance.pid, arguments, timeout_s, None, None, HANDLE_CALL)
+                self.call = call_to(self.scheduler, instance.pid, self.arguments, timeout_s, None, None, HANDLE_CALL)
             else:
-                self.call = call_in_span(self.scheduler, instance.pid, arguments, timeout_s, self.span)
+                self.call = call_in_span(self.scheduler, instance.pid, self.arguments, timeout_s, self.span)
         except ClusterError as error:
             self.balancer.caller.on_failure(self, instance.pid, error)
             return 0
@@ -246,13 +245,6 @@ cdef class PendingRequest(Runnable):
         else:
             enqueue(self)
         return self.balancer.count_call(instance, self.arguments, now_s)
-
-    cdef inline tuple arguments_for(self, Pid instance):
-        for argument in self.arguments:
-            if is_bytes_with_headers(argument):
-                connection = self.scheduler.connections.get(instance.node)
-                return tuple([payload_for_peer(connection, each) for each in self.arguments])
-        return self.arguments
 
     cdef inline Call take_call(self):
         cdef Call call = self.call

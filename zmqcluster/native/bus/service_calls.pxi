@@ -46,7 +46,7 @@ cdef class EncodedFunction:
                 result = result.result()
             if may_be_awaitable(result) and inspect.isawaitable(result):
                 return result
-            outcome = payload_for_peer(request.caller.connection, encode_declaring(result))
+            outcome = encode_declaring(result)
         except BaseException as error:
             end_span(request.span, error)
             return self.failure(error, request.arguments)
@@ -64,7 +64,7 @@ cdef class EncodedFunction:
             result = await begun
             if PyObject_TypeCheck(result, <PyTypeObject*>CONCURRENT_FUTURE):
                 result = await asyncio.wrap_future(result)
-            outcome = payload_for_peer(request.caller.connection, encode_declaring(result))
+            outcome = encode_declaring(result)
         except BaseException as error:
             end_span(request.span, None if request.is_abandoned and type(error) is CancelledError else error)
             return self.failure(error, request.arguments)
@@ -189,7 +189,7 @@ cdef class RequestChain(CallChain):
     cdef bint on_reply(self, object reply) except -1:
         cdef QueuedRequest request = self.work.request
         try:
-            outcome = payload_for_peer(request.caller.connection, encode_declaring(reply))
+            outcome = encode_declaring(reply)
         except Exception:               # the task tries again, and handles the error
             return False
         self.work.queue.finish(request)

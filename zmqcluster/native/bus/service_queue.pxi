@@ -47,10 +47,6 @@ cdef class QueuedRequest:
         """In any thread: return whether its caller has neither withdrawn it nor been lost."""
         return not (self.is_withdrawn or is_cancelled_or_lost(self.caller))
 
-    def payload_for_caller(self, bytes payload not None):
-        """Return an item of a stream as its reader can read it."""
-        return payload_for_peer(self.caller.connection, payload)
-
     def begin_in_thread(self):
         """The current thread is about to call its function."""
         self.thread = <unsigned long>PyThread_get_thread_ident()

@@ -14,7 +14,6 @@ cdef class BroadcastSource:
     cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
     cdef public int64_t uptime_ms       # of this node, when the session began
     cdef readonly uint64_t last_number  # the greatest of the messages that have arrived
-    cdef public bint can_wait           # the peer waits for the subscriptions of this node that are full
     cdef uint64_t discarded_bytes
     cdef list heads                     # Head or None, by a hash of its bytes
 
@@ -195,7 +194,7 @@ cdef object decode_new_head(BroadcastSource source, Cursor* cursor, Py_ssize_t s
             raise TypeError(f"the topic of an addressed broadcast is {type(head.key).__name__}")
         head.address = fields[3]
     head.is_protected = len(<tuple>fields) > 4 and fields[4] is True
-    head.can_wait = source.can_wait and len(<tuple>fields) <= 4
+    head.can_wait = len(<tuple>fields) <= 4
     if slot >= 0 and type(head.key) is str:
         head.content = head_at[:cursor.at - head_at]
         source.heads[slot] = head

@@ -130,7 +130,6 @@ cdef class PeerConnection:
     cdef InternalTraffic internal           # None until internal messages have had to wait
     cdef uint64_t internal_end_count        # at this shared_count, the internal messages in shared frames are sent
     cdef readonly object pacer              # the TransferPacer of this session, if it has had a transfer
-    cdef bint reads_enum_values             # in the arguments and results of services: see bus/headers.pxi
     cdef readonly object sharing            # the Sharing of this session; None if it cannot use shared memory
     cdef list lent_slots                    # those of ``sharing``; None while there are none
     cdef LongPayload arriving               # has the end of the long envelope that is being handled
@@ -558,10 +557,6 @@ cdef class PeerConnection:
     def receive_broadcasts_with(self, BroadcastSource source):
         """Pass the peer's broadcasts to ``source``; None when the session has ended."""
         self.broadcast_source = source
-
-    def send_enum_values(self):
-        """The peer has announced the capability ``enums``."""
-        self.reads_enum_values = True
 
     def share_memory(self, sharing):
         """Both ends can use shared memory. Call this before the session is up."""

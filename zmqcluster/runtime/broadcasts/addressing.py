@@ -432,11 +432,10 @@ class Addressing(BaseAddressing):
 
     def takes_back(self, scope: str, message: Delivery) -> bool:
         """Return whether a member that leaves can return an unread message to its publisher."""
-        link = self.links.get(message.publisher)
-        is_able = message.publisher == self._scheduler.node if link is None else link.can_wait
+        is_connected = message.publisher == self._scheduler.node or message.publisher in self.links
         fits = len(message.payload) < MESSAGE_BYTES_MAX - NOTICE_BYTES_MAX
         has_waited = bool(message.is_protected) and message.publisher in self.credits.publishers_in(scope)
-        return has_waited and is_able and fits
+        return has_waited and is_connected and fits
 
     def give_back(self, publisher: str, notice: GivenBack) -> None:
         if publisher in self.links:

@@ -14,7 +14,6 @@ of the subscriptions that nobody holds. Such a *relayed* notice may be outdated,
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 from typing import NamedTuple
 
 from zmqcluster.core import Scheduler
@@ -27,7 +26,6 @@ __all__ = ["UNKNOWN", "Handovers", "ReadProgress"]
 
 KEYS_MAX = 100_000
 ANSWER_S_MAX = 2.0
-MOVE_S_MAX = 10.0  # after that, an instance on a node of 0.9 may have read further
 
 
 class ReadProgress(NamedTuple):
@@ -50,8 +48,11 @@ UNKNOWN = ReadProgress(None, 0.0, has_gap=True)
 class LastInstance(NamedTuple):
     node: str | None  # None if the notice was relayed
     progress: ReadProgress | None  # None while it holds its subscription
-    heard_s: float
     may_move: bool
+
+    @property
+    def known_progress(self) -> ReadProgress:
+        return UNKNOWN if self.progress is None else self.progress
 
 
 class Handovers:
@@ -62,7 +63,6 @@ class Handovers:
         self._links = links
         self._held: dict[str, Callable[[], None]] = {}  # by this node
         self._last: dict[str, LastInstance] = {}
-        self._old_node_s = -inf  # when a node of 0.9 was last known to be connected
 
     @property
     def has_peers(self) -> bool:
@@ -93,12 +93,7 @@ class Handovers:
                 return None
             link.notify(ServerHandover(key, WANTED))
             await wait_until(lambda: holder() is None, ANSWER_S_MAX)
-        return None if key not in self._last else self._known_progress(self._last[key])
-
-    def _known_progress(self, last: LastInstance) -> ReadProgress:
-        """An instance on a node of 0.9 tells nobody what it has read, so a replay could repeat its messages."""
-        is_doubtful = self._old_node_s >= last.heard_s and self._scheduler.loop.time() > last.heard_s + MOVE_S_MAX
-        return UNKNOWN if last.progress is None or (last.may_move and is_doubtful) else last.progress
+        return None if key not in self._last else self._last[key].known_progress
 
     def _holder_of(self, last: LastInstance) -> Link | None:
         return None if last.node is None or last.progress is not None else self._links.get(last.node)
@@ -108,21 +103,19 @@ class Handovers:
         self._last.pop(key, None)
 
     def greet(self, link: Link) -> None:
-        if _is_old_node(link):
-            self._old_node_s = self._scheduler.loop.time()
-        elif _may_run_servers(link):
+        if _may_run_servers(link):
             for key in list(self._held):
                 link.notify(ServerHandover(key, HELD))
             for key, last in list(self._last.items()):
                 if last.may_move and key not in self._held and self._holder_of(last) in (None, link):
-                    link.notify(self._notice_of(key, self._known_progress(last), RELAYED))
+                    link.notify(self._notice_of(key, last.known_progress, RELAYED))
 
     def on_notice(self, link: Link, notice: ServerHandover) -> None:
         key = notice.key
         last = self._last.get(key)
         if notice.state == RELAYED:
             if key not in self._held and (last is None or last.node is None):
-                earlier = None if last is None else self._known_progress(last)
+                earlier = None if last is None else last.known_progress
                 self._remember(key, None, _merged(self._progress_in(notice), earlier))
             return
         if key in self._held:
@@ -132,7 +125,7 @@ class Handovers:
                 self._tell_all(ServerHandover(key, HELD))
         if notice.state == WANTED:
             if key not in self._held:
-                own = self._known_progress(last) if last is not None and last.node == self._scheduler.node else None
+                own = last.known_progress if last is not None and last.node == self._scheduler.node else None
                 link.notify(self._notice_of(key, own or UNKNOWN))
         elif notice.state == HELD:
             self._remember(key, link.node, None)
@@ -146,11 +139,8 @@ class Handovers:
         return ReadProgress(positions, self._scheduler.loop.time() - notice.age_ms / 1000, notice.has_gap)
 
     def _remember(self, key: str, node: str | None, progress: ReadProgress | None, *, may_move: bool = True) -> None:
-        now_s = self._scheduler.loop.time()
-        if progress is not None and any(map(_is_old_node, self._links.values())):
-            self._old_node_s = now_s
         self._last.pop(key, None)
-        self._last[key] = LastInstance(node, progress, now_s, may_move)
+        self._last[key] = LastInstance(node, progress, may_move)
         forget_oldest(self._last, KEYS_MAX)
 
     def _notice_of(self, key: str, progress: ReadProgress, state: str = ENDED) -> ServerHandover:
@@ -174,9 +164,5 @@ def _merged(one: ReadProgress, other: ReadProgress | None) -> ReadProgress:
     return ReadProgress(positions, max(one.began_s, other.began_s), one.has_gap or other.has_gap)
 
 
-def _is_old_node(link: Link) -> bool:
-    return not (link.reads_handovers or link.is_of_bus or link.is_client or link.is_hidden)
-
-
 def _may_run_servers(link: Link) -> bool:
-    return link.reads_handovers and not (link.is_client or link.is_hidden)
+    return not (link.is_client or link.is_hidden)

@@ -63,17 +63,16 @@ class Holders:
         else:
             return
         notices = [BacklogState(holder.scope, holder.number, (), state)] if was_announced else _states(holder, state)
-        for node in [self._node, *(node for node, link in self._links.items() if link.can_wait)]:
+        for node in [self._node, *self._links]:
             for notice in notices:
                 self._send(node, notice)
 
     def greet(self, link: Link) -> None:
-        if link.can_wait:
-            for scope in list(self._filters):
-                link.notify(self._summary(scope))
-            for holder, state in list(self._announced.values()):
-                for notice in _states(holder, state):
-                    link.notify(notice)
+        for scope in list(self._filters):
+            link.notify(self._summary(scope))
+        for holder, state in list(self._announced.values()):
+            for notice in _states(holder, state):
+                link.notify(notice)
 
     def on_room_wanted(self, node: str, subscription: int) -> None:
         if subscription in self._announced:
@@ -90,7 +89,7 @@ class Holders:
             del self._filters[holder.scope]
         if len(counts) != before_count and min(len(counts), before_count) <= NOTICE_FILTERS_MAX:
             summary = self._summary(holder.scope)
-            for link in [each for each in self._links.values() if each.can_wait]:
+            for link in list(self._links.values()):
                 link.notify(summary)
 
     def _summary(self, scope: str) -> Holding:

@@ -25,7 +25,7 @@ from math import inf
 
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.network.protocol.session.handshake import CLIENT, QUIET, ROOM
+from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.promises import LinkPromises
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -114,9 +114,6 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
-        self.can_wait = ROOM in capabilities  # for the subscriptions of this node that are full
-        self.is_of_bus = QUIET in capabilities
-        self.reads_handovers = ROOM in capabilities
         self.gives_credit = not self.is_hidden
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent

@@ -25,7 +25,6 @@ class SessionSource(BroadcastSource):
     ) -> None:
         self.totals = link.account.received
         self.next_listening_s = -inf
-        self.can_wait = link.can_wait
         self._on_notice = on_notice
         self._uptime_s = uptime_s
         self._link = link

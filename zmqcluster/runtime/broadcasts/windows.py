@@ -236,7 +236,7 @@ class Windows(BaseWindows):
             window.stalled_nodes = nodes
             window.stalled_s = now_s
             link = self._links.get(window.node)
-            if link is not None and link.can_wait:
+            if link is not None:
                 link.notify(Stalled(window.scope, window.subscription, nodes), BUS_SENDER)
 
     # --- events

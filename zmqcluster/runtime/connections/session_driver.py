@@ -347,8 +347,6 @@ class SessionDriver:
         if peer.dial.endpoint == ACCEPTED:  # nothing else reaches it from another host
             up = replace(up, node=replace(up.node, endpoints=handshake.local_endpoints(up.node.endpoints), gossip=()))
         connection = peer.on_opening(self._scheduler)
-        if handshake.ENUMS in up.node.capabilities:
-            connection.send_enum_values()
         if self._shares_memory and handshake.MEMORY in up.node.capabilities:
             connection.share_memory(Sharing(peer.name, self._loop, is_local=peer.dial.endpoint.startswith("ipc://")))
         on_opening = partial(self._observer.on_opening, peer.name, up.node)

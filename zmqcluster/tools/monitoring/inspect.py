@@ -536,7 +536,6 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         from zmqcluster.tools.monitoring.traffic.node_details import droppable_backlogs
 
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
-        fields["counts_delayed"] = True  # without it, the commands of 0.9 send another request
         fields["store_use"] = queue_readings.store_use(own_node())
         fields["store_file"] = queue_readings.store_file(own_node())
         fields["enqueued"] = queue_readings.enqueued_topics(own_node())

@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.testing import Simulation
 
 bus = zc.AsyncBus("next")
@@ -243,21 +242,3 @@ def test_server_of_each_node_continues_none_of_another_node(world):
     world.pass_s(3)
     world.publish(2)
     assert world.seen[""] == ["crash", 2]
-
-
-def test_nothing_is_repeated_that_an_instance_of_the_last_release_has_read(world, monkeypatch):
-    def init(link, *arguments, init=Link.__init__):
-        init(link, *arguments)
-        link.reads_handovers = "b" not in (link.node[0], zc.node().name[0])
-
-    monkeypatch.setattr(Link, "__init__", init)
-    world.host("a", "b")
-    world.publish(1)
-    world.cluster.stop("a")
-    world.pass_s(10)
-    world.publish(2)
-    world.host("a")
-    world.cluster.stop("b")
-    world.pass_s(2)
-    world.publish(3)
-    assert world.seen[""] == [1, 2, "gap", 3]

@@ -52,12 +52,12 @@ VERSION_MAX = 1
 
 # The oldest release whose nodes may join, and its capabilities. A peer that lacks one of them is refused, so no code
 # checks for them. They are still announced, because nodes of that release look for them.
-OLDEST_RELEASE = "0.9.0"
+OLDEST_RELEASE = "0.10.0"
 REQUIRED = (  # see docs/internals/wire-format.md
     *("failures", "signed", "metadata", "hosts", "strong", "trace"),
     *("errors", "receipts", "notes", "deadlines", "pressure", "mail", "shards", "indexes"),
     *("broadcasts", "arguments", "pick", "alive", "forgets", "letters", "greets", "stamps", "digests", "ends"),
-    "credit",
+    *("credit", "enums", "room"),
 )
 TOO_OLD = (
     f"runs a release before {OLDEST_RELEASE}: upgrade the cluster to zmqcluster {OLDEST_RELEASE} first, "
@@ -72,8 +72,6 @@ WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see f
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
-ENUMS = "enums"  # reads a header before an argument or a result of a service: see native/encoding/enum_values.pxi
-ROOM = "room"  # waits for the subscriptions that are full: see runtime/broadcasts/allowances.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

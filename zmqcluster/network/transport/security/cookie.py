@@ -12,7 +12,6 @@ Where there is no home directory, or it is another user's and closed to us, ther
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import os
 import secrets
@@ -21,7 +20,7 @@ from pathlib import Path
 
 from zmqcluster.errors import CookieFileError
 from zmqcluster.network.transport.security.key_derivation import STRONG_PREFIX
-from zmqcluster.network.transport.security.keyring import KEYS_MAX, Keyring
+from zmqcluster.network.transport.security.keyring import Keyring
 
 __all__ = [
     "GENERATE_ADVICE",
@@ -156,8 +155,6 @@ def _cookies(path: Path, content: bytes) -> list[str]:
     cookies = [line.strip() for line in text.splitlines() if line.strip()]
     if not cookies:
         raise CookieFileError(str(path), "it is empty")
-    if content.startswith(codecs.BOM_UTF8) and len(cookies) < KEYS_MAX:
-        cookies.append(BYTE_ORDER_MARK + cookies[0])  # a node of 0.9 with this file listens with that cookie
     return cookies
 
 

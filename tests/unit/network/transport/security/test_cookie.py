@@ -211,9 +211,9 @@ def test_home_directory_that_does_not_exist_then_the_error_names_the_variable(
         make_cookie_file()
 
 
-def test_byte_order_mark_is_ignored_but_the_key_of_0_9_is_accepted(home: Path) -> None:
-    assert found(write_file(home / "marked", "\ufeffa cookie\r\n")) == ids("a cookie", "\ufeffa cookie")
-    assert found(write_file(home / "blank", "\ufeff\na cookie")) == ids("a cookie", "\ufeffa cookie")
+def test_byte_order_mark_is_ignored(home: Path) -> None:
+    assert found(write_file(home / "marked", "\ufeffa cookie\r\n")) == ids("a cookie")
+    assert found(write_file(home / "blank", "\ufeff\na cookie")) == ids("a cookie")
 
 
 @pytest.mark.parametrize(
