@@ -28,7 +28,7 @@ __all__ = [
     "is_expected",
 ]
 
-# Release 0.9 cannot decode a further field of ``Crashed``, so ``bus_handler`` travels as the second line of the trace.
+# Release 0.10 cannot decode a further field of ``Crashed``, so ``bus_handler`` travels as the trace's second line.
 HANDLER_LINE = "  A message of a Bus has crashed "
 
 

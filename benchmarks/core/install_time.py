@@ -78,7 +78,7 @@ def measure(tool: str, against: str, wheels: Path) -> dict[str, float]:
 
 def main() -> int:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--against", default="ef3c8d591", metavar="COMMIT", help="default: the last release")
+    options.add_argument("--against", default="cd25c7df8", metavar="COMMIT", help="default: the last release")
     options.add_argument("--tools", nargs="+", choices=TOOLS, default=TOOLS[:2], help="make is the first `make demo`")
     options.add_argument("--record", action="store_true", help=f"write the figures to {RESULTS.relative_to(ROOT)}")
     chosen = options.parse_args()

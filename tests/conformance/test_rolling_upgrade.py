@@ -125,8 +125,8 @@ def test_new_frame_to_an_old_node_then_dropped_and_the_session_stays(
 
 @pytest.mark.parametrize(
     "lacking",
-    ["indexes", "broadcasts", "greets", "stamps", "texts ends", "ends", "credit"],
-    ids=["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8"],
+    ["indexes", "broadcasts", "greets", "stamps", "texts ends", "ends", "credit", "enums room"],
+    ids=["0.2", "0.3", "0.4", "0.5", "0.6", "0.7", "0.8", "0.9"],
 )
 @pytest.mark.parametrize("dialler", ["old", "new", "both"])
 def test_node_before_the_last_release_then_refused_with_the_release_to_pass_through(
@@ -153,9 +153,9 @@ def test_node_before_the_last_release_then_refused_with_the_release_to_pass_thro
 @pytest.mark.parametrize(
     ("lacking", "added"),
     [
-        pytest.param("mesh watch", [], id="0.9 without mesh"),
-        pytest.param("texts", ["quiet"], id="0.9 gateway"),
-        pytest.param("mesh watch texts", ["quiet"], id="0.9 gateway without mesh"),
+        pytest.param("mesh watch", [], id="0.10 without mesh"),
+        pytest.param("texts", ["quiet"], id="0.10 gateway"),
+        pytest.param("mesh watch texts", ["quiet"], id="0.10 gateway without mesh"),
         pytest.param("", [f"feature{number}" for number in range(500)], id="later release"),
     ],
 )

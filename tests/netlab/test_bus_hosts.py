@@ -15,7 +15,7 @@ from tests.support.cookie import COOKIE
 from tests.support.netlab import Lab
 from tests.support.netlab.namespaces import run_command
 from tests.support.node_process import ROOT
-from tests.support.releases import NEW, OLD, needs_release
+from tests.support.releases import NEW
 
 MULTICAST = "name='worker', topologies=[zc.Multicast()]"
 PROGRAM = """
@@ -197,11 +197,3 @@ def test_topics_does_not_seek_clients_at_the_port_of_their_host(site: Site) -> N
 def test_cookie_file_with_a_byte_order_mark_meets_one_without(site: Site) -> None:
     site.cookie_file("b").write_text(COOKIE, "utf-8-sig")
     expect_meeting(site.start("a"), site.start("b"))
-
-
-@needs_release
-@pytest.mark.parametrize("name", ["old", "old@10.77.0.1"])
-def test_last_release_is_met_also_if_all_cookie_files_have_a_mark(site: Site, name: str) -> None:
-    for host in "ab":
-        site.cookie_file(host).write_text(COOKIE, "utf-8-sig")
-    expect_meeting(site.start("a", f"name={name!r}, topologies=[zc.Multicast()]", python=OLD), site.start("b"))

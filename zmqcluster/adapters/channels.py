@@ -57,8 +57,7 @@ CONFIRM_S = 10.0
 UNCONFIRMED = "only {} of {} processes have confirmed this change of the channel layer; the others may still make it"
 NO_SCOPE = (
     "the channel layer needs a scope, which keeps your projects from getting each other's messages. In CHANNEL_LAYERS, "
-    'add "CONFIG": {"scope": "myproject"} beside "BACKEND". To reach processes of zmqcluster 0.9 that have no scope, '
-    'as in a rolling upgrade, use the scope "channels"'
+    'add "CONFIG": {"scope": "myproject"} beside "BACKEND"'
 )
 EXPIRED = "%d messages to the channel %r have expired, because no process has read them in time"
 

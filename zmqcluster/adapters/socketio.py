@@ -34,10 +34,7 @@ GREENLETS = (
     "this Socket.IO server runs on {0}, where a wait for the Bus would stop all greenlets: "
     "write async_mode='threading', and run gunicorn with --threads"
 )
-NO_SCOPE = (
-    "{0} needs a scope, which keeps your applications from sharing their rooms: write {0}('myapp'). To reach processes "
-    "of zmqcluster 0.9 that have no scope, as in a rolling upgrade, write {0}('socketio')"
-)
+NO_SCOPE = "{0} needs a scope, which keeps your applications from sharing their rooms: write {0}('myapp')"
 NOT_LISTENING = "this Socket.IO server gets no messages from %r. It tries again when the next client connects"
 
 

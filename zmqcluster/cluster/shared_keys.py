@@ -2,7 +2,7 @@
 
 Those bytes have the fields of an object by position. After a program has reordered the fields of a class, equal keys
 would differ between its releases, and a lock could have two holders. Lookups are not checked, nor is what a peer sends,
-because a node of release 0.9 may hold such a key.
+because a supervised child that release 0.9 has started keeps such a key through rolling upgrades.
 """
 
 from __future__ import annotations

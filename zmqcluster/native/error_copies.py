@@ -51,7 +51,7 @@ class CallWithdrawn(ClusterError):
     """The consumer of a stored message has withdrawn the call from the mailbox, so the method did not start."""
 
 
-# Each of these travels as a LinkBusy whose first field is its label, because release 0.9 reads only that form.
+# Each of these travels as a LinkBusy whose first field is its label, because release 0.10 reads only that form.
 REFUSAL_LABELS = {NoRoom: "no room", CallWithdrawn: "a withdrawn call"}
 
 

@@ -23,7 +23,7 @@ PUBLISHER = """
     with zc.Bus("p") as bus:
         bus.subscribers("t", min_count=1)
         sent = threading.Event()
-        starter = threading.Thread(target=lambda: (sent.wait({delay_s}), bus.publish("go", None)))
+        starter = threading.Thread(target=lambda: (sent.wait(2), bus.publish("go", None)))
         starter.start()
         for number in range(200):
             bus.publish("t", (number, bytes(1_000_000)))
@@ -34,17 +34,17 @@ PUBLISHER = """
 
 @pytest.mark.parametrize("queue", [None, "q"])
 @pytest.mark.parametrize(
-    ("publisher", "reader", "expected"),
+    ("publisher", "reader"),
     [
-        pytest.param(NEW, NEW, "True False", id="both_new"),
-        pytest.param(OLD, NEW, "False True", id="old_publisher", marks=needs_release),
-        pytest.param(NEW, OLD, "False True", id="old_reader", marks=needs_release),
+        pytest.param(NEW, NEW, id="both_new"),
+        pytest.param(OLD, NEW, id="old_publisher", marks=needs_release),
+        pytest.param(NEW, OLD, id="old_reader", marks=needs_release),
     ],
 )
-def test_a_reader_that_begins_late_loses_nothing_if_both_ends_wait(start, queue, publisher, reader, expected):
+def test_a_reader_that_begins_late_loses_nothing(start, queue, publisher, reader):
     reading = start(READER.format(queue=queue), python=reader)
-    publishing = start(PUBLISHER.format(delay_s=2 if expected == "True False" else None), python=publisher)
-    assert reading.communicate()[0].strip() == expected
+    publishing = start(PUBLISHER, python=publisher)
+    assert reading.communicate()[0].strip() == "True False"
     publishing.communicate()
     assert publishing.returncode == 0
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.bus.scripts import output, scripts
 from tests.support.postgres_server import new_database
-from tests.support.releases import NEW, OLD, needs_release
+from tests.support.releases import NEW, PYTHON_0_9, needs_0_9
 
 pytestmark = pytest.mark.cluster
 
@@ -64,11 +64,11 @@ def test_values_survive_postgres_and_its_backup(tmp_path):
         assert run(start, second, CONSUMER) == list(map(ascii, expected))
 
 
-@needs_release
-def test_last_release_may_forward_the_headers_with_another_value(tmp_path):
+@needs_0_9
+def test_header_that_0_9_has_forwarded_with_another_value_is_ignored(tmp_path):
     store = str(tmp_path / "store.db")
     with scripts(tmp_path) as start:
         run(start, store, PRODUCER)
-        run(start, store, FORWARDER, python=OLD)
+        run(start, store, FORWARDER, python=PYTHON_0_9)
         expected = [({"kind": "list"}, {"tenant": "a"}), ({"kind": "str"}, {}), ({"kind": "str"}, {})]
         assert run(start, store, CONSUMER, "summaries") == list(map(ascii, expected))

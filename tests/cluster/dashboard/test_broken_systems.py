@@ -280,7 +280,7 @@ def test_a_store_that_cannot_be_read_is_in_the_headline(host, tmp_path):
     assert "no program consumes" not in host.page.locator("#sentences").inner_text()
 
 
-@pytest.mark.parametrize("python", [NEW, pytest.param(OLD, marks=needs_release)], ids=["this release", "0.9"])
+@pytest.mark.parametrize("python", [NEW, pytest.param(OLD, marks=needs_release)], ids=["this", "last"])
 def test_the_tools_find_a_named_cluster_from_any_folder(host, monkeypatch, python):
     with monkeypatch.context() as settings:
         settings.setenv("ZMQCLUSTER_CLUSTER", "auction")

@@ -8,7 +8,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.queue_scripts import DATABASES, await_value, next_line
 from tests.support.bus.scripts import scripts
-from tests.support.postgres_server import new_database_for_all_releases
+from tests.support.postgres_server import new_database
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
@@ -44,7 +44,7 @@ def run(name, handler=None, **options):
 
 @pytest.fixture(params=DATABASES)
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    return new_database_for_all_releases() if request.param == "postgres" else str(tmp_path / "queues.db")
+    return new_database() if request.param == "postgres" else str(tmp_path / "queues.db")
 
 
 @pytest.fixture

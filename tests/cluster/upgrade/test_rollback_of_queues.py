@@ -11,11 +11,9 @@ import pytest
 from tests.support.bus.queue_scripts import DATABASES
 from tests.support.bus.scripts import Program, output, scripts
 from tests.support.postgres_server import new_database_for_all_releases
-from tests.support.releases import NEW, OLD, PYTHON_0_7, PYTHON_0_8, needs_0_7, needs_0_8, needs_release
+from tests.support.releases import CASE_0_7, CASE_0_8, CASE_0_9, NEW, OLD, needs_release
 
 pytestmark = pytest.mark.cluster
-
-PYTHONS = {"0.7": PYTHON_0_7, "0.8": PYTHON_0_8, "old": OLD, "new": NEW}
 
 LEAVES_MESSAGES = """
 with zc.Bus("docs", store=STORE) as bus:
@@ -37,8 +35,10 @@ assert main(["restore", BACKUP, "--replace", "--store", STORE]) == 0
 with zc.Bus("docs", store=STORE) as bus:
     try:
         bus.enqueue("t", 0, id="cancelled")
-    except zc.ClusterError as error:  # an earlier release drops the message instead
-        assert type(error).__name__ == "KeyReused"
+    except zc.KeyReused:
+        pass
+    else:
+        sys.exit("the cancellation is forgotten")
     runs = queue.Queue()
     for name in ("plain", "ordered", "created"):
         def work(message, name=name):
@@ -100,28 +100,28 @@ def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StartRelea
     store = new_database_for_all_releases() if request.param == "postgres" else str(tmp_path / "docs.db")
     head = f"STORE, BACKUP = {store!r}, {str(tmp_path / 'backup.db')!r}\n"
     with scripts(tmp_path) as start_script:
-        yield lambda release, source: start_script(head + source, python=PYTHONS[release])
+        yield lambda python, source: start_script(head + source, python=python)
 
 
 @needs_release
 def test_delays_and_cancellations_survive_a_rollback(start: StartRelease) -> None:
-    output(start("new", LEAVES_MESSAGES))
-    runs = json.loads(output(start("old", CONSUMES)).splitlines()[-1])
+    output(start(NEW, LEAVES_MESSAGES))
+    runs = json.loads(output(start(OLD, CONSUMES)).splitlines()[-1])
     for queue in ("plain", "ordered"):
         assert sorted(rest for name, *rest in runs if name == queue) == [["now", "due"], ["soon", "due"]]
     created = {message_id: timing for name, message_id, timing in runs if name == "created"}
     assert created == dict.fromkeys(["cancelled", "purged", "soon", "now"], "due")  # a new queue gets what is retained
-    assert output(start("new", COUNTS)).splitlines() == ["1 1"] * 2  # the next upgrade finds "tomorrow" still delayed
+    assert output(start(NEW, COUNTS)).splitlines() == ["1 1"] * 2  # the next upgrade finds "tomorrow" still delayed
 
 
 @needs_release
 def test_durable_consumer_keeps_its_total_through_a_rollback_and_an_upgrade(start: StartRelease) -> None:
-    totals = [output(start(release, LEDGER)) for release in ("new", "old", "new")]
+    totals = [output(start(release, LEDGER)) for release in (NEW, OLD, NEW)]
     assert totals == ["0 5", "5 10", "10 15"]
 
 
-@pytest.mark.parametrize("earlier", [pytest.param("0.7", marks=needs_0_7), pytest.param("0.8", marks=needs_0_8)])
+@pytest.mark.parametrize("earlier", [CASE_0_7, CASE_0_8, CASE_0_9])
 def test_backlog_and_durable_consumer_of_an_earlier_release_continue(start: StartRelease, earlier: str) -> None:
     output(start(earlier, LEAVES_A_BACKLOG))
-    assert output(start("new", DRAINS)).split() == ["0", "1", "2"]
-    assert [output(start(release, LEDGER)) for release in (earlier, "new")] == ["0 5", "5 10"]
+    assert output(start(NEW, DRAINS)).split() == ["0", "1", "2"]
+    assert [output(start(release, LEDGER)) for release in (earlier, NEW)] == ["0 5", "5 10"]

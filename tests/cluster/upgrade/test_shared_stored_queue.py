@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.bus.queue_scripts import DATABASES, await_value, next_line
 from tests.support.bus.scripts import Program, output, scripts
-from tests.support.postgres_server import new_database_for_all_releases
+from tests.support.postgres_server import new_database
 from tests.support.releases import NEW, OLD, needs_release
 
 pytestmark = [pytest.mark.cluster, needs_release]
@@ -76,7 +76,7 @@ StartRelease = Callable[[str, str], Program]
 
 @pytest.fixture(params=DATABASES)
 def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StartRelease]:
-    store = new_database_for_all_releases() if request.param == "postgres" else str(tmp_path / "queues.db")
+    store = new_database() if request.param == "postgres" else str(tmp_path / "queues.db")
     head = f"FOLDER, COUNT = {str(tmp_path)!r}, {MESSAGES_COUNT}\nbus = zc.Bus('docs', store={store!r})\n"
     with scripts(tmp_path) as start_script:
         yield lambda release, source: start_script(f"{head}RELEASE = {release!r}\n{source}", python=PYTHONS[release])

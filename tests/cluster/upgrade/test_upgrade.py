@@ -34,7 +34,8 @@ from tests.support.releases import (
     PYTHON_0_6,
     PYTHON_0_7,
     PYTHON_0_8,
-    from_0_2_to_0_8,
+    PYTHON_0_9,
+    from_0_2_to_0_9,
     needs_0_1,
     needs_0_2,
     needs_0_3,
@@ -43,6 +44,7 @@ from tests.support.releases import (
     needs_0_6,
     needs_0_7,
     needs_0_8,
+    needs_0_9,
     needs_release,
 )
 from tests.support.running import run_real
@@ -230,17 +232,17 @@ def test_calls_in_a_web_process_name_the_node_that_is_too_old(monkeypatch) -> No
         async with zc.running(Tree, name=free_name("web"), cookie=COOKIE, store="copies"):
             has_entered.set()
             await until(lambda: not zc.node().scheduler.is_alive(first_pid()))
-            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.9\.0") as raised:
+            with pytest.raises(zc.UsageError, match=r"old@host runs a release before 0\.10\.0") as raised:
                 await workers["a"].read()
             errors.append(raised.value)
 
     monkeypatch.setattr("zmqcluster.durable.server.store_upgrade.find_old_nodes", find_old_nodes)
-    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.9\.0"):
+    with pytest.raises(zc.ConfigError, match=r"old@host runs a release before 0\.10\.0"):
         asyncio.run(main())
     assert errors  # the ConfigError would hide a failure in the block
 
 
-@from_0_2_to_0_8
+@from_0_2_to_0_9
 @pytest.mark.parametrize("site", ["sqlite"], indirect=True)
 def test_a_rolling_upgrade_that_skips_a_release_stops_before_it_loses_the_copies(site: Site, python: str) -> None:
     site.store = "copies"
@@ -385,6 +387,7 @@ def test_shards_stay_through_an_upgrade_and_a_rollback(site: Site) -> None:
         pytest.param(PYTHON_0_6, NEW, id="0.6.0", marks=needs_0_6),
         pytest.param(PYTHON_0_7, NEW, id="0.7.0", marks=needs_0_7),
         pytest.param(PYTHON_0_8, NEW, id="0.8.0", marks=needs_0_8),
+        pytest.param(PYTHON_0_9, NEW, id="0.9.0", marks=needs_0_9),
         pytest.param(PYTHON_0_4, NEW, id="0.4.0", marks=needs_0_4),
         pytest.param(PYTHON_0_3, NEW, id="0.3.0", marks=needs_0_3),
     ],

@@ -20,12 +20,14 @@ from tests.support.releases import (
     PYTHON_0_6,
     PYTHON_0_7,
     PYTHON_0_8,
+    PYTHON_0_9,
     needs_0_3,
     needs_0_4,
     needs_0_5,
     needs_0_6,
     needs_0_7,
     needs_0_8,
+    needs_0_9,
     needs_release,
 )
 
@@ -68,6 +70,7 @@ def check_listed(node: Any, tasks: dict[str, tuple[bool, bool]]) -> None:
         pytest.param(PYTHON_0_6, COMMITS, id="0.6.0", marks=needs_0_6),
         pytest.param(PYTHON_0_7, COMMITS, id="0.7.0", marks=needs_0_7),
         pytest.param(PYTHON_0_8, COMMITS, id="0.8.0", marks=needs_0_8),
+        pytest.param(PYTHON_0_9, COMMITS, id="0.9.0", marks=needs_0_9),
     ],
 )
 @pytest.mark.parametrize("start", ["sqlite"], indirect=True)

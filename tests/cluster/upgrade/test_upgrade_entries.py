@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.postgres_server import new_database_for_all_releases
+from tests.support.postgres_server import new_database
 from tests.support.releases import NEW, OLD, needs_release
 from tests.support.stores.either_store import remove_stored_queues
 from zmqcluster.stores.index_store import IndexStore
@@ -37,7 +37,7 @@ async def fill(store: IndexStore) -> None:
 
 @pytest.mark.parametrize("python", [pytest.param(NEW, id="this"), pytest.param(OLD, id="last", marks=needs_release)])
 def test_backup_takes_entries_and_catalogs_from_one_dialect_to_the_other(tmp_path: Path, python: str) -> None:
-    addresses = [str(tmp_path / "first.db"), new_database_for_all_releases(), str(tmp_path / "last.db")]
+    addresses = [str(tmp_path / "first.db"), new_database(), str(tmp_path / "last.db")]
 
     def run(*arguments: str) -> str:
         return subprocess.check_output([python, "-m", "zmqcluster", *arguments], cwd=tmp_path, text=True)

@@ -1,4 +1,4 @@
-"""A program of the last release reads the members of our enums as it always has, and we read its members."""
+"""The members of enums between a program of this release and one of the last."""
 
 import pytest
 
@@ -45,9 +45,9 @@ with zc.Bus("shop", store=STORE) as bus, bus.subscribe("published") as published
 
 @pytest.mark.parametrize(("sender", "receiver"), [(NEW, OLD), (OLD, NEW)], ids=["to the old", "from the old"])
 @pytest.mark.parametrize(
-    ("definition", "expected"), [(ENUM, "[<Status.PAID: 'paid'>]"), ("", "['PAID']")], ids=["with the enum", "without"]
+    ("definition", "expected"), [(ENUM, "[<Status.PAID: 'paid'>]"), ("", "['paid']")], ids=["with the enum", "without"]
 )
-def test_a_member_arrives_as_in_the_last_release(tmp_path, sender, receiver, definition, expected):
+def test_a_member_arrives_as_itself_or_as_its_value(tmp_path, sender, receiver, definition, expected):
     store = f"STORE = {str(tmp_path / 'store.db')!r}\n"
     with scripts(tmp_path) as start:
         start(store + ENUM + SENDER, python=sender)

@@ -9,14 +9,14 @@ import pytest
 from tests.cluster.upgrade import test_upgrade_expiry
 from tests.cluster.upgrade.test_upgrade_expiry import until
 from tests.support.node_process import free_name
-from tests.support.releases import NEW, OLD, from_0_3_to_0_8, needs_release
+from tests.support.releases import NEW, OLD, from_0_3_to_0_9, needs_release
 
 pytestmark = pytest.mark.cluster
 
 start = test_upgrade_expiry.start
 
 
-@from_0_3_to_0_8
+@from_0_3_to_0_9
 def test_index_that_an_earlier_release_has_built_is_continued(start: Any, python: str) -> None:
     with start(python, free_name("old"), program="index_node") as old:
         assert old("mark", "x", "paid") is None

@@ -15,7 +15,7 @@ import pytest
 import zmqcluster as zc
 from tests.cluster.upgrade import test_upgrade
 from tests.cluster.upgrade.test_upgrade import KEYS, WITHIN_S, Site
-from tests.support.releases import NEW, OLD, PYTHON_0_2, from_0_3_to_0_8, needs_0_2, needs_release
+from tests.support.releases import NEW, OLD, PYTHON_0_2, from_0_3_to_0_9, needs_0_2, needs_release
 from tests.support.upgrade.payments_node import KIND, Payer
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -147,7 +147,7 @@ def test_jobs_and_letters_that_0_2_has_left_take_effect_once(site: Site) -> None
     site.run(main)
 
 
-@from_0_3_to_0_8
+@from_0_3_to_0_9
 @pytest.mark.parametrize("site", ["sqlite", "postgres"], indirect=True)
 def test_jobs_letters_and_permits_of_an_earlier_release_take_effect_once(site: Site, python: str) -> None:
     leave_jobs(site, python)

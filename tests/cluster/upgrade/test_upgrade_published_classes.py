@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.readme import ROOT
-from tests.support.releases import CASE_0_5, OLD, needs_release
+from tests.support.releases import CASE_0_5, CASE_0_9, OLD, needs_release
 
 pytestmark = pytest.mark.cluster
 
 PROGRAM = ROOT / "tests/support/upgrade/published_classes.py"
 
-writers = pytest.mark.parametrize("writer", [CASE_0_5, pytest.param(OLD, id="last", marks=needs_release)])
+writers = pytest.mark.parametrize("writer", [CASE_0_5, CASE_0_9, pytest.param(OLD, id="last", marks=needs_release)])
 
 
 def run(python: str, folder: Path, *actions: str) -> str:

@@ -4,9 +4,9 @@ import pytest
 
 from tests.support.bus.queue_scripts import next_line
 from tests.support.bus.scripts import scripts
-from tests.support.releases import NEW, OLD, needs_release
+from tests.support.releases import NEW, OLD, PYTHON_0_9, needs_0_9, needs_release
 
-pytestmark = [pytest.mark.cluster, needs_release]
+pytestmark = pytest.mark.cluster
 
 COMMON = """
 class Ledger(zc.GenServer, durable="ledgers"):
@@ -35,7 +35,7 @@ async def outcome(key, cents, workers=ledgers):
     try:
         return await workers["a"].book.within(30).once(key)(cents)
     except zc.ClusterError as error:
-        return type(error).__name__, getattr(error, "kind", None)
+        return type(error).__name__
 
 async def held_job():
     while not (jobs := [job for job in await payers["a"].pay.list() if job.problem]):
@@ -65,20 +65,28 @@ def start(tmp_path, monkeypatch):
         yield start
 
 
+def book(start, python, *calls):
+    program = start(python, "only", "[ledgers]", f"print([await outcome(*call) for call in {calls}])")
+    line = next_line(program)
+    assert program.wait(60) == 0
+    return line
+
+
+@needs_0_9
+def test_reply_without_a_fingerprint_is_repeated_for_any_arguments(start):
+    assert book(start, PYTHON_0_9, ("old", 10)) == "[10]"
+    assert book(start, NEW, ("old", 10.0), ("old", 25), ("new", 1)) == "[10, 10, 11]"
+
+
+@needs_release
 def test_each_release_repeats_the_replies_of_the_other(start):
-    def book(python, *calls):
-        program = start(python, "only", "[ledgers]", f"print([await outcome(*call) for call in {calls}])")
-        line = next_line(program)
-        assert program.wait(60) == 0
-        return line
-
-    assert book(OLD, ("old", 10)) == "[10]"
-    assert book(NEW, ("old", 10.0), ("old", 25), ("new", 1)) == "[10, 10, 11]"
-    assert book(OLD, ("new", 1), ("next", 0)) == "[11, 11]"
-    assert book(NEW, ("new", 1.0), ("new", 2)) == "[11, ('KeyReused', None)]"
+    assert book(start, OLD, ("old", 10)) == "[10]"
+    assert book(start, NEW, ("old", 10.0), ("old", 25), ("new", 1)) == "[10, 'KeyReused', 11]"
+    assert book(start, OLD, ("new", 1.0), ("new", 2)) == "[11, 'KeyReused']"
 
 
-def test_old_caller_is_refused_and_an_old_job_is_held_for_this_release(start):
+@needs_release
+def test_old_caller_is_refused_and_its_held_job_is_retried_by_this_release(start):
     server = start(NEW, "server", "[ledgers]", "print('ready')", "await zc.forever()")
     assert next_line(server) == "ready"
     old = start(
@@ -89,13 +97,13 @@ def test_old_caller_is_refused_and_an_old_job_is_held_for_this_release(start):
         "await payers['a'].pay.start()",
         "print((await held_job()).problem)",
     )
-    assert next_line(old) == "[10, 10, ('CallRefused', 'KeyReused')]"
-    assert "waits for a node of zmqcluster 0.10" in next_line(old) and old.wait(60) == 0
+    assert next_line(old) == "[10, 10, 'KeyReused']"
+    assert "book(25)" in next_line(old) and old.wait(60) == 0
     new = start(
         NEW,
         "new",
         "[guests, payers]",
-        "while 'book(25)' not in (job := await held_job()).problem: await asyncio.sleep(0.05)",
+        "job = await held_job()",
         "await payers['a'].pay.retry(job.id)",
         "await payers['a'].pay.result(job.id)",
         "print(await guests['of the job'].book(0))",

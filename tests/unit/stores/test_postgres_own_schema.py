@@ -19,7 +19,7 @@ from tests.support.postgres_server import (
     pgbouncer,
     sql,
 )
-from tests.support.releases import OLD, needs_release
+from tests.support.releases import OLD, PYTHON_0_9, needs_0_9, needs_release
 from tests.support.running import until
 from tests.unit.stores.test_postgres_alembic import replace_state
 from tests.unit.stores.test_postgres_migrations import LAST, program, psql
@@ -57,8 +57,8 @@ def enqueue(url):
         bus.enqueue("orders", "tea", id="new")
 
 
-def old_program(url, folder):
-    return subprocess.Popen([OLD, "-c", ENQUEUE, url], cwd=folder, stderr=subprocess.PIPE, text=True)
+def old_program(url, folder, python=PYTHON_0_9):
+    return subprocess.Popen([python, "-c", ENQUEUE, url], cwd=folder, stderr=subprocess.PIPE, text=True)
 
 
 def errors_of(process):
@@ -199,6 +199,16 @@ def test_store_moves_out_of_public_as_the_manual_says(tmp_path):
 @needs_release
 def test_store_of_the_last_release_is_shared(tmp_path):
     url = new_database()
+    assert errors_of(old_program(url, tmp_path, OLD)) == ""
+    enqueue(url)
+    assert errors_of(old_program(url, tmp_path, OLD)) == ""
+    assert sql(url, "SELECT id FROM zmqcluster.zmqcluster_messages ORDER BY number") == [("old",), ("new",)]
+    assert schemas(url) == ["zmqcluster"]
+
+
+@needs_0_9
+def test_store_of_0_9_stays_in_public(tmp_path):
+    url = new_database()
     assert errors_of(old_program(url, tmp_path)) == ""
     enqueue(url)
     assert errors_of(old_program(url, tmp_path)) == ""
@@ -206,8 +216,8 @@ def test_store_of_the_last_release_is_shared(tmp_path):
     assert schemas(url) == ["public"]
 
 
-@needs_release
-def test_last_release_refuses_a_new_store_until_it_gets_the_path(tmp_path):
+@needs_0_9
+def test_0_9_refuses_a_new_store_until_it_gets_the_path(tmp_path):
     url = new_database()
     enqueue(url)
     assert "its format is 999" in errors_of(old_program(url, tmp_path))
@@ -216,9 +226,9 @@ def test_last_release_refuses_a_new_store_until_it_gets_the_path(tmp_path):
     assert schemas(url) == ["zmqcluster"]
 
 
-@needs_release
+@needs_0_9
 @pytest.mark.parametrize("first", ["old", "new"])
-def test_both_releases_that_start_at_once_create_one_store(first, tmp_path):
+def test_0_9_and_this_release_that_start_at_once_create_one_store(first, tmp_path):
     url = new_database()
     starts = {
         "old": lambda: asyncio.to_thread(lambda: errors_of(old_program(url, tmp_path))),

@@ -55,7 +55,6 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
-    DecodeError,
     EncodeError,
     KeyReused,
     NoSuchMethod,
@@ -75,16 +74,11 @@ __all__ = ["FIRST_TRY", "RETRY", "STEP_RETRY", "TOO_LATE", "TRY", "call_once", "
 log = logging.getLogger("zmqcluster.durable")
 
 TRY = "@try"
-# The second field of TRY. Only RETRY is true. Release 0.9 sends False, True and None, and reads these by their truth.
+# The second field of TRY. Only RETRY is true.
 FIRST_TRY = 0
 RETRY = 1
 STEP_RETRY = ""  # a first try, whose step has failed before
 TOO_LATE = "a server that has dropped the replies of that time"  # ``server`` of the CallTimeout that refuses a retry
-# Release 0.9 holds a job whose call is refused for an unknown tag.
-UNKNOWN_TO_STEP = (
-    "unknown tag 'KeyReused': a step has repeated an idempotency key with other arguments, and the call did not run. "
-    "The job waits for a node of zmqcluster 0.10"
-)
 FROM_STORE = (
     "%s %r: the retry of a step has called %s() again. It did not run, and got the stored answer, because a step's "
     "calls count once. To ask anew, make the method read_only=True, or call it in a new step"
@@ -160,7 +154,7 @@ def _answer(state: SavedState, call: OnceCall, is_retry: object, run: Run, found
     has_reply = found[0] is not MISSING
     refusal = _stored_refusal(state, call, bool(is_retry) and not has_reply, rows)
     if refusal is None and has_reply:
-        _check_reply(call, is_retry, found)
+        _check_reply(call, found)
     is_of_step_retry = is_retry == STEP_RETRY and call.key.startswith(STEP_KEY)
     if is_of_step_retry and (refusal or has_reply) and _may_log(state, call, FROM_STORE):
         log.warning(FROM_STORE, *state.store_key, call.method)
@@ -201,7 +195,7 @@ async def _read_rows(state: SavedState, key: str) -> RowsOfKey:
     return RowsOfKey()
 
 
-def _check_reply(call: OnceCall, is_retry: object, found: Found) -> None:
+def _check_reply(call: OnceCall, found: Found) -> None:
     """Raise a Refusal unless the stored reply can be repeated for this call."""
     reply, record = found
     if type(reply) is Undecoded and reply.error is not None:  # the call ran, but this release lacks the class
@@ -210,9 +204,6 @@ def _check_reply(call: OnceCall, is_retry: object, found: Found) -> None:
         return
     if record.fingerprint == call.fingerprint or (call.checksum and record.checksum == call.checksum):
         return
-    is_of_old_step = is_retry is None or (type(is_retry) is bool and call.key.startswith(STEP_KEY))
-    if is_of_old_step:  # it would pass KeyReused to its job, which might then undo what has succeeded
-        raise Refusal(DecodeError(0, UNKNOWN_TO_STEP))
     raise Refusal(KeyReused(call.key, copy_value(reply, may_be_partial=True)))
 
 

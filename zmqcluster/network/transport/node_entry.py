@@ -35,7 +35,7 @@ class NodeEntry:
         patterns: the topics and patterns to which it has ever subscribed, each with the hash of its scope. None if
             they are too many: then any topic of those scopes may have a subscriber.
         needs: see discovery/protocol/needs.py. None unless it is the client of a Bus that connects on need.
-        cluster: the name of its cluster, for the tools. Of the nodes of 0.9, only those of a Bus have it.
+        cluster: the name of its cluster, for the tools.
     """
 
     name: str
