@@ -109,3 +109,10 @@ def test_listen_is_refused_with_the_way_to_a_cookie(start):
     program = start(f"zc.run(zc.forever, name='hub@127.0.0.1', listen='127.0.0.1:{free_port()}')")
     assert "needs a cookie, because it opens a port: run `zmqcluster cookie gen`" in program.communicate()[1]
     assert program.returncode == 1
+
+
+def test_node_that_is_listed_with_another_loopback_address_is_named(start):
+    port = free_port()
+    start(HUB.format(name=f"hub@127.0.0.1:{port}"))
+    visitor = start('print("ready")' + NODE.format(own="b@127.0.0.1", name=f"hub@localhost:{port}"))
+    assert f"this is hub@127.0.0.1:{port}, not hub@localhost:{port}; dial its own name" in visitor.stderr.readline()

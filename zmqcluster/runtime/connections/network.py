@@ -66,6 +66,7 @@ from zmqcluster.support.node_log import RateLimit, log_fields
 
 __all__ = ["Network", "dial_endpoints"]
 
+LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 NEIGHBOUR_DIALS_MAX = 512  # neighbours that are dialled or wait for it; each dial needs three sockets
 MANY_NODES, DIALS_AMONG_MANY = 20, 2  # a large cluster that dials all at once may finish no handshake in time
 
@@ -377,9 +378,14 @@ class Network:
 async def private_endpoints(run_dirs: RunDirectories, node: NodeName) -> tuple[str, ...]:
     """Return the ipc endpoints at which a node without a cookie dials ``node``.
 
-    A node whose name differs only by the default port is dialled too, as over tcp: its refusal tells its name.
+    A node whose name differs only by the default port, or by the spelling of loopback, is dialled too, as over tcp: its
+    refusal tells its name.
     """
-    names = [NodeName(name) for name in (node, other_spelling(node)) if name]
+    spellings = [str(node)]
+    if is_of_this_host(node):
+        port = "" if node.port is None else f":{node.port}"
+        spellings += [f"{node.name}@{host}{port}" for host in LOOPBACK_HOSTS]
+    names = [NodeName(name) for each in dict.fromkeys(spellings) for name in (each, other_spelling(each)) if name]
     found = tuple(filter(None, (local_endpoint(name, run_dirs.paths, name.host) for name in names)))
     if found or is_client_name(node):
         return found
