@@ -6,7 +6,7 @@ import asyncio
 import weakref
 from typing import Any
 
-__all__ = ["outlast_end_of_loop"]
+__all__ = ["outlast_end_of_loop", "outlasts_loop"]
 
 
 def outlast_end_of_loop(task: asyncio.Task[Any]) -> None:
@@ -21,3 +21,8 @@ def outlast_end_of_loop(task: asyncio.Task[Any]) -> None:
         return task is not None and task.get_loop().is_running() and type(task).cancel(task, msg)
 
     task.cancel = cancel  # type: ignore[method-assign]
+
+
+def outlasts_loop(task: asyncio.Future[Any]) -> bool:
+    """Return whether ``outlast_end_of_loop`` has changed the task."""
+    return getattr(task.cancel, "__module__", None) == __name__

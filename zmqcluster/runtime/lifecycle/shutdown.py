@@ -25,9 +25,11 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.introspection import is_idle_pool_thread
 from zmqcluster.runtime.lifecycle.phase import PROCESSES, phase_of, set_phase, shutdown_plan
 from zmqcluster.runtime.lifecycle.server_drains import ServerDrains, server_drains
+from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.support.end_of_loop import outlasts_loop
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import log_fields
 
@@ -260,11 +262,18 @@ async def end_tasks_and_threads(time: ShutdownTime, threads: ThreadPool) -> None
 
 
 async def _end_tasks(time: ShutdownTime, limit_s: float) -> None:
-    """Cancel the other tasks of the loop, and wait for them."""
+    """Cancel the other tasks of the loop, and wait for them.
+
+    The node of a Bus closes when its task is cancelled. As under ``asyncio.run``, its handlers may finish meanwhile.
+    """
     await asyncio.sleep(0)  # a task that is cancelled before its first step runs no cleanup
     tasks = asyncio.all_tasks() - {asyncio.current_task()}
+    has_bus = bool(_nodes_of_buses())
     for task in tasks:
-        task.cancel("the program ends")
+        if not (has_bus and outlasts_loop(task)):
+            task.cancel("the program ends")
+    if has_bus:
+        await time.wait_until(lambda: not _nodes_of_buses(), _nodes_of_buses, time.limit_s)
     left = [task for task in tasks if not task.done()]
 
     def running() -> list[str]:
@@ -277,6 +286,10 @@ async def _end_tasks(time: ShutdownTime, limit_s: float) -> None:
         if task.done() and not task.cancelled() and task.exception() is not None:
             context = {"message": "a task failed while the program ended", "exception": task.exception(), "task": task}
             asyncio.get_running_loop().call_exception_handler(context)
+
+
+def _nodes_of_buses() -> list[str]:
+    return [f"the Bus of {each.name}" for each in nodes_on(asyncio.get_running_loop()) if each.is_of_bus]
 
 
 async def _close_generators(time: ShutdownTime, limit_s: float) -> None:
