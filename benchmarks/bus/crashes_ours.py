@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections import Counter
 from functools import partial
@@ -67,4 +68,4 @@ async def main() -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(handlers=[logging.NullHandler()])  # the first crashes of each minute are reported
-    zc.run(main)
+    zc.run(main, name=f"crashes-{os.getpid()}@127.0.0.1")

@@ -23,6 +23,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import FrameTooLarge, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.meetings import need_everybody
+from zmqcluster.network.node_identity import NAME_THE_NODE
 from zmqcluster.network.protocol.core_driver import CoreDriver, Tick
 from zmqcluster.network.protocol.effects import Core, Effect
 from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeUp
@@ -99,6 +100,7 @@ def replica_core[C](name: NodeKey[C]) -> C:
             problem += "it has crashed, and was not started again; the log says why"
         elif node().is_of_bus:
             problem += "that is the node of a Bus. With cluster = zc.client(...), write await cluster.arun(function)"
+            problem += f". {NAME_THE_NODE}"
         elif node().is_client() and kind == "supervisor":
             problem += "pass its Workers to zc.client. A ClusterSupervisor without Workers needs a node of zc.run"
         elif node().is_client():

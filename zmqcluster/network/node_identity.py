@@ -13,6 +13,7 @@ from zmqcluster.network.protocol.session.handshake import CLIENT, DIALS, HIDDEN,
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
+    "NAME_THE_NODE",
     "NO_NAME",
     "capabilities_of",
     "is_client_name",
@@ -25,6 +26,10 @@ __all__ = [
 ]
 
 NO_NAME = NodeName("nonode@nohost")  # Source: node/0
+NAME_THE_NODE = (
+    "A Bus shares a node with the servers of its program only if that node has a name: pass name='app@127.0.0.1', "
+    "topologies=[zc.Local()] to zc.run, zc.running or zc.Background"
+)
 INCARNATION_RANDOM_BITS = 8
 
 

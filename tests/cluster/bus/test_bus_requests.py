@@ -12,6 +12,7 @@ from contextvars import ContextVar
 import pytest
 
 import zmqcluster as zc
+from tests.support.node_process import free_name
 from zmqcluster.core import PendingRequest
 
 USER = ContextVar("user", default=None)
@@ -22,11 +23,11 @@ def run(scenario):
         async with zc.AsyncBus("shop") as bus:
             await asyncio.create_task(scenario(bus))
 
-    zc.run(main)
+    zc.run(main, name=free_name("app"))
 
 
 async def with_plain_node(scenario):
-    node = zc.Node()
+    node = zc.Node(free_name("app"))
     await node.start()
     try:
         async with zc.AsyncBus("shop") as bus:

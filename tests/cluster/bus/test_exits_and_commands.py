@@ -146,7 +146,7 @@ def test_dead_letter_of_a_method_ends_with_its_exception(options):
             await zc.Supervisor.start_link([bus, Clerk])
             await bus.enqueue_many("t", [1, 2], ids=["refused", "crashed"])
             await bus.stored_queue("q").join()
-        zc.run(main, store="shop.db")
+        zc.run(main, name="shop@127.0.0.1", store="shop.db")
     """
     run(options, source)
     for message_id, text in [("refused", "KeyError: 'no such item'"), ("crashed", "ZeroDivisionError")]:

@@ -69,7 +69,7 @@ def test_thread_that_waits_for_the_crashed_instance_is_left_behind(start):
             Owner.at("owner").crash()
             await asyncio.to_thread(is_done.wait)
 
-        zc.run(main)
+        zc.run(main, name="owner@127.0.0.1")
     """
     printed, logged = start(source).communicate()
     assert printed.split() == ["hang", "gap", "next", "last"]

@@ -91,6 +91,11 @@ ENDS = {
     "zc.run": """
         async def main():
             await begin_async(zc.AsyncBus("f"))
+        zc.run(main, name="app@127.0.0.1", store=STORE)
+    """,
+    "zc.run without a name": """
+        async def main():
+            await begin_async(zc.AsyncBus("f"))
         zc.run(main, store=STORE)
     """,
 }

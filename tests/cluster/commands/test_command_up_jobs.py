@@ -126,7 +126,7 @@ with zc.Bus("job") as bus:
 NODE = """
 import zmqcluster as zc
 
-zc.run([zc.AsyncBus("job")])
+zc.run([zc.AsyncBus("job")], name="job@127.0.0.1")
 """
 MAIN = """
 import asyncio

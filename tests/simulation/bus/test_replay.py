@@ -16,6 +16,7 @@ from zmqcluster.runtime.broadcasts import interest
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.replay import recovery, sender
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayWanted
+from zmqcluster.testing import VirtualLoop
 from zmqcluster.tools.gateway.merged import MergedSubscription
 
 pytestmark = pytest.mark.usefixtures("quiet")
@@ -462,7 +463,7 @@ def test_node_without_a_name_has_a_past_too():
             async with bus.subscribe("t", past_s=60) as messages:
                 return await messages.get(5)
 
-    message = zc.run(main)
+    message = zc.run(main, loop_factory=VirtualLoop)
     assert message.value == 1 and message.number > 0
 
 

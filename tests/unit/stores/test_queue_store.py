@@ -6,6 +6,7 @@ import shlex
 import pytest
 
 import zmqcluster as zc
+from tests.support.node_process import free_name
 from tests.support.postgres_server import WITHIN_S, new_database, sql
 from tests.support.running import until
 from tests.support.stores.either_store import execute, remove_stored_queues
@@ -62,7 +63,7 @@ def test_close_ends_the_retries_of_consume(tmp_path):
             await consuming
         await until(lambda: asyncio.all_tasks() <= tasks, WITHIN_S / 4)
 
-    zc.run(main, store=f"postgresql:///docs?host={tmp_path}")
+    zc.run(main, name=free_name("app"), store=f"postgresql:///docs?host={tmp_path}")
 
 
 def test_transaction_that_connects_during_the_close_leaves_no_connection():

@@ -57,6 +57,7 @@ from zmqcluster.exits import Crashed, NameConflict, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.error_copies import REFUSAL_LABELS, CallWithdrawn, NoRoom
+from zmqcluster.network.node_identity import NAME_THE_NODE
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_call_format import packed_gap, packed_message
@@ -77,7 +78,7 @@ WITHDRAWAL_S_MAX = 2.0  # for the answer of the server's node
 
 OWN_NODE = (
     "The Bus runs on a node of its own, {}, which does not have this program's servers. Use the Bus inside zc.run, and "
-    "pass settings such as store= or topologies= to zc.run instead of the Bus"
+    f"pass settings such as store= to zc.run instead of the Bus. {NAME_THE_NODE}"
 )
 
 

@@ -2,7 +2,8 @@
 
 1. The node of its supervisor, or the simulated node of its caller. A simulation ignores the arguments for a node.
 2. The node of the running test, unless the settings of the Bus ask for another cluster.
-3. The node that its caller already has, if the Bus has no arguments for a node.
+3. The node that its caller already has, if the Bus has no arguments for a node. A node without a name has no network,
+   so it only lends its settings to the next two steps.
 4. The node that another Bus with equal arguments has started.
 5. A new node. In a test of Django, it meets only the Buses of that run of tests.
 
@@ -26,13 +27,14 @@ from typing import cast
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.callers import scheduler_in_context, scheduler_of_caller
-from zmqcluster.bus.lifecycle.own_node import BusOptions, check_options, comparable, differing_options
+from zmqcluster.bus.lifecycle.own_node import BusOptions, check_options, comparable, differing_options, settings_of
 from zmqcluster.bus.lifecycle.shared_node import SHARED_NODES, SharedNode
 from zmqcluster.bus.portal import OWN_LOOP
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.private_names import pid_of_tests, thread_waiting_for
 from zmqcluster.network.discovery.local import LocalBuses
+from zmqcluster.network.node_identity import NAME_THE_NODE
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
@@ -46,8 +48,8 @@ log = logging.getLogger("zmqcluster.bus")
 
 OWN_LOOPS_MAX = 2  # a program often has one loop for its setup, and one for its work, which may start further nodes
 NO_NETWORK = (
-    "Bus(%r) uses the node of its caller, which has no name, so it reaches no other program: "
-    "write zc.run(main, name='app@127.0.0.1', topologies=[zc.Local()]), or give these arguments to zc.Background"
+    "AsyncBus({scope!r}) is the child of a supervisor, and therefore uses the node of that supervisor. That node has "
+    "no name, so the Bus would reach no other program. {advice}"
 )
 SECOND_NODE = (
     "Bus(%r) starts a second node in this program, because it has the arguments %s. That node does not have the "
@@ -75,7 +77,6 @@ class NodeChoice:
         self._expects_threads = False
         self._server_loop: asyncio.AbstractEventLoop | None = None
         self._receives = False
-        self._has_outlived_loop = False
         self._has_warned_of_second_node = False
         self._loops: deque[asyncio.AbstractEventLoop] = deque(maxlen=OWN_LOOPS_MAX)  # of its nodes without a block
 
@@ -103,9 +104,11 @@ class NodeChoice:
             _stop_idle_kept_nodes()
 
     def check_supervisor_node(self, scheduler: Scheduler) -> None:
-        """Raise ConfigError if the Bus has settings that this node does not have. Tests ignore those settings."""
+        """Raise ConfigError if this node has no network, or lacks settings of the Bus. Tests ignore both."""
         if scheduler.virtual:
             return
+        if _lacks_network(scheduler) and self._given.hosting_test(is_client=True) is None:
+            raise ConfigError(NO_NETWORK.format(scope=self._scope, advice=NAME_THE_NODE))
         if names := differing_options(cast(BusOptions, self._given.options), scheduler.owner):
             raise ConfigError(OTHER_SETTINGS.format(scope=self._scope, node=scheduler.node, names=_as_arguments(names)))
 
@@ -123,15 +126,19 @@ class NodeChoice:
         if test is not None:
             self._assign_test_node(attachment, test, has_block)
             return
-        has_arguments = any(each is not None for each in self._given.options.values())
+        options = cast(BusOptions, self._given.options)
+        key = self._key
+        has_arguments = any(each is not None for each in options.values())
         is_simulated = getattr(asyncio._get_running_loop(), "is_virtual", False)
         scheduler = required
         if scheduler is None and (is_simulated or not (has_arguments or current_test())):
             scheduler = scheduler_of_caller()
-            if scheduler is not None and self._has_outlived_loop and _lacks_network(scheduler):
-                scheduler = None  # a Bus whose node has given way must not lose its peers by that
+            if scheduler is not None and _lacks_network(scheduler):
+                options = settings_of(scheduler.owner)
+                key = comparable(options)
+                scheduler = None
         if scheduler is None:
-            self._assign_shared_node(attachment, has_block, will_block)
+            self._assign_shared_node(attachment, options, key, has_block, will_block)
             self._warn_of_second_node()
             return
         if will_block:
@@ -142,8 +149,6 @@ class NodeChoice:
                     run_to_end(each.add, attachment)
                     return
         run_to_end(attachment.open_on, scheduler)
-        if _lacks_network(scheduler):
-            log.warning(NO_NETWORK, self._scope)
 
     def _warn_of_second_node(self) -> None:
         names = [name for name, value in self._given.options.items() if value is not None]
@@ -156,11 +161,11 @@ class NodeChoice:
             self._has_warned_of_second_node = True
             log.warning(SECOND_NODE, self._scope, _as_arguments(names))
 
-    def _assign_shared_node(self, attachment: BusAttachment, has_block: bool, will_block: bool) -> None:
+    def _assign_shared_node(
+        self, attachment: BusAttachment, options: BusOptions, key: object, has_block: bool, will_block: bool
+    ) -> None:
         """Join the node of a Bus with equal arguments, or start one."""
         self._given.check_store()
-        options = cast(BusOptions, self._given.options)
-        key = self._key
         if self._given.lacks_test_cluster():
             key = ("test", comparable(options))
             options = _in_cluster_of_tests(options)
@@ -171,7 +176,6 @@ class NodeChoice:
         joins_kept_thread = not needs_thread and HOST.gives_way()
         if outlives_loop or joins_kept_thread:
             attachment.allow_move(_thread_of_caller())
-            self._has_outlived_loop = True
         if self._choose_loop(needs_thread) is None:
             HOST.prepare_thread()
         with HOST.lock:

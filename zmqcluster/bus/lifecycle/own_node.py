@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from difflib import get_close_matches
 from ipaddress import ip_address
+from typing import cast
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NAME_CHARACTERS, NodeName
@@ -36,6 +37,7 @@ __all__ = [
     "differing_options",
     "has_addresses",
     "own_node",
+    "settings_of",
     "unreached_addresses",
 ]
 
@@ -155,6 +157,12 @@ def unreached_addresses(node: Node) -> list[str]:
     if any(each.knows(peer) for each in lists for peer in met):
         return []
     return sorted({name for each in lists for name in each.unreached(set())})
+
+
+def settings_of(node: Node) -> BusOptions:
+    """Return the settings of a node without a name, for the node that a Bus starts beside it."""
+    given = {name: value for name, value in node._options.items() if value != OPTIONS[name].default}
+    return cast(BusOptions, {name: value for name, value in given.items() if name not in ("services", "incarnation")})
 
 
 def differing_options(given: BusOptions, node: Node) -> list[str]:

@@ -26,6 +26,7 @@ from random import Random
 from zmqcluster.core import PeerConnection, Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
+from zmqcluster.network.node_identity import NAME_THE_NODE, NO_NAME
 from zmqcluster.network.protocol.failure_detector.probes import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import (
@@ -226,6 +227,8 @@ class PeerConnections:
         """Return why ``connect_on_use`` returned None, as text."""
         if self._is_leaving:
             return "this node is shutting down"
+        if node == NO_NAME:
+            return f"it has no name, so no other node reaches it. {NAME_THE_NODE}"
         return self.problems.get(node, "it cannot be reached")
 
     def connect(self, node: str, endpoints: tuple[str, ...] = ()) -> asyncio.Future[bool]:
@@ -240,8 +243,8 @@ class PeerConnections:
         return waiter
 
     def _peer(self, node: str) -> PeerRecord | None:
-        """Return the record of a node to dial; None: ``node`` is this node or malformed, or this node is leaving."""
-        if self._is_leaving or node == self.own.name:
+        """Return the record of a node to dial; None: ``node`` is this node or no valid name, or this node leaves."""
+        if self._is_leaving or node in (self.own.name, NO_NAME):
             return None
         try:
             return self.peers.get(node) or self.peers.get_or_add(NodeName.parse(node))

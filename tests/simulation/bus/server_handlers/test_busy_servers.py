@@ -8,6 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.server_world import TILL, Till
+from tests.support.node_process import free_name
 
 
 def start_two_servers(world):
@@ -114,4 +115,4 @@ def test_timeout_of_a_request_to_its_own_service_names_the_cause():
             await bus.serve("slow", partial(asyncio.sleep, 0.1))
             assert (await pricer.error_of("slow")).endswith("the call may still run.")
 
-    zc.run(main)
+    zc.run(main, name=free_name("app"))

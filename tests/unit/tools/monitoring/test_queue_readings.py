@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
+from tests.support.node_process import free_name
 from tests.support.postgres_server import new_database
 from tests.support.runtime.thread_stress import HAS_GIL
 from zmqcluster.__main__ import main as run_command
@@ -135,7 +136,7 @@ def test_a_bus_that_has_not_enqueued_yet_counts_too(database: str, tmp_path: Pat
             report = await queue_readings(zc.node()).report(60.0)
             assert report.counts is not None and report.counts.unmatched == 1
 
-    zc.run(main, store=new_database() if database == "postgres" else tmp_path / "docs.db")
+    zc.run(main, name=free_name("app"), store=new_database() if database == "postgres" else tmp_path / "docs.db")
 
 
 @pytest.mark.parametrize(("enqueued_count", "reported"), [(1, ["new.txt"]), (101, [])])
@@ -190,14 +191,13 @@ def test_function_that_hangs_is_reported_with_its_line(cluster: Simulation) -> N
 
 def test_watching_a_bus_starts_no_state_writer_and_creates_no_store(tmp_path: Path) -> None:
     async def main() -> None:
-        await inspect.serve()
         async with zc.AsyncBus("docs"):
             exposition(zc.node(), "")
             assert not (await store_at(zc.node().name, 60.0))["surveys_any"]
             await queue_readings(zc.node()).report(60.0)
             assert STATE_WRITER not in zc.node().scheduler.node_local
 
-    zc.run(main, store=tmp_path / "docs.db")
+    zc.run(main, name=free_name("app"), store=tmp_path / "docs.db")
     assert not list(tmp_path.glob("docs.db*"))
 
 
@@ -277,7 +277,6 @@ def test_a_consumer_that_is_slow_to_count_is_not_missing(cluster: Simulation, mo
 
 def test_programs_that_use_no_queue_count_only_if_nobody_else_does(monkeypatch: pytest.MonkeyPatch) -> None:
     async def idle() -> None:
-        await inspect.serve()
         async with zc.AsyncBus("docs"):
             await zc.forever()
 
