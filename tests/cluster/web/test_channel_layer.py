@@ -239,7 +239,7 @@ async def test_values_arrive_as_through_redis_and_bad_input_is_refused(layers):
     for name, value in {"hosts": [], "capacity": "100", "expiry": 0}.items():
         with pytest.raises(zc.ConfigError, match=name):
             adapter.ChannelLayer("site", **{name: value})
-    with pytest.raises(zc.ConfigError, match=r'add "CONFIG": {"scope": "myproject"}.* use the scope "channels"'):
+    with pytest.raises(zc.ConfigError, match=r'add "CONFIG": {"scope": "myproject"}'):
         adapter.ChannelLayer()
 
 

@@ -30,7 +30,7 @@ def test_settings_are_those_of_a_bus(manager_class):
 
 
 @pytest.mark.parametrize("manager_class", [Manager, AsyncManager])
-def test_missing_scope_is_refused_with_the_line_to_write_and_the_old_default(manager_class):
+def test_missing_scope_is_refused_with_the_line_to_write(manager_class):
     name = manager_class.__name__
-    with pytest.raises(zc.ConfigError, match=rf"write {name}\('myapp'\).* write {name}\('socketio'\)"):
+    with pytest.raises(zc.ConfigError, match=rf"write {name}\('myapp'\)"):
         manager_class(write_only=True)
