@@ -24,7 +24,7 @@ from zmqcluster.bus.subscriptions.backlog import READ_BACKLOGS, Backlog
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
-from zmqcluster.core import Gap, Reader, TaskReader, ThreadReader, current_tracer
+from zmqcluster.core import Gap, Reader, TaskLoop, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
@@ -250,7 +250,7 @@ class MessageHandler(BackgroundCalls):
             self._pause_s = 0.0
         if self._is_async:
             return await self._callback.await_for_each(reader, self._function, self._call_traced, self._send)
-        async for message in reader:  # in virtual time, no thread can wait for messages
+        async for message in TaskLoop(reader):  # in virtual time, no thread can wait for messages
             await self._callback.run(self._call_traced, message)
             del message
         return False

@@ -156,6 +156,7 @@ class GeneratorReader:
         self._reader = reader
 
     def __iter__(self) -> Self:
+        self._reader.block.backlog.on_loop(self)
         return self
 
     def __next__(self) -> Any:

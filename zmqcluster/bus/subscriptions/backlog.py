@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
+from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import BaseBacklog, Delivery, Gap, ReentrantLock
 from zmqcluster.support.constants import REPLAY_S
 
@@ -92,6 +93,7 @@ class Backlog(BaseBacklog):
         callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
         merged_into: the backlog to which its messages move at once, together with those of other subscriptions.
         has_own_bound: whether the program has set ``backlog_max``, and so lets it drop messages.
+        loops: the ``for`` loops over the subscription that have not ended, each with its thread or task.
         reader_waits: the calls of ``publish`` in which its reader waits. Each value describes the awaited reader.
         forwarded_count: how many of those calls have sent their message.
     """
@@ -115,6 +117,7 @@ class Backlog(BaseBacklog):
         super().__init__(topic, is_pattern, latest, queue, backlog_max or BACKLOG_MAX, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
         self.has_own_bound = backlog_max is not None
+        self.loops: weakref.WeakKeyDictionary[object, Consumer] = weakref.WeakKeyDictionary()
         self.reader_waits: dict[object, Callable[[], AwaitedReader]] = {}
         self.forwarded_count = 0
         self.reference = weakref.ref(self)
@@ -150,6 +153,10 @@ class Backlog(BaseBacklog):
 
     def on_forwarded(self) -> None:
         self.forwarded_count += 1
+
+    def on_loop(self, loop: object) -> None:
+        """The calling thread or task begins a loop, which lasts as long as the object ``loop``."""
+        self.loops[loop] = current_consumer()
 
     def note_reader(self) -> None:
         """The calling thread or task reads it, and so do the tasks that the caller starts from now on."""

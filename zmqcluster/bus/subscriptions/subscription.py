@@ -8,6 +8,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
@@ -22,7 +23,7 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
-from zmqcluster.core import Reader, TaskReader, ThreadReader
+from zmqcluster.core import Reader, TaskLoop, TaskReader, ThreadLoop, ThreadReader
 from zmqcluster.errors import UsageError
 from zmqcluster.support.interrupts import GuardedBlock
 from zmqcluster.support.up_channel import is_under_up, report_abandoned
@@ -155,13 +156,13 @@ class Subscription[T](GuardedBlock, BaseSubscription[ThreadReader]):
         return reader if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader)
 
     def __iter__(self) -> Iterator[Message[T]]:
-        self._iterated_reader()
-        return self._reader_for_caller()
+        reader = self._iterated_reader()
+        return iter(ThreadLoop(reader) if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader))
 
     def __next__(self) -> Message[T]:
         if self._has_ended:
             raise StopIteration
-        message: Message[T] = next(self._reader_for_caller())
+        message: Message[T] = self._reader_for_caller().read(inf)
         return message
 
     def get(self, timeout_s: float | None = None) -> Message[T]:
@@ -215,12 +216,12 @@ class AsyncSubscription[T](BaseSubscription[TaskReader]):
             forget_block(self)
 
     def __aiter__(self) -> AsyncIterator[Message[T]]:
-        return self._iterated_reader()
+        return aiter(TaskLoop(self._iterated_reader()))
 
     async def __anext__(self) -> Message[T]:
         if self._has_ended:
             raise StopAsyncIteration
-        message: Message[T] = await anext(self._current_reader())
+        message: Message[T] = await self._current_reader().read(inf)
         return message
 
     @inspect.markcoroutinefunction

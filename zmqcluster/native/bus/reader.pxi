@@ -1,4 +1,4 @@
-# The iterators of a subscription: each takes the messages of one block from its backlog, and decodes them.
+# The readers of a subscription: each takes the messages of one block from its backlog, and decodes them.
 #
 # A message that waits costs no frame and no coroutine. The ``block`` handles gaps, errors and the end: see
 # bus/subscriptions/block.py.
@@ -113,12 +113,6 @@ cdef class ThreadReader(Reader):
     def __cinit__(self, *_):
         self.idle_waiters = []
 
-    def __iter__(self):
-        return self
-
-    def __next__(self):
-        return self.read(FOREVER)
-
     cpdef read(self, timeout_s):
         """Return the next message. Raises TimeoutError, and StopIteration at the end."""
         item = take_message(self, None)
@@ -173,12 +167,6 @@ cdef class TaskReader(Reader):
     def __cinit__(self, *_):
         self.turns = Turns(asyncio.get_running_loop())
 
-    def __aiter__(self):
-        return self
-
-    def __anext__(self):
-        return quick_coroutine("AsyncSubscription.__anext__", read_waiting_message, self, FOREVER)
-
     def read(self, timeout_s):
         """Return a coroutine for the next message. It raises TimeoutError, and StopAsyncIteration at the end."""
         return quick_coroutine("AsyncSubscription.get", read_waiting_message, self, timeout_s)
@@ -224,6 +212,41 @@ cdef class TaskReader(Reader):
         if check is None and until_s == INFINITY:
             return waiter.step
         return waiter.wait(until_s - self.turns.now_s(), check)
+
+
+# A *loop* is the iterator of one ``for`` statement. Python frees it at a ``break`` or an exception, so the backlog knows
+# from a weak reference whether the loop has ended. Its thread or task is the last one that has called ``iter`` on it.
+
+@cython.final
+cdef class ThreadLoop:
+    cdef ThreadReader reader
+    cdef object __weakref__
+
+    def __cinit__(self, ThreadReader reader not None):
+        self.reader = reader
+
+    def __iter__(self):
+        self.reader.backlog.on_loop(self)
+        return self
+
+    def __next__(self):
+        return self.reader.read(FOREVER)
+
+
+@cython.final
+cdef class TaskLoop:
+    cdef TaskReader reader
+    cdef object __weakref__
+
+    def __cinit__(self, TaskReader reader not None):
+        self.reader = reader
+
+    def __aiter__(self):
+        self.reader.backlog.on_loop(self)
+        return self
+
+    def __anext__(self):
+        return quick_coroutine("AsyncSubscription.__anext__", read_waiting_message, self.reader, FOREVER)
 
 
 cdef object read_waiting_message(QuickCoroutine call):
