@@ -107,7 +107,7 @@ def figures() -> dict[str, list[float]]:
         "messages with `wait=True`": [of("core.CREDIT_WINDOW_BYTES") / MIB],
         "overflow of one subscription": [
             of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB * share
-            for overflow in [of("bus.subscriptions.back_pressure.OVERFLOW_SHARE")]
+            for overflow in [of("runtime.broadcasts.back_pressure.subscriber.OVERFLOW_SHARE")]
             for share in (1.5 * overflow, 0.5 * overflow)
         ],
         "unread messages of a subscription with": [
@@ -115,7 +115,7 @@ def figures() -> dict[str, list[float]]:
             of("bus.subscriptions.backlog.BACKLOG_BYTES_MAX") / MIB,
         ],
         "all messages with `wait=True`": [
-            of("runtime.broadcasts.credit.PROTECTED_BYTES_MAX") / MIB,
+            of("runtime.broadcasts.back_pressure.subscriber.PROTECTED_BYTES_MAX") / MIB,
             of("core.CREDIT_WINDOW_BYTES") / MIB,
         ],
         "unread messages of all Buses": [

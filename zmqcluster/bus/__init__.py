@@ -10,8 +10,7 @@
     endpoint.py       one open Bus, as its node sees it; scope.py has all Buses of one scope on that node
 
     publisher.py      the caller of ``publish``; headers.py checks and encodes a message's headers
-    waiting_calls.py  the calls of ``publish`` that have to wait, in the lines of waiting_lines.py
-    pace.py           finds out which subscription slows a publisher down
+    waiting_calls.py  the calls of ``publish`` that have to wait for a subscription
     peer_wait.py      waits until the relevant peers have answered a question, and returns the silent peers
     retained.py       the retained values of a publisher
     payloads.py       decodes a value without a type; values.py decodes a value with a type

@@ -30,7 +30,7 @@ Unsent = dict[str | None, int]  # numbers of messages, by topic. None stands for
 
 
 class Outbox(BaseOutbox):
-    """Its attributes are what waiting_lines.py remembers of one Bus, on the node's loop.
+    """Its attributes are what waiting_calls.py remembers of one Bus, on the node's loop.
 
     Attributes:
         required_queues: the queue groups that have had a message with ``wait=True``, each with its topics and patterns.

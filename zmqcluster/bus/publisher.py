@@ -233,10 +233,9 @@ def _waiting_call(
 ) -> WaitingCall:
     queue = None if queue is None else _checked_queue(queue)
     with fork_lock:  # a child would wait forever for an import that is half done
-        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need these
-        from zmqcluster.bus.waiting_lines import enter_line
+        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need it
 
-    return WaitingCall(attachment, message, timeout_s, queue, _step_for(attachment, message), enter_line)
+    return WaitingCall(attachment, message, timeout_s, queue, _step_for(attachment, message))
 
 
 def _enqueue(attachment: BusAttachment, message: Delivery) -> None:

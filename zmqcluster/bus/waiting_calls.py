@@ -1,38 +1,93 @@
-"""``WaitingCall``: a call of ``publish`` that has to wait for a subscription, or is the first to need its window.
+"""The calls of ``publish`` that have to wait for a subscription, or are the first to need its window.
 
-    caller ──> outbox ──> the line of its topic ──all subscriptions have room──> sent ──> the caller wakes
+    caller ──> outbox ──> the Line of its topic ──> the Blocker of its first call ──room──> sent ──> the caller wakes
                                    └──a timeout, Ctrl-C, the end of the Bus──> nobody gets the message
 
-A call passes through the outbox, so that it follows the caller's earlier messages. It then waits in a line on the
-node's loop, where it delays only later calls for the same topic: see waiting_lines.py.
+A ``WaitingCall`` passes through the outbox, so that it follows the caller's earlier messages. The call then waits in
+``WaitingLines`` on the node's loop, where it delays only later calls for the same topic.
+
+A plain call waits for allowances, and then goes into the outbox. A call with ``wait=True`` waits for windows. Once its
+line has sent a message, callers get the gate of that topic, and book their places themselves. These terms are defined
+in runtime/broadcasts/back_pressure and native/bus/admission.pxi.
 
 Invariant: either the loop sends a message, or its caller withdraws it. The future of the call decides that.
+Cost: room in one subscription wakes only the lines that wait for it, and only until one of them finds it full again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sized
+import logging
+from collections import Counter
+from collections.abc import Callable, Hashable, Sized
 from concurrent.futures import Future
 from contextlib import suppress
 from copy import copy
+from functools import partial
+from math import inf
+from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
-from zmqcluster.bus.subscriptions.backlog import Backlog, backlogs_of_caller
-from zmqcluster.core import Delivery
-from zmqcluster.errors import UsageError
+from zmqcluster.bus.outbox import CLOSING_S, STALL_S
+from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
+from zmqcluster.bus.subscriptions.backlog import AwaitedReader, Backlog, backlogs_of_caller
+from zmqcluster.cluster.pubsub.topics import Topics
+from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
+from zmqcluster.errors import NoConnectionError, UsageError
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.runtime.broadcasts.addressing import STALLS, Stall, addressing_of
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import (
+    ASK_S,
+    GROUP_UNREAD_S,
+    UNREAD_S,
+    Allowance,
+    CreditWindow,
+    Obstacle,
+    Windows,
+)
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.support.interrupts import run_to_end
+from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.up_channel import ChannelEvent, report_to_job
 
 __all__ = ["WaitingCall"]
 
+log = logging.getLogger("zmqcluster.bus")
+
 GRACE_S = 0.25  # the node's own timeout should come first, because its error says more
+
+WAITING_LINES: NodeKey[WaitingLines] = NodeKey("bus.waiting_lines")
+
+BRIEF_S = 0.2  # a shorter timeout still allows for the round trip of a brief obstacle
+IDLE_REVIEW_S = 1.0  # between two reviews, once no line has moved for that long
+LOG_INTERVAL_MS = 60_000
+LOGGED_MAX = 10  # stalled topics in that time
+GATES_MAX = 65_536  # of one Bus; then they are all dropped
+NAMES_SHOWN_MAX = 5
+
+STALLED = "Bus(%r): a message to %r has waited %.0f s for %s%s"
+IF_RENAMED = ". If that group has been renamed or retired, restart this program, or pass the right group as queue="
+SLOWED_DOWN = (
+    "Bus(%r): publishing to %r waits most of the time for %s. If that subscriber may skip messages, subscribe with "
+    "latest=True or backlog_max; or publish with wait=False. If it needs them all, pass wait=True to silence this"
+)
+OWN_SUBSCRIPTION = (
+    "this handler would wait forever, because its own subscription to {!r} is full. The message was not sent: publish "
+    "it without wait=True, or from another thread or task"
+)
+
+Room = CreditWindow | Allowance
+Rooms = tuple[Room, ...]  # a message needs one of them. An ordinary subscription is a group of one
+
+PERIOD_S = 10.0  # a publisher is slowed down if it waits for most of this time
+RECENT_S = 0.3  # the tools name a cause until its last wait is this old
 
 
 class WaitingCall:
     """One call. Create it in the caller, which then uses ``block`` or ``wait``.
-
-    ``enter_line`` is called on the loop, and returns the function that withdraws the call.
 
     Attributes:
         queue: the queue group that it requires, if it names one.
@@ -48,7 +103,6 @@ class WaitingCall:
         timeout_s: float,
         queue: str | None,
         publish: Callable[[Delivery], None],
-        enter_line: Callable[[WaitingCall], Callable[[], None]],
     ) -> None:
         handlers = attachment.endpoint.handlers
         self.attachment = attachment
@@ -65,8 +119,7 @@ class WaitingCall:
         self._portal = attachment.portal
         self._queued: Future[None] | None = None  # if the outbox was full
         self._holds_topic = False
-        self._enter_line = enter_line
-        self._leave_line: Callable[[], None] | None = None  # once it has passed through the outbox
+        self._lines: WaitingLines | None = None  # once the call has passed through the outbox
 
     def block(self) -> None:
         try:
@@ -111,7 +164,7 @@ class WaitingCall:
 
     def on_removed(self) -> None:
         """On the loop: it has left its line."""
-        self.message = self._leave_line = None
+        self.message = self._lines = None
         if self._timer is not None:
             self._timer.cancel()
         for backlog in self.read_backlogs:
@@ -141,10 +194,506 @@ class WaitingCall:
 
     def _enter(self) -> None:
         if not self.future.done():
-            leave_line = self._enter_line(self)
-            self._leave_line = None if self.future.done() and not self.future.cancelled() else leave_line
+            scheduler = current_scheduler()
+            if WAITING_LINES not in scheduler.node_local:
+                scheduler.node_local[WAITING_LINES] = WaitingLines(scheduler)
+            self._lines = scheduler.node_local[WAITING_LINES]
+            self._lines.add(self)
 
     def _leave(self) -> None:
-        if self._leave_line is not None:
-            leave_line, self._leave_line = self._leave_line, None
-            leave_line()
+        if self._lines is not None:
+            self._lines.remove(self)
+
+
+class LineKey(NamedTuple):
+    attachment: BusAttachment
+    topic: str
+    is_plain: bool
+    queue: str | None
+
+
+class Line:
+    """The waiting calls of one kind that one Bus has for one topic, the oldest first."""
+
+    def __init__(self, key: LineKey) -> None:
+        self.key = key
+        self.attachment, self.topic, self.is_plain, self.queue = key
+        self.gate_key = self.topic if self.queue is None else (self.topic, self.queue)
+        self.calls: dict[WaitingCall, None] = {}
+        self.gate: Gate | None = None if self.is_plain else self.attachment.outbox.gates.get(self.gate_key)
+        self.obstacle: Obstacle | None = None  # if it needs a gate, and has none
+        self.blocker: Blocker | None = None
+
+    def full_groups(self) -> list[Rooms]:
+        groups: list[Rooms] = []
+        if self.is_plain:
+            topics = self.attachment.endpoint.topics
+            if (limits := topics.addressing.limits.get(topics.scope)) is not None:
+                groups += limits.by_topic.get(self.topic) or limits.groups_for(self.topic)
+        elif self.gate is not None:
+            groups += [*((window,) for window in self.gate.windows), *self.gate.groups]
+        return [group for group in groups if not any(room.has_room for room in group)]
+
+    def awaited(self) -> str:
+        if self.obstacle is not None:
+            return self.obstacle.awaited
+        return " and ".join(map(_room_in, self.full_groups()[:NAMES_SHOWN_MAX])) or "earlier messages"
+
+    def awaited_reader(self) -> AwaitedReader:
+        rooms = () if self.blocker is None else self.blocker.rooms
+        unread_s = GROUP_UNREAD_S if any(room.queue is not None for room in rooms) else UNREAD_S
+        moves_s = [room.moved_s for room in rooms if isinstance(room, Allowance)]
+        return AwaitedReader(unread_s, max(moves_s, default=-inf))
+
+
+class Blocker:
+    """The lines that wait for the same ``rooms``, in turns. A line with an obstacle has its own, without rooms."""
+
+    def __init__(self, key: Rooms | Line, rooms: Rooms, scope: str, now_s: float) -> None:
+        self.key = key
+        self.rooms = rooms
+        self.scope = scope
+        self.lines: dict[Line, None] = {}
+        self.moved_s = now_s
+        self.stall: str | None = None  # whom it waits for, once that has taken long
+
+
+def _room_in(group: Rooms) -> str:
+    names = sorted({program_name(room.node) for room in group})
+    shown = ", ".join(names[:NAMES_SHOWN_MAX]) + (" and others" if len(names) > NAMES_SHOWN_MAX else "")
+    if all(room.subscription is None for room in group):
+        return f"room in the connection to {shown}"
+    queue = next((room.queue for room in group if room.queue is not None), None)
+    return f"room in the subscription of {shown}" if queue is None else f"room in the queue group {queue!r} ({shown})"
+
+
+class WaitingLines:
+    """The lines of all Buses of one node."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._loop = scheduler.loop
+        self._addressing = addressing_of(scheduler)
+        self._addressing.allowances.call_on_room(self._serve_soon)
+        self._windows = Windows(scheduler, self._addressing, self._serve_soon)
+        scheduler.node_local[STALLS] = self._stalls
+        self._lines: dict[LineKey, Line] = {}
+        self._blockers: dict[Rooms | Line, Blocker] = {}
+        self._blockers_of: dict[Room, dict[Blocker, None]] = {}
+        self._due: dict[Blocker | Line, None] = {}  # for the next ``_serve``
+        self._is_all_due = False
+        self._is_serve_due = False
+        self._paces: dict[str, Pace[Rooms]] = {}  # by scope
+        self._scopes_awaiting_peers: set[str] = set()
+        self._review_timer: asyncio.TimerHandle | None = None
+        self._review_s = inf
+        self._moved_s = self._checked_s = -inf
+        self._warnings = RateLimit(LOG_INTERVAL_MS, LOGGED_MAX)
+        self._pace_warnings = RateLimit(LOG_INTERVAL_MS, LOGGED_MAX)
+
+    def _stalls(self) -> list[Stall]:
+        now_s = self._loop.time()
+        stalled = {blocker.key: blocker for blocker in self._blockers.values() if blocker.stall is not None}
+        stalls = [
+            Stall(line.attachment.scope, line.topic, blocker.stall or "", bool(blocker.rooms), now_s - blocker.moved_s)
+            for blocker in stalled.values()
+            for line in blocker.lines
+        ]
+        for scope, pace in self._paces.items():
+            causes = [(rooms, waited_s) for rooms, waited_s in pace.causes(now_s).items() if rooms not in stalled]
+            stalls += [Stall(scope, pace.topics[rooms], _room_in(rooms), True, waited_s) for rooms, waited_s in causes]
+        return stalls
+
+    # --- calls
+
+    def add(self, call: WaitingCall) -> None:
+        key = LineKey(call.attachment, call.topic, call.is_plain, call.queue)
+        line = self._lines.get(key) or self._lines.setdefault(key, Line(key))
+        line.calls[call] = None
+        for backlog in call.read_backlogs:
+            backlog.reader_waits[call] = line.awaited_reader
+        if self._is_serve_due:  # the room may be for a line that has waited longer
+            self._due[line] = None
+        else:
+            while self._send_first(line):
+                pass
+        if call in line.calls:
+            if call.timeout_s < BRIEF_S:
+                for rooms in line.full_groups():
+                    self._ask_for(rooms, at_once=True)
+            self._refuse_if_own(line, call)
+            self._give_up_if_closing(line)
+        if call in line.calls and call.timeout_s < inf:
+            call.set_timer(self._call_later(call.timeout_s, self._on_timeout, line, call))
+
+    def remove(self, call: WaitingCall) -> None:
+        line = self._lines.get(LineKey(call.attachment, call.topic, call.is_plain, call.queue))
+        call.on_removed()
+        if line is not None:
+            line.calls.pop(call, None)
+            if not line.calls:
+                del self._lines[line.key]
+                self._unblock(line)
+
+    def _fail(self, call: WaitingCall, error: Exception) -> None:
+        self.remove(call)
+        call.fail(error)
+
+    def _on_timeout(self, line: Line, call: WaitingCall, *, may_extend: bool = True) -> None:
+        self._due[line] = None
+        self._serve()
+        if call not in line.calls:
+            return
+        if may_extend and call.timeout_s < BRIEF_S and line.obstacle is not None and line.obstacle.is_brief:
+            extra_s = BRIEF_S - call.timeout_s
+            call.set_timer(self._call_later(extra_s, lambda: self._on_timeout(line, call, may_extend=False)))
+        else:
+            self._fail(call, call.timeout(line.awaited()))
+
+    # --- what each line waits for
+
+    def _block(self, line: Line) -> None:
+        """The first call of a line cannot be sent now."""
+        rooms = next(iter(line.full_groups()), ())
+        key = rooms or line
+        if line.blocker is None or line.blocker.key != key:
+            self._unblock(line)
+            if key not in self._blockers:
+                self._add_blocker(Blocker(key, rooms, line.attachment.scope, self._loop.time()), line.topic)
+            line.blocker = self._blockers[key]
+            line.blocker.lines[line] = None
+        if not rooms and line.obstacle is None:  # another thread has just cancelled its booking
+            self._due[line] = None
+        self._ask_for(rooms, at_once=False)
+        self._plan_review()
+
+    def _add_blocker(self, blocker: Blocker, topic: str) -> None:
+        self._blockers[blocker.key] = blocker
+        self._moved_s = blocker.moved_s
+        for room in blocker.rooms:
+            self._blockers_of.setdefault(room, {})[blocker] = None
+        if blocker.rooms:
+            if blocker.scope not in self._paces:
+                self._paces[blocker.scope] = Pace()
+            self._paces[blocker.scope].begin_wait(blocker.rooms, topic, blocker.moved_s)
+        else:  # it may wait for a subscriber that the launcher has yet to start
+            report_to_job(ChannelEvent.ACTIVE)
+
+    def _unblock(self, line: Line) -> None:
+        blocker, line.blocker = line.blocker, None
+        if blocker is None:
+            return
+        del blocker.lines[line]
+        if blocker.lines:
+            return
+        del self._blockers[blocker.key]
+        for room in set(blocker.rooms):
+            del self._blockers_of[room][blocker]
+            if not self._blockers_of[room]:
+                del self._blockers_of[room]
+        if blocker.rooms:
+            self._paces[blocker.scope].end_wait(blocker.rooms, self._loop.time())
+
+    def _ask_for(self, rooms: Rooms, *, at_once: bool) -> None:
+        for room in rooms:
+            if isinstance(room, CreditWindow):
+                self._windows.ask_for_credit(room, at_once=at_once)
+            elif room.subscription is not None and not room.is_asked:  # after the messages that are in the outbox
+                self._loop.call_soon(self._addressing.ask_for_room, room, context=self._scheduler.context.copy())
+
+    # --- sending
+
+    def _serve_soon(self, room: Room | None = None) -> None:
+        if room is None:
+            self._is_all_due = bool(self._lines)
+        else:
+            self._due.update(dict.fromkeys(self._blockers_of.get(room, ())))
+        if (self._is_all_due or self._due) and not self._is_serve_due and not self._loop.is_closed():
+            self._is_serve_due = True
+            self._loop.call_soon(self._serve, context=self._scheduler.context.copy())
+
+    def _serve(self) -> None:
+        due, self._due = list(self._due), {}
+        if self._is_all_due:
+            due = [*(line for blocker in self._blockers.values() for line in blocker.lines), *due]
+        self._is_serve_due = self._is_all_due = False
+        for blocker in due:
+            if isinstance(blocker, Blocker):
+                self._serve_lines_of(blocker)
+        moving = [line for line in dict.fromkeys(due) if isinstance(line, Line)]
+        while moving:
+            moving = [line for line in moving if self._send_first(line)]
+
+    def _serve_lines_of(self, blocker: Blocker) -> None:
+        while blocker.lines:
+            line = next(iter(blocker.lines))
+            if not self._send_first(line) and line.blocker is blocker:
+                return
+
+    def _send_first(self, line: Line) -> bool:
+        """Return whether the first call of a line has ended."""
+        call = next(iter(line.calls), None)
+        if call is None:
+            return False
+        message = call.message
+        if message is None or line.attachment.outbox.is_refusing:
+            self._fail(call, copy(line.attachment.failure or UsageError(CLOSED)))
+            return True
+        try:
+            has_ended = self._send_plain(line, call, message) if line.is_plain else self._book(line, call, message)
+        except UsageError as error:
+            self._fail(call, error)
+            return True
+        if not has_ended:
+            self._block(line)
+        return has_ended
+
+    def _take_first(self, line: Line, call: WaitingCall) -> bool:
+        """The first call of a line has room. Return whether its caller still waits."""
+        self._moved_s = self._loop.time()
+        if (blocker := line.blocker) is not None:
+            blocker.moved_s = self._moved_s
+            blocker.stall = None
+            blocker.lines[line] = blocker.lines.pop(line)
+        for backlog in call.read_backlogs:
+            backlog.on_forwarded()
+        self.remove(call)
+        return call.claim()
+
+    def _send_plain(self, line: Line, call: WaitingCall, message: Delivery) -> bool:
+        outbox = line.attachment.outbox
+        if not outbox.admit_oldest(message):
+            return False
+        if not self._take_first(line, call):
+            return True
+        try:
+            queued = outbox.put_message(call.publish, message, message.is_retained)
+        except Exception as error:
+            settle(call.future, error=error)
+            return True
+        finally:
+            call.release_topic()
+        if queued is None:
+            settle(call.future)
+        else:
+            queued.add_done_callback(partial(_pass_outcome, call.future))
+        return True
+
+    def _book(self, line: Line, call: WaitingCall, message: Delivery) -> bool:
+        gate = self._gate_of(line)
+        booking = None if gate is None else gate.book(message)
+        if gate is None or booking is None:
+            return False
+        if self._take_first(line, call):
+            self._route(line, call, gate, booking, message)
+        booking.cancel()
+        return True
+
+    def _route(self, line: Line, call: WaitingCall, gate: Gate, booking: Booking, message: Delivery) -> None:
+        attachment = line.attachment
+        try:
+            if message.is_retained:
+                attachment.endpoint.publish_retained(message, lambda _: attachment.outbox.route_booking(booking))
+            else:
+                attachment.outbox.route_booking(booking)
+        except Exception as error:
+            settle(call.future, error=error)
+            return
+        self._open_to_callers(line, gate)
+        settle(call.future)
+
+    def _gate_of(self, line: Line) -> Gate | None:
+        if line.gate is None or line.gate.version != self._windows.version:
+            topics = line.attachment.endpoint.topics
+            is_starting = not line.attachment.outbox.gates and is_connecting(topics)
+            found: Gate | Obstacle
+            if is_starting:
+                found = Obstacle("the connections to the other programs", is_brief=True)
+            else:
+                found = self._windows.gate_for(topics.scope, line.topic, _required_queues(line))
+            line.gate, line.obstacle = (None, found) if isinstance(found, Obstacle) else (found, None)
+            awaits_peers = is_starting or (line.gate is None and self._windows.awaited_peers(topics.scope))
+            if awaits_peers and topics.scope not in self._scopes_awaiting_peers:
+                self._scopes_awaiting_peers.add(topics.scope)
+                self._scheduler.spawn(self._wait_for_peers(topics), label=f"Bus({topics.scope!r}) waits for its peers")
+        return line.gate
+
+    async def _wait_for_peers(self, topics: Topics) -> None:
+        await wait_for_peers(topics, lambda: self._windows.awaited_peers(topics.scope), connect_s=inf)
+        self._scopes_awaiting_peers.remove(topics.scope)
+        self._serve_soon()
+
+    def _open_to_callers(self, line: Line, gate: Gate) -> None:
+        """A message has passed the gate, so its queue groups stay required."""
+        outbox = line.attachment.outbox
+        outbox.unsubscribed_s.pop(line.topic, None)
+        if outbox.gates.get(line.gate_key) is gate:
+            return
+        for group in gate.groups:
+            for window in group:
+                notice = window.member.notice
+                outbox.required_queues.setdefault(notice.queue, set()).add((notice.topic, notice.is_pattern))
+        if len(outbox.gates) >= GATES_MAX:
+            outbox.gates.clear()
+        self._windows.outboxes[outbox] = None
+        outbox.gates[line.gate_key] = gate
+
+    # --- lines that do not move
+
+    def _plan_review(self) -> None:
+        now_s = self._loop.time()
+        delay_s = ASK_S if now_s < self._moved_s + IDLE_REVIEW_S else IDLE_REVIEW_S
+        if now_s + delay_s < self._review_s:
+            if self._review_timer is not None:
+                self._review_timer.cancel()
+            self._review_s = now_s + delay_s
+            self._review_timer = self._call_later(delay_s, self._review)
+
+    def _review(self) -> None:
+        self._review_timer = None
+        self._review_s = inf
+        now_s = self._loop.time()
+        is_check_due = now_s > self._checked_s + IDLE_REVIEW_S - ASK_S / 2
+        self._due.update({each: None for each in self._blockers.values() if each.rooms or is_check_due})
+        self._serve()
+        for scope, pace in self._paces.items():
+            rooms = pace.review(now_s)
+            if rooms and isinstance(rooms[0], Allowance) and self._pace_warnings.allows(scope, int(now_s * 1000)):
+                log.warning(SLOWED_DOWN, scope, pace.topics[rooms], _room_in(rooms))
+        if is_check_due:
+            self._checked_s = now_s
+            for line in list(self._lines.values()):
+                for call in [each for each in line.calls if each.own_backlogs]:
+                    self._refuse_if_own(line, call)
+                self._give_up_if_closing(line)
+        for blocker in list(self._blockers.values()):
+            self._note_stall(blocker, now_s)
+        if self._lines:
+            self._plan_review()
+
+    def _note_stall(self, blocker: Blocker, now_s: float) -> None:
+        line = next(iter(blocker.lines))
+        waited_s = now_s - blocker.moved_s
+        if waited_s >= BRIEF_S:
+            self._windows.tell_of_stall(room for room in blocker.rooms if isinstance(room, CreditWindow))
+        if waited_s >= STALL_S and (awaited := line.awaited()) != blocker.stall:
+            blocker.stall = awaited
+            if not line.is_plain and self._warnings.allows((blocker.scope, line.topic, awaited), int(now_s * 1000)):
+                is_group_missing = line.obstacle is not None and line.obstacle.is_of_group and line.queue is None
+                log.warning(STALLED, blocker.scope, line.topic, waited_s, awaited, IF_RENAMED * is_group_missing)
+
+    def _refuse_if_own(self, line: Line, call: WaitingCall) -> None:
+        if line.is_plain or not call.own_backlogs:
+            return
+        for group in line.full_groups():
+            if all(self._is_read_by(call, room) for room in group):
+                self._ask_for(group, at_once=True)  # the answer is immediate
+                if not any(room.has_room for room in group):
+                    self._fail(call, UsageError(OWN_SUBSCRIPTION.format(line.topic)))
+                    return
+
+    def _is_read_by(self, call: WaitingCall, room: Room) -> bool:
+        if room.node != self._scheduler.node or room.subscription is None:
+            return False
+        receiver = call.attachment.endpoint.topics.addressed.get(room.subscription)
+        return receiver is not None and any(receiver.backlog is each for each in call.own_backlogs)
+
+    def _give_up_if_closing(self, line: Line) -> None:
+        """The time counts for the topic, so that a handler with a backlog does not wait again for each message."""
+        attachment = line.attachment
+        is_closing = attachment.is_closing or phase_of(self._scheduler) == "stopping"
+        if not is_closing or line.obstacle is None or line.obstacle.is_brief:
+            return
+        now_s = self._loop.time()
+        missing_since_s = attachment.outbox.unsubscribed_s.setdefault(line.topic, min(now_s, attachment.ctrl_c_s))
+        if now_s >= missing_since_s + CLOSING_S:
+            problem = f"the Bus is closing, and has waited {CLOSING_S:g} s for {line.awaited()}. Nobody got this one"
+            for call in list(line.calls):
+                error = NoConnectionError(f"a subscriber of {line.topic!r}", problem)
+                attachment.outbox.closing_errors.add(error)
+                self._fail(call, error)
+
+    def _call_later(self, delay_s: float, function: Callable[..., None], *arguments: object) -> asyncio.TimerHandle:
+        return self._loop.call_later(delay_s, function, *arguments, context=self._scheduler.context.copy())
+
+
+def _pass_outcome(waiting: Future[None], queued: Future[None]) -> None:
+    settle(waiting, error=queued.exception())
+
+
+def _required_queues(line: Line) -> list[str]:
+    if line.queue is not None:
+        return [line.queue]
+    return [
+        queue
+        for queue, filters in line.attachment.outbox.required_queues.items()
+        if any(matches(text, line.topic) if is_pattern else text == line.topic for text, is_pattern in filters)
+    ]
+
+
+class Pace[K: Hashable]:
+    """The waits of one scope by their cause, which show who slows a publisher down even if each wait is short.
+
+    Attributes:
+        topics: by cause, the topic that has waited last.
+    """
+
+    def __init__(self) -> None:
+        self.topics: dict[K, str] = {}
+        self._waiting: Counter[K] = Counter()
+        self._ended_s: dict[K, float] = {}
+        self._waited_s: dict[K, float] = {}  # in this period
+        self._slow_s: dict[K, float] = {}  # in the periods before, while the cause has set the pace
+        self._any_waited_s = 0.0
+        self._period_s = self._counted_s = -inf
+        self._changed_s: dict[K, float] = {}
+
+    def begin_wait(self, cause: K, topic: str, now_s: float) -> None:
+        if not self._waiting and now_s > self._counted_s + PERIOD_S / 2:
+            self._slow_s = {}
+            self._begin_period(now_s)
+        self._count(cause, now_s)
+        self._waiting[cause] += 1
+        self.topics[cause] = topic
+
+    def end_wait(self, cause: K, now_s: float) -> None:
+        self._count(cause, now_s)
+        self._ended_s[cause] = now_s
+        self._waiting[cause] -= 1
+        if not self._waiting[cause]:
+            del self._waiting[cause]
+
+    def review(self, now_s: float) -> K | None:
+        """At the end of a period in which the publisher has mostly waited, return the main cause."""
+        if now_s < self._period_s + PERIOD_S:
+            return None
+        for cause in self._waiting:
+            self._count(cause, now_s)
+        longest_s = max(self._waited_s.values(), default=0.0)
+        is_slow = 2 * self._any_waited_s > now_s - self._period_s
+        causes = {cause: each_s for cause, each_s in self._waited_s.items() if is_slow and 2 * each_s >= longest_s}
+        self._slow_s = {cause: self._slow_s.get(cause, 0.0) + each_s for cause, each_s in causes.items()}
+        self._begin_period(now_s)
+        return max(causes, key=causes.__getitem__, default=None)
+
+    def causes(self, now_s: float) -> dict[K, float]:
+        """Return those that set the pace, each with the time for which the publisher has waited for it."""
+        return {
+            cause: each_s + self._waited_s.get(cause, 0.0) + (now_s - self._changed_s[cause] if is_waiting else 0.0)
+            for cause, each_s in self._slow_s.items()
+            if (is_waiting := cause in self._waiting) or now_s < self._ended_s[cause] + RECENT_S
+        }
+
+    def _count(self, cause: K, now_s: float) -> None:
+        if self._waiting:
+            self._any_waited_s += now_s - self._counted_s
+        if cause in self._waiting:
+            self._waited_s[cause] = self._waited_s.get(cause, 0.0) + now_s - self._changed_s[cause]
+        self._counted_s = self._changed_s[cause] = now_s
+
+    def _begin_period(self, now_s: float) -> None:
+        self._period_s = now_s
+        self._any_waited_s = 0.0
+        self._waited_s = {}
+        for ended in self.topics.keys() - self._slow_s.keys() - self._waiting.keys():
+            del self.topics[ended], self._changed_s[ended], self._ended_s[ended]

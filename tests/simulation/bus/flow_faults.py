@@ -36,7 +36,8 @@ from tests.support.bus.flow_checks import Reading, Sent, check_finished, check_m
 from tests.support.bus.quiet_simulation import QuietSimulation
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.bus.subscriptions import backlog, receiver
-from zmqcluster.runtime.broadcasts import allowances, link
+from zmqcluster.runtime.broadcasts import link
+from zmqcluster.runtime.broadcasts.back_pressure import publisher
 
 __all__ = ["SYSTEMS", "run_seed", "run_seeds"]
 
@@ -424,7 +425,7 @@ def scale_bounds(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(backlog, "BACKLOG_MAX", BACKLOG_COUNT)
     patch.setattr(backlog, "BACKLOG_BYTES_MAX", 64 * MIB)
     patch.setattr(receiver, "BUDGET_BYTES", 256 * MIB)
-    for module in (link, allowances):
+    for module in (link, publisher):
         patch.setattr(module, "PUBLISHER_BYTES_MAX", 32 * MIB)
 
 

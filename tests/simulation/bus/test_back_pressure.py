@@ -8,7 +8,8 @@ import zmqcluster as zc
 from tests.simulation.bus.test_waiting_publishers import LAYOUTS, findings_of, handle, leave, take, world_of
 from tests.support.bus.bus_world import SCOPE
 from zmqcluster.bus.subscriptions import backlog, receiver
-from zmqcluster.runtime.broadcasts import allowances, credit, link
+from zmqcluster.runtime.broadcasts import link
+from zmqcluster.runtime.broadcasts.back_pressure import publisher, subscriber
 
 LIMIT = 100  # in place of 250,000 messages
 COUNT = 600
@@ -24,7 +25,7 @@ def trio(request, monkeypatch):
     monkeypatch.setattr(backlog, "BACKLOG_BYTES_MAX", 1_000_000)
     monkeypatch.setattr(receiver, "BUDGET_BYTES", 2_000_000)
     monkeypatch.setattr(link, "PUBLISHER_BYTES_MAX", 400_000)
-    monkeypatch.setattr(allowances, "PUBLISHER_BYTES_MAX", 400_000)
+    monkeypatch.setattr(publisher, "PUBLISHER_BYTES_MAX", 400_000)
     with world_of(**LAYOUTS[getattr(request, "param", "three_hosts")]) as world:
         yield world
 
@@ -523,7 +524,7 @@ def test_the_end_of_a_script_waits_for_an_overfull_subscription(trio, queue, pub
 
 
 def test_the_messages_of_all_waiting_publishers_share_a_bound(trio, monkeypatch):
-    monkeypatch.setattr(credit, "PROTECTED_BYTES_MAX", 100_000)
+    monkeypatch.setattr(subscriber, "PROTECTED_BYTES_MAX", 100_000)
     reader = trio.subscribe(backlog_max=10)
     assert Feed(trio, padded(6), name="c", wait=True).count_after() == 6
     trio.cluster.stop("c")

@@ -22,7 +22,7 @@ from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.subscriptions import plan
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.runtime.broadcasts.attendance import Inquiries
-from zmqcluster.runtime.broadcasts.credit import Credits
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import Credits
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

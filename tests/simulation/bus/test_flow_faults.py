@@ -9,10 +9,10 @@ import pytest
 from tests.simulation.bus.flow_faults import run_seed, run_seeds
 from tests.simulation.planted_bugs import search_from
 from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
-from zmqcluster.bus.subscriptions import back_pressure
-from zmqcluster.bus.subscriptions.back_pressure import BackPressure
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
+from zmqcluster.runtime.broadcasts.back_pressure import subscriber
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import BackPressure
 from zmqcluster.runtime.broadcasts.protocol.consumer_window import ConsumerWindow
 from zmqcluster.runtime.broadcasts.returns import Returns
 from zmqcluster.runtime.broadcasts.stopping import Stopping
@@ -57,13 +57,13 @@ def says_nothing_when_it_is_full(pressure):
     [
         (Returns, "_pass_on", keeps_what_it_has_passed_on, "repeated", "tasks", 0),
         (BackPressure, "on_full", reverses_its_messages, "out of order", "readers", 0),
-        (back_pressure, "UNREAD_S", 5.0, "^lost", "readers", 6),
+        (subscriber, "UNREAD_S", 5.0, "^lost", "readers", 6),
         (QueueReceiver, "_hand_over", lambda _: True, "^lost", "workers", 0),
         (Stopping, "overfull_nodes", lambda _: [], "^lost", "scripts", 0),
         (BackPressure, "on_full", drops_without_a_gap, "silent loss", "cycle", 1),
         (Backlog, "resume_holding", lambda _: False, "still losing", "readers", 2),
         (UnfinishedTasks, "_count", lambda _: 0, "unfinished", "tasks", 0),
-        (back_pressure, "UNREAD_S", 90.0, "long wait", "cycle", 1),
+        (subscriber, "UNREAD_S", 90.0, "long wait", "cycle", 1),
         (BackPressure, "_is_unread", lambda _: False, "stuck", "cycle", 1),
         (BackPressure, "on_full", says_nothing_when_it_is_full, "memory", "scripts", 0),
         (ConsumerWindow, "count_for", lambda *_: 1_000, "memory", "tasks", 0),

@@ -12,8 +12,8 @@ from tests.support.bus.quiet_simulation import QuietSimulation
 from zmqcluster.bus.subscriptions import receiver
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import Obstacle
 from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, WindowState
-from zmqcluster.runtime.broadcasts.windows import Obstacle
 from zmqcluster.tools.monitoring import inspect as inspector
 from zmqcluster.tools.monitoring.traffic.collect import measure
 from zmqcluster.tools.monitoring.traffic.findings import findings

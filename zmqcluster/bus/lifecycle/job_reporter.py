@@ -19,7 +19,7 @@ from weakref import WeakSet
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
 from zmqcluster.core import current_scheduler
-from zmqcluster.runtime.broadcasts.allowances import GROUP_UNREAD_S
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import GROUP_UNREAD_S
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel, name_under_up, report_to_job
 

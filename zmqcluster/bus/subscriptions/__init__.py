@@ -5,7 +5,6 @@ block.py                what its reader does at a gap or an error
 backlog.py              the messages that wait for the reader, and the counts of its gaps
 open_subscriptions.py   starts and ends those of one Bus, on its node
 receiver.py             fills a backlog, within the budget of the node
-back_pressure.py        makes the publishers wait while a backlog is full
 topic_receiver.py       a subscription without a queue, which asks for retained values
 queue_receiver.py       a subscription that shares its topic with others
 consumers.py            whether the last message that such a subscription has read counts as handled

@@ -15,11 +15,11 @@ import sys
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 
-from zmqcluster.bus.subscriptions.back_pressure import BackPressure
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, current_scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import BackPressure
 from zmqcluster.runtime.broadcasts.protocol.notices import OPEN, Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.totals import OF_SUBSCRIPTIONS, totals_of
@@ -37,7 +37,7 @@ class Receiver(BacklogSink):
     """Base class: it fills a backlog. ``number`` addresses it among those of its node.
 
     It is a ``ReplayTarget`` of runtime/broadcasts/replay/recovery.py. If its backlog ``protects`` the messages of
-    waiting publishers, it is also a ``Creditor`` of runtime/broadcasts/credit.py.
+    waiting publishers, it is also a ``Creditor`` of runtime/broadcasts/back_pressure/subscriber.py.
     """
 
     backlog: Backlog

@@ -29,8 +29,7 @@ bus/ and runtime/broadcasts/ are plain Python, and decide all that is rare.
     routing.pxi           takes a message to its links and sinks
     history.pxi           the recent messages of each scope, and the first broadcasts of a node
     queue_members.pxi     gives a message to one member of each queue
-    allowances.pxi        admits a message for a subscription or a link that is full
-    windows.pxi           books room for a message with ``wait=True``, and routes it
+    admission.pxi         takes room for a message in the subscriptions and links that make its publisher wait
     conflation.pxi        holds messages back for a node that wants only the latest
     sinks.pxi             the node's side of a subscription
     backlog.pxi           the messages that wait for the reader of a subscription

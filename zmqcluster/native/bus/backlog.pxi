@@ -7,12 +7,12 @@
 # The newest *huge* message does not count towards the bound in bytes: a legal one may exceed that.
 #
 # A *protected* message was published with ``wait=True``. It is never dropped, and counts towards no bound here, because
-# its publisher keeps to a window: see windows.pxi. An account counts those messages for the credit that frees the
+# its publisher keeps to a window: see admission.pxi. An account counts those messages for the credit that frees the
 # window. When later messages are dropped, the protected ones before them move to the ring ``spared``, which is read
 # first. A gap then follows in ``items``, so that ring is empty only if the whole backlog is.
 #
 # While a backlog ``holds`` its publishers, it also spares the *paced* messages, whose publishers can wait. It then
-# tells its sink that it is full: see bus/subscriptions/back_pressure.py. The other messages have the same bounds, by
+# tells its sink that it is full: see runtime/broadcasts/back_pressure/subscriber.py. The other messages have the same bounds, by
 # themselves.
 #
 # Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.

@@ -19,8 +19,8 @@ cdef class Delivery:
     cdef uint32_t size_bytes            # of the payload
     cdef readonly bint is_retained
     cdef uint8_t is_in_budget           # see sinks.pxi
-    cdef readonly uint8_t is_protected  # it was published with ``wait=True``: see windows.pxi
-    cdef readonly uint8_t can_wait      # its publisher waits for a subscription that is full: see allowances.pxi
+    cdef readonly uint8_t is_protected  # it was published with ``wait=True``: see admission.pxi
+    cdef readonly uint8_t can_wait      # its publisher waits for a subscription that is full: see admission.pxi
     cdef uint8_t is_admitted
 
     def __init__(self, str topic not None, payload, str publisher not None="", *, bint is_retained=False,

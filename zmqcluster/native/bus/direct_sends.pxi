@@ -140,7 +140,7 @@ cdef inline bint may_publish_directly(BaseOutbox outbox, Delivery message) noexc
 
 
 cdef bint publish_directly(BaseOutbox outbox, Delivery message, bint must_book, object queue) except -1:
-    """Return whether the message is sent. A message that need not book has been admitted: see allowances.pxi."""
+    """Return whether the message is sent. A message that need not book has been admitted: see admission.pxi."""
     cdef Scheduler scheduler = outbox.scheduler
     cdef Histories histories = outbox.routes.histories
     cdef bint is_sent = False

@@ -72,8 +72,8 @@ cdef class BaseOutbox:
     cdef bint is_retired
     cdef unsigned int forks_count       # of the process that made it
     cdef readonly bint has_published    # it was given a message
-    cdef readonly dict gates            # for the callers that need not wait: see ``gate_of`` in windows.pxi
-    cdef dict limits                    # by scope, while anything is full: see allowances.pxi. None until it is open
+    cdef readonly dict gates            # for the callers that need not wait: see ``gate_of`` in admission.pxi
+    cdef dict limits                    # by scope, while anything is full: see admission.pxi. None until it is open
     cdef dict held_topics               # by topic, the number of tasks that wait for an allowance
     cdef public object before_flush     # None, or a function that finishes what callers did before they added items
     cdef public object unfinished       # None, or a collection that is empty while that function has nothing to do

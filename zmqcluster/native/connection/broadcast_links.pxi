@@ -7,7 +7,7 @@
 #    uptime    only of a first broadcast: see runtime/broadcasts/greeting.py
 #    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message
 #    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice.
-#              That of a protected message has an address or None, and then True: see bus/windows.pxi.
+#              That of a protected message has an address or None, and then True: see bus/admission.pxi.
 #              With False instead, the publisher does not wait for a subscription that is full
 #    payload   the value, after its headers if it has any: see bus/headers.pxi
 #
@@ -72,7 +72,7 @@ cdef class Publisher:
     cdef public bint has_visible_peer
     cdef public double published_s
     cdef public double heard_here_s     # when a broadcast last had a receiver on this node
-    cdef readonly bint has_paced            # it has sent a message whose publisher can wait: see bus/allowances.pxi
+    cdef readonly bint has_paced            # it has sent a message whose publisher can wait: see bus/admission.pxi
     cdef public bint has_published_alone    # a broadcast has reached nobody, and no node has connected since
     cdef public bint is_reviewing       # broadcasts wait, so the pace of the links is reviewed
     cdef readonly dict refused          # the callbacks of the publishers that got LinkBusy, and will try again

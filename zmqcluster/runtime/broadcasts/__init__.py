@@ -12,9 +12,7 @@
     interest.py                   tells the peers which topics this node wants, and tracks which topics the peers want
     addressing.py                 broadcasts for one subscription: the messages of a queue group, and retained values
     attendance.py                 asks the peers which programs and subscriptions they have
-    allowances.py                 what a plain ``publish`` may still send to the subscriptions and links that are full
-    holders.py                    tells the publishers which subscriptions of this node make them wait
-    windows.py                    the room that subscriptions have for a waiting publisher; credit.py frees it
+    back_pressure/                the room that subscriptions have for their publishers
     returns.py                    the messages with ``wait=True`` that a consumer returns when it leaves
     handovers.py                  how far a server's subscription has read, for its next instance on any node
     base64_senders.py             the peers whose texts for bytes are Base64

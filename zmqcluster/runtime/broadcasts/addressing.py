@@ -26,10 +26,9 @@ from zmqcluster.network.discovery.local_nodes import announce_subscription
 from zmqcluster.network.discovery.meetings import is_meeting, join_pool, leave_pool, meet, need, refill_pools
 from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.runtime.broadcasts.allowances import Allowance, Allowances
-from zmqcluster.runtime.broadcasts.credit import Credits
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import Allowance, Allowances, Windows
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import Credits, Holders
 from zmqcluster.runtime.broadcasts.handovers import Handovers
-from zmqcluster.runtime.broadcasts.holders import Holders
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     JOINED,
@@ -105,20 +104,6 @@ class AddressedScope(Protocol):
     def attendees(self, topic: str | None) -> list[str]: ...
 
 
-class KnownWindows(Protocol):
-    """What this node knows of the room in subscriptions: see windows.py."""
-
-    def on_notice(self, node: str, notice: WindowState | Credit) -> None: ...
-
-    def on_member_changing(self, node: str, member: QueueMember) -> None: ...
-
-    def ask(self, node: str, scope: str) -> None: ...
-
-    def on_change(self) -> None: ...
-
-    def on_down(self, node: str) -> None: ...
-
-
 def addressing_of(scheduler: Scheduler) -> Addressing:
     """Return that of a node. One without a name has no peers, and gets it at the first use."""
     if ADDRESSING not in scheduler.node_local:
@@ -138,7 +123,7 @@ class Addressing(BaseAddressing):
         self.addressees: dict[str, AddressedScope] = {}  # by scope
         self.subscription_numbers = count(1)
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
-        self.windows: KnownWindows | None = None  # until this node publishes with ``wait=True``
+        self.windows: Windows | None = None  # until this node publishes with ``wait=True``
         self.credits = Credits(scheduler, self.tell_publisher)
         call_when_room = (lambda _: None) if publishing is None else publishing.call_when_room
         self.allowances = Allowances(scheduler, table, self.links, self.limits, call_when_room)
@@ -180,7 +165,7 @@ class Addressing(BaseAddressing):
                 self.windows.ask(member.node, scope)
         self.assign(scope, members, message, sender)
 
-    def use_windows(self, windows: KnownWindows) -> None:
+    def use_windows(self, windows: Windows) -> None:
         self.windows = windows
 
     def on_overdue(self, link: Link) -> None:

@@ -6,7 +6,7 @@
 A process is paused while too many of its broadcasts wait for a node that paces: see protocol/pacing.py. Code that
 escapes the pause gets ``LinkBusy`` at the bound, if no receiver keeps up. Otherwise the broadcast is dropped for the
 node that is behind. Whoever passes a ``LinkBusy`` on to the program reports it as a refusal: a Bus waits instead.
-None of this applies to a plain ``publish`` for a subscription that makes its publishers wait: see allowances.py.
+None of this applies to a plain ``publish`` for a subscription that makes its publishers wait: see back_pressure/.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 from zmqcluster.core import Histories, Publisher, Route, Scheduler, encode, running_sender
 from zmqcluster.errors import LinkBusy
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.runtime.broadcasts.allowances import Allowances
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import Allowances
 from zmqcluster.runtime.broadcasts.greeting import release_if_heard
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.promises import TopicTimes
