@@ -171,11 +171,11 @@ class Bus(GuardedBlock):
         """Send a message to the subscribers of a topic.
 
         The topic need not have subscribers, and nothing is written to disk; use ``enqueue`` for messages that must
-        survive a crash. The call waits while a subscription that is being read is full, so that a slow subscriber loses
-        nothing. It does not wait for a subscription with ``latest=True`` or ``backlog_max``.
+        survive a crash. The call waits while a subscription is full, so that a handler or a loop loses nothing, however
+        slow it is. The call does not wait for a subscription with ``latest=True`` or ``backlog_max``.
 
-        ``Bus.publish`` waits for no subscriber in a logging handler or on an event loop, and neither does a handler
-        that publishes to its own subscription. A subscriber that is full then gets a gap.
+        ``Bus.publish`` waits for no subscriber in a logging handler or on an event loop. A subscriber that is full then
+        gets a gap.
 
         Example::
 
@@ -198,6 +198,7 @@ class Bus(GuardedBlock):
             EncodeError: The value cannot be encoded. Nothing was sent.
             FrameTooLarge: The encoded value is too large. Nothing was sent.
             TimeoutError: There was no subscription or no room within ``timeout_s``. Nothing was sent.
+            Overloaded: The call is part of a deadlock of programs that all wait in ``publish``. Nothing was sent.
             NoConnectionError: The bus is closing, and has waited 5 seconds for a subscription. Nothing was sent.
             UsageError: The retained values of this scope would exceed 50,000 topics or 16 MiB. With ``wait=True``: the
                 caller must not block, or is a handler that would wait for its own subscription. Nothing was sent.

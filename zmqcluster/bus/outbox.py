@@ -36,6 +36,7 @@ class Outbox(BaseOutbox):
         required_queues: the queue groups that have had a message with ``wait=True``, each with its topics and patterns.
         unsubscribed_s: by topic, since when the closing Bus has waited for a subscriber.
         closing_errors: those with which such waits have ended.
+        has_deadlocked: whether a call has raised for a deadlock. Its consumers may then never finish their messages.
     """
 
     def __init__(self) -> None:
@@ -43,8 +44,12 @@ class Outbox(BaseOutbox):
         self.required_queues: dict[str, set[tuple[str, bool]]] = {}
         self.unsubscribed_s: dict[str, float] = {}
         self.closing_errors: WeakSet[NoConnectionError] = WeakSet()
+        self.has_deadlocked = False
         self._failures = RateLimit()
         self._is_held = False  # by a meeting
+
+    def on_deadlock(self) -> None:
+        self.has_deadlocked = True
 
     def call_before_flush(self, function: Callable[[], None] | None, unfinished: Sized = ()) -> None:
         """On the loop: let ``function`` finish what callers had done before they added their items. None ends that.

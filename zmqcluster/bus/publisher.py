@@ -1,9 +1,9 @@
 """``BusPublisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/publisher.pxi.
 
 A blocking ``publish`` waits for the start, and while a subscription or the outbox is full. It waits for no subscription
-on an event loop, and neither does a handler that publishes to itself. Some callers would wait forever even for the
-outbox: one on the node's own loop, a handler of logging, and a signal handler that has interrupted the start. They use
-the reserve of the outbox instead, and cannot publish with ``wait=True``.
+on an event loop. Some callers would wait forever even for the outbox: one on the node's own loop, a handler of logging,
+and a signal handler that has interrupted the start. They use the reserve of the outbox instead, and cannot publish with
+``wait=True``.
 """
 
 from __future__ import annotations
@@ -218,8 +218,7 @@ def _must_wait(attachment: BusAttachment, message: Delivery, *, may_wait: bool) 
     """Return whether a plain message waits for a subscription. Otherwise it is admitted, or may cause a gap."""
     if attachment.outbox.admit(message):
         return False
-    handlers = attachment.endpoint.handlers
-    if not may_wait or (handlers and any(each.reads(message.topic) for each in handlers.calling())):
+    if not may_wait:
         message.never_wait()
     return bool(message.can_wait)
 

@@ -10,6 +10,8 @@ A plain call waits for allowances, and then goes into the outbox. A call with ``
 line has sent a message, callers get the gate of that topic, and book their places themselves. These terms are defined
 in runtime/broadcasts/back_pressure and native/bus/admission.pxi.
 
+A line that does not move is logged, and its node looks for a deadlock: see runtime/broadcasts/protocol/wait_cycles.py.
+
 Invariant: either the loop sends a message, or its caller withdraws it. The future of the call decides that.
 Cost: room in one subscription wakes only the lines that wait for it, and only until one of them finds it full again.
 """
@@ -19,34 +21,41 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Hashable, Sized
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from copy import copy
 from functools import partial
 from math import inf
 from typing import NamedTuple
+from zlib import crc32
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.outbox import CLOSING_S, STALL_S
 from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
-from zmqcluster.bus.subscriptions.backlog import AwaitedReader, Backlog, backlogs_of_caller
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
-from zmqcluster.errors import NoConnectionError, UsageError
+from zmqcluster.errors import NoConnectionError, Overloaded, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
-from zmqcluster.runtime.broadcasts.addressing import STALLS, Stall, addressing_of
-from zmqcluster.runtime.broadcasts.back_pressure.publisher import (
-    ASK_S,
-    GROUP_UNREAD_S,
-    UNREAD_S,
-    Allowance,
-    CreditWindow,
-    Obstacle,
-    Windows,
-)
+from zmqcluster.runtime.broadcasts.addressing import Stall, addressing_of
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import ASK_S, Allowance, CreditWindow, Obstacle
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import is_overfull
+from zmqcluster.runtime.broadcasts.protocol.notices import DeadlockProbe, Stalled
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.runtime.broadcasts.protocol.wait_cycles import (
+    REPEAT_S,
+    AwaitedRoom,
+    Blockage,
+    Deadlocks,
+    ProvenDeadlock,
+    SendProbe,
+    Victim,
+)
+from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
+from zmqcluster.runtime.introspection import awaited_by, awaited_in, chain_of, children_of
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.node_local import NodeKey
@@ -63,6 +72,8 @@ WAITING_LINES: NodeKey[WaitingLines] = NodeKey("bus.waiting_lines")
 
 BRIEF_S = 0.2  # a shorter timeout still allows for the round trip of a brief obstacle
 IDLE_REVIEW_S = 1.0  # between two reviews, once no line has moved for that long
+HELD_S = 5.0  # without room in one subscription, until the log and the tools name it
+DEADLOCK_S = 3.0  # without progress, until a search for a deadlock begins
 LOG_INTERVAL_MS = 60_000
 LOGGED_MAX = 10  # stalled topics in that time
 GATES_MAX = 65_536  # of one Bus; then they are all dropped
@@ -70,6 +81,12 @@ NAMES_SHOWN_MAX = 5
 
 STALLED = "Bus(%r): a message to %r has waited %.0f s for %s%s"
 IF_RENAMED = ". If that group has been renamed or retired, restart this program, or pass the right group as queue="
+IF_HUNG = ". If that subscriber hangs, restart it"
+MAY_SKIP = ". If it may skip messages, subscribe with latest=True or backlog_max; or publish with wait=False"
+DEADLOCKED = (
+    "its subscriptions are full, and all their readers wait in publish, this one to {!r} (read results in a handler "
+    "or another thread, or break the cycle with a stored queue)"
+)
 SLOWED_DOWN = (
     "Bus(%r): publishing to %r waits most of the time for %s. If that subscriber may skip messages, subscribe with "
     "latest=True or backlog_max; or publish with wait=False. If it needs them all, pass wait=True to silence this"
@@ -93,7 +110,7 @@ class WaitingCall:
         queue: the queue group that it requires, if it names one.
         publish: sends a plain message by the usual route.
         own_backlogs: those of the handlers of its Bus that cannot go on before the call has returned.
-        read_backlogs: all that its caller reads.
+        is_of_service: its caller is a service of its Bus, for which any reader of this node may be waiting.
     """
 
     def __init__(
@@ -104,7 +121,8 @@ class WaitingCall:
         queue: str | None,
         publish: Callable[[Delivery], None],
     ) -> None:
-        handlers = attachment.endpoint.handlers
+        handlers, services = attachment.endpoint.handlers, attachment.endpoint.services
+        work = [] if handlers is None else [each.waiting_work().items for each in handlers.calling()]
         self.attachment = attachment
         self.topic = message.topic
         self.message: Delivery | None = message  # None once the call has ended
@@ -112,14 +130,21 @@ class WaitingCall:
         self.timeout_s = timeout_s
         self.queue = queue
         self.publish = publish
-        self.own_backlogs: list[Sized] = [each.waiting_work().items for each in handlers.calling()] if handlers else []
-        self.read_backlogs = {*backlogs_of_caller(), *(each for each in self.own_backlogs if isinstance(each, Backlog))}
+        self.caller = current_consumer()
+        self.own_backlogs = tuple(each for each in work if isinstance(each, Backlog))
+        self.is_of_service = services is not None and services.is_calling()
         self.future: Future[None] = SharedFuture()
         self._timer: asyncio.TimerHandle | None = None
         self._portal = attachment.portal
         self._queued: Future[None] | None = None  # if the outbox was full
         self._holds_topic = False
         self._lines: WaitingLines | None = None  # once the call has passed through the outbox
+
+    @property
+    def line_key(self) -> LineKey:
+        if self.is_plain:
+            return LineKey(self.attachment, self.topic, True, None, self.own_backlogs, self.is_of_service)
+        return LineKey(self.attachment, self.topic, False, self.queue)
 
     def block(self) -> None:
         try:
@@ -167,8 +192,6 @@ class WaitingCall:
         self.message = self._lines = None
         if self._timer is not None:
             self._timer.cancel()
-        for backlog in self.read_backlogs:
-            backlog.reader_waits.pop(self, None)
 
     def release_topic(self) -> None:
         """Its message is in the outbox, or is withdrawn. Only the one who has claimed or cancelled it may call this."""
@@ -206,10 +229,14 @@ class WaitingCall:
 
 
 class LineKey(NamedTuple):
+    """A plain call passes the subscriptions whose readers wait for its caller, so it needs a line of its own."""
+
     attachment: BusAttachment
     topic: str
     is_plain: bool
     queue: str | None
+    own_backlogs: tuple[Backlog, ...] = ()
+    is_of_service: bool = False
 
 
 class Line:
@@ -217,19 +244,35 @@ class Line:
 
     def __init__(self, key: LineKey) -> None:
         self.key = key
-        self.attachment, self.topic, self.is_plain, self.queue = key
+        self.attachment, self.topic, self.is_plain, self.queue = key[:4]
         self.gate_key = self.topic if self.queue is None else (self.topic, self.queue)
         self.calls: dict[WaitingCall, None] = {}
         self.gate: Gate | None = None if self.is_plain else self.attachment.outbox.gates.get(self.gate_key)
         self.obstacle: Obstacle | None = None  # if it needs a gate, and has none
         self.blocker: Blocker | None = None
 
+    def allowances(self) -> tuple[tuple[Allowance, ...], ...]:
+        """Return the groups of which a plain message needs one allowance each."""
+        topics = self.attachment.endpoint.topics
+        limits = topics.addressing.limits.get(topics.scope)
+        groups = () if limits is None else limits.by_topic.get(self.topic) or limits.groups_for(self.topic)
+        if self.key.own_backlogs or self.key.is_of_service:
+            return tuple(group for group in groups if not any(map(self._passes, group)))
+        return tuple(groups)
+
+    def _passes(self, room: Allowance) -> bool:
+        backlog = self.local_backlog(room)
+        is_own = self.key.is_of_service or backlog in self.key.own_backlogs
+        return is_own and backlog is not None and not is_overfull(backlog)
+
+    def local_backlog(self, room: Room) -> Backlog | None:
+        is_local = room.node == current_scheduler().node
+        return _backlog_of(room.subscription) if is_local and room.subscription is not None else None
+
     def full_groups(self) -> list[Rooms]:
         groups: list[Rooms] = []
         if self.is_plain:
-            topics = self.attachment.endpoint.topics
-            if (limits := topics.addressing.limits.get(topics.scope)) is not None:
-                groups += limits.by_topic.get(self.topic) or limits.groups_for(self.topic)
+            groups += self.allowances()
         elif self.gate is not None:
             groups += [*((window,) for window in self.gate.windows), *self.gate.groups]
         return [group for group in groups if not any(room.has_room for room in group)]
@@ -238,12 +281,6 @@ class Line:
         if self.obstacle is not None:
             return self.obstacle.awaited
         return " and ".join(map(_room_in, self.full_groups()[:NAMES_SHOWN_MAX])) or "earlier messages"
-
-    def awaited_reader(self) -> AwaitedReader:
-        rooms = () if self.blocker is None else self.blocker.rooms
-        unread_s = GROUP_UNREAD_S if any(room.queue is not None for room in rooms) else UNREAD_S
-        moves_s = [room.moved_s for room in rooms if isinstance(room, Allowance)]
-        return AwaitedReader(unread_s, max(moves_s, default=-inf))
 
 
 class Blocker:
@@ -256,6 +293,7 @@ class Blocker:
         self.lines: dict[Line, None] = {}
         self.moved_s = now_s
         self.stall: str | None = None  # whom it waits for, once that has taken long
+        self.told: tuple[tuple[str, ...], float] = (), -inf  # the names and the time of its latest ``Stalled``
 
 
 def _room_in(group: Rooms) -> str:
@@ -275,8 +313,8 @@ class WaitingLines:
         self._loop = scheduler.loop
         self._addressing = addressing_of(scheduler)
         self._addressing.allowances.call_on_room(self._serve_soon)
-        self._windows = Windows(scheduler, self._addressing, self._serve_soon)
-        scheduler.node_local[STALLS] = self._stalls
+        self._windows = self._addressing.start_windows(self, self._serve_soon)
+        self._deadlocks = Deadlocks(scheduler.node)
         self._lines: dict[LineKey, Line] = {}
         self._blockers: dict[Rooms | Line, Blocker] = {}
         self._blockers_of: dict[Room, dict[Blocker, None]] = {}
@@ -291,7 +329,7 @@ class WaitingLines:
         self._warnings = RateLimit(LOG_INTERVAL_MS, LOGGED_MAX)
         self._pace_warnings = RateLimit(LOG_INTERVAL_MS, LOGGED_MAX)
 
-    def _stalls(self) -> list[Stall]:
+    def stalls(self) -> list[Stall]:
         now_s = self._loop.time()
         stalled = {blocker.key: blocker for blocker in self._blockers.values() if blocker.stall is not None}
         stalls = [
@@ -307,11 +345,10 @@ class WaitingLines:
     # --- calls
 
     def add(self, call: WaitingCall) -> None:
-        key = LineKey(call.attachment, call.topic, call.is_plain, call.queue)
+        self._addressing.holders.waits.set_waiting(self._loop.time(), is_waiting=True)
+        key = call.line_key
         line = self._lines.get(key) or self._lines.setdefault(key, Line(key))
         line.calls[call] = None
-        for backlog in call.read_backlogs:
-            backlog.reader_waits[call] = line.awaited_reader
         if self._is_serve_due:  # the room may be for a line that has waited longer
             self._due[line] = None
         else:
@@ -327,13 +364,16 @@ class WaitingLines:
             call.set_timer(self._call_later(call.timeout_s, self._on_timeout, line, call))
 
     def remove(self, call: WaitingCall) -> None:
-        line = self._lines.get(LineKey(call.attachment, call.topic, call.is_plain, call.queue))
+        line = self._lines.get(call.line_key)
         call.on_removed()
         if line is not None:
             line.calls.pop(call, None)
             if not line.calls:
                 del self._lines[line.key]
                 self._unblock(line)
+            if not self._lines:
+                self._addressing.holders.waits.set_waiting(self._loop.time(), is_waiting=False)
+                self._deadlocks.forget()
 
     def _fail(self, call: WaitingCall, error: Exception) -> None:
         self.remove(call)
@@ -455,14 +495,12 @@ class WaitingLines:
             blocker.moved_s = self._moved_s
             blocker.stall = None
             blocker.lines[line] = blocker.lines.pop(line)
-        for backlog in call.read_backlogs:
-            backlog.on_forwarded()
         self.remove(call)
         return call.claim()
 
     def _send_plain(self, line: Line, call: WaitingCall, message: Delivery) -> bool:
         outbox = line.attachment.outbox
-        if not outbox.admit_oldest(message):
+        if not outbox.admit_oldest(message, line.allowances()):
             return False
         if not self._take_first(line, call):
             return True
@@ -558,7 +596,9 @@ class WaitingLines:
         self._serve()
         for scope, pace in self._paces.items():
             rooms = pace.review(now_s)
-            if rooms and isinstance(rooms[0], Allowance) and self._pace_warnings.allows(scope, int(now_s * 1000)):
+            is_logged = rooms in self._blockers and self._blockers[rooms].stall is not None
+            is_plain = rooms and isinstance(rooms[0], Allowance)
+            if rooms and is_plain and not is_logged and self._pace_warnings.allows(scope, int(now_s * 1000)):
                 log.warning(SLOWED_DOWN, scope, pace.topics[rooms], _room_in(rooms))
         if is_check_due:
             self._checked_s = now_s
@@ -572,31 +612,41 @@ class WaitingLines:
             self._plan_review()
 
     def _note_stall(self, blocker: Blocker, now_s: float) -> None:
-        line = next(iter(blocker.lines))
+        line = next(iter(blocker.lines), None)
         waited_s = now_s - blocker.moved_s
-        if waited_s >= BRIEF_S:
-            self._windows.tell_of_stall(room for room in blocker.rooms if isinstance(room, CreditWindow))
-        if waited_s >= STALL_S and (awaited := line.awaited()) != blocker.stall:
-            blocker.stall = awaited
-            if not line.is_plain and self._warnings.allows((blocker.scope, line.topic, awaited), int(now_s * 1000)):
-                is_group_missing = line.obstacle is not None and line.obstacle.is_of_group and line.queue is None
-                log.warning(STALLED, blocker.scope, line.topic, waited_s, awaited, IF_RENAMED * is_group_missing)
+        if line is None or waited_s < BRIEF_S:
+            return
+        if waited_s >= (HELD_S if blocker.rooms else STALL_S):
+            before, blocker.stall = blocker.stall, line.awaited()
+            is_due = bool(blocker.rooms) or (not line.is_plain and blocker.stall != before)
+            if is_due and self._warnings.allows((blocker.scope, line.topic, blocker.stall), int(now_s * 1000)):
+                log.warning(STALLED, blocker.scope, line.topic, waited_s, blocker.stall, _cure_for(line))
+        self._tell_of_stall(blocker, now_s)
+
+    def _tell_of_stall(self, blocker: Blocker, now_s: float) -> None:
+        """All subscriptions that the lines need are told, because a cycle may lead through any of them."""
+        nodes = self._addressing.waiters.names(now_s)
+        if nodes == blocker.told[0] and now_s < blocker.told[1] + REPEAT_S:
+            return
+        blocker.told = nodes, now_s
+        for room in {room: None for line in blocker.lines for group in line.full_groups() for room in group}:
+            if room.subscription is None:
+                continue
+            notice = Stalled(room.scope, room.subscription, nodes)
+            if room.node == self._scheduler.node:
+                self._addressing.on_stalled(room.node, notice)
+            elif room.node in self._addressing.links:
+                self._addressing.links[room.node].notify(notice, BUS_SENDER)
 
     def _refuse_if_own(self, line: Line, call: WaitingCall) -> None:
         if line.is_plain or not call.own_backlogs:
             return
         for group in line.full_groups():
-            if all(self._is_read_by(call, room) for room in group):
+            if all(line.local_backlog(room) in call.own_backlogs for room in group):
                 self._ask_for(group, at_once=True)  # the answer is immediate
                 if not any(room.has_room for room in group):
                     self._fail(call, UsageError(OWN_SUBSCRIPTION.format(line.topic)))
                     return
-
-    def _is_read_by(self, call: WaitingCall, room: Room) -> bool:
-        if room.node != self._scheduler.node or room.subscription is None:
-            return False
-        receiver = call.attachment.endpoint.topics.addressed.get(room.subscription)
-        return receiver is not None and any(receiver.backlog is each for each in call.own_backlogs)
 
     def _give_up_if_closing(self, line: Line) -> None:
         """The time counts for the topic, so that a handler with a backlog does not wait again for each message."""
@@ -613,8 +663,112 @@ class WaitingLines:
                 attachment.outbox.closing_errors.add(error)
                 self._fail(call, error)
 
+    # --- deadlocks
+
+    def on_awaited(self, subscription: int) -> None:
+        """A publisher has long waited for a subscription of this node. Start at most one search a second."""
+        now_s = self._loop.time()
+        blockage = self._blockage_of(subscription, int(now_s), stalled_since_s=now_s - DEADLOCK_S)
+        if blockage is not None:
+            self._perform(self._deadlocks.start(subscription, int(now_s), blockage, now_s))
+
+    def on_probe(self, node: str, probe: DeadlockProbe) -> None:
+        blockage = self._blockage_of(probe.blocked if probe.nodes else probe.subscription, probe.search[-1])
+        if blockage is None:
+            return
+        if probe.nodes:
+            self._perform(self._deadlocks.on_answer(node, probe, blockage))
+            return
+        if probe.is_plain:
+            is_full = self._addressing.holders.withholds_room(node, probe.subscription)
+        else:
+            is_full = self._addressing.credits.withholds_credit(node, probe.subscription, even_if_widened=True)
+        if is_full:
+            self._perform(self._deadlocks.on_question(node, probe, blockage, self._loop.time()))
+
+    def _perform(self, effects: Iterable[SendProbe | ProvenDeadlock]) -> None:
+        for effect in effects:
+            if isinstance(effect, ProvenDeadlock):
+                self._end_deadlock(effect)
+            elif effect.node == self._scheduler.node:
+                self._call_later(0, self.on_probe, *effect)
+            elif (link := self._addressing.links.get(effect.node)) is not None and link.reads_probes:
+                link.notify(effect.probe, BUS_SENDER)
+
+    def _end_deadlock(self, deadlock: ProvenDeadlock) -> None:
+        backlog = _backlog_of(deadlock.subscription)
+        calls = self._calls_of_readers(backlog)
+        if backlog is None or not calls:
+            if (holder := self._addressing.holders.find(deadlock.subscription)) is not None:
+                holder.on_deadlock()
+            return
+        call = calls[0]
+        programs = ", ".join(map(program_name, deadlock.nodes))
+        cause = DEADLOCKED.format(call.topic)
+        call.attachment.outbox.on_deadlock()
+        self._fail(call, Overloaded(f"The cycle of {programs}", call.timeout_s, len(backlog), cause))
+
+    def _blockage_of(self, subscription: int, number: int, stalled_since_s: float = inf) -> Blockage | None:
+        """Return None unless the subscription is blocked by calls that wait for subscriptions.
+
+        One full group is enough to block a line. Each search, by its ``number``, follows another choice of them.
+        """
+        calls = self._calls_of_readers(_backlog_of(subscription))
+        victim = Victim.HANDLER_FAILS if all(call.own_backlogs for call in calls) else Victim.CALL_RAISES
+        if not calls and (holder := self._addressing.holders.find(subscription)) and holder.may_be_forgotten:
+            calls, victim = [next(iter(line.calls)) for line in self._lines.values()], Victim.LETS_GO
+        awaited: dict[AwaitedRoom, None] = {}
+        for line in dict.fromkeys(self._lines[call.line_key] for call in calls):
+            groups = [group for group in line.full_groups() if all(room.subscription for room in group)]
+            if not groups or line.blocker is None or line.blocker.moved_s > stalled_since_s:
+                return None
+            group = groups[crc32(f"{number} {self._scheduler.node} {line.topic}".encode()) % len(groups)]
+            self._ask_for(group, at_once=True)
+            awaited.update({AwaitedRoom(room.node, room.subscription or 0, line.is_plain): None for room in group})
+        return Blockage(victim, tuple(calls), tuple(awaited)) if calls else None
+
+    def _calls_of_readers(self, backlog: Backlog | None) -> list[WaitingCall]:
+        """Return the calls in which the readers of a backlog wait, or none if any reader may still move."""
+        calls = [call for line in self._lines.values() for call in line.calls]
+        if backlog is None or backlog.readers is None:
+            return [call for call in calls if backlog in call.own_backlogs][:1]
+        by_caller: dict[object, WaitingCall] = {call.caller: call for call in calls}
+        return list(dict.fromkeys(_calls_of_all(backlog.readers.possible(), by_caller)))
+
     def _call_later(self, delay_s: float, function: Callable[..., None], *arguments: object) -> asyncio.TimerHandle:
         return self._loop.call_later(delay_s, function, *arguments, context=self._scheduler.context.copy())
+
+
+def _backlog_of(subscription: int) -> Backlog | None:
+    """Return the backlog of a subscription of this node that makes publishers wait."""
+    creditor = addressing_of(current_scheduler()).credits.creditor(subscription)
+    backlog = None if creditor is None else creditor.counted_backlog
+    return backlog if isinstance(backlog, Backlog) else None
+
+
+def _calls_of_all(readers: Iterable[object], by_caller: Mapping[object, WaitingCall]) -> list[WaitingCall]:
+    """Return none unless each reader is a caller, or a task that only awaits callers, as with ``asyncio.gather``."""
+    calls = []
+    for reader in readers:
+        found = [by_caller[reader]] if reader in by_caller else _calls_of_all(_awaited_tasks(reader), by_caller)
+        if not found:
+            return []
+        calls += found
+    return calls
+
+
+def _awaited_tasks(reader: object) -> list[object]:
+    awaited = awaited_by(reader)
+    if awaited is None or isinstance(awaited, asyncio.Task):
+        return [] if awaited is None else [awaited]
+    parts = children_of(awaited) or [task for coroutine in chain_of(reader)[-1:] for task in awaited_in(coroutine)]
+    return [each for each in parts if not each.done()]
+
+
+def _cure_for(line: Line) -> str:
+    if line.obstacle is not None:
+        return IF_RENAMED if line.obstacle.is_of_group and line.queue is None else ""
+    return IF_HUNG + MAY_SKIP if line.is_plain else IF_HUNG
 
 
 def _pass_outcome(waiting: Future[None], queued: Future[None]) -> None:

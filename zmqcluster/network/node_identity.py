@@ -9,7 +9,7 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.network.protocol.session.handshake import CLIENT, DIALS, HIDDEN, MESH, REQUIRED, TEXTS, WATCH
+from zmqcluster.network.protocol.session.handshake import CLIENT, DEADLOCKS, DIALS, HIDDEN, MESH, REQUIRED, TEXTS, WATCH
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -70,7 +70,7 @@ def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
         return (HIDDEN, *REQUIRED, TEXTS)
-    return (MESH, *REQUIRED, TEXTS, WATCH) if connect_all else (*REQUIRED, TEXTS)
+    return (MESH, *REQUIRED, TEXTS, DEADLOCKS, WATCH) if connect_all else (*REQUIRED, TEXTS, DEADLOCKS)
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

@@ -30,6 +30,65 @@ PUBLISHER = """
         sent.set()
         starter.join()
 """
+BUSY_READERS = {
+    "loop": """
+    with zc.Bus("p") as bus, bus.subscribe("t") as messages:
+        print("ready")
+        for message in messages:
+            take(message)
+            if done.is_set():
+                break
+    """,
+    "thread": """
+    with zc.Bus("p") as bus:
+        bus.on("t", take, queue="q")
+        print("ready")
+        done.wait()
+    """,
+    "blocked event loop": """
+    async def main():
+        async with zc.AsyncBus("p") as bus, bus.subscribe("t") as messages:
+            print("ready")
+            async for message in messages:
+                take(message)
+                if done.is_set():
+                    break
+    asyncio.run(main())
+    """,
+}
+LONG_FIRST_CALL = """
+    from zmqcluster.runtime.broadcasts.back_pressure import subscriber
+    subscriber.UNREAD_S = subscriber.GROUP_UNREAD_S = 0.2
+    numbers, done = [], threading.Event()
+    atexit.register(lambda: print(numbers == list(range(200))))
+    def take(message):
+        time.sleep(0 if numbers else 2)
+        numbers.append(message.value[0])
+        if message.value[0] == 199:
+            done.set()
+"""
+WORKER = """
+    with zc.Bus("p", name="worker") as bus:
+        bus.on("tasks", lambda task: bus.publish("results", task.value, wait=True))
+        print("ready")
+        bus.wait()
+"""
+SCATTER = """
+    from zmqcluster.bus import waiting_calls
+    waiting_calls.DEADLOCK_S = 0.3
+    def read_late():
+        time.sleep(3)
+        print(len([results.get() for _ in range(30)]))
+    with zc.Bus("p", name="script") as bus, bus.subscribe("results") as results:
+        reader = threading.Thread(target=read_late if {has_reader} else None)
+        reader.start()
+        try:
+            for number in range(30):
+                bus.publish("tasks", bytes(1_000_000), wait=True)
+        except zc.Overloaded as error:
+            print(str(error).partition(":")[0])
+        reader.join()
+"""
 
 
 @pytest.mark.parametrize("queue", [None, "q"])
@@ -47,6 +106,25 @@ def test_a_reader_that_begins_late_loses_nothing(start, queue, publisher, reader
     assert reading.communicate()[0].strip() == "True False"
     publishing.communicate()
     assert publishing.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "python"),
+    [*((kind, NEW) for kind in BUSY_READERS), pytest.param("loop", OLD, marks=needs_release)],
+    ids=[*BUSY_READERS, "publisher of the last release"],
+)
+def test_a_long_call_loses_nothing(start, kind, python):
+    reading = start(LONG_FIRST_CALL + BUSY_READERS[kind])
+    output(start(PUBLISHER, python=python))
+    assert output(reading) == "True"
+
+
+@pytest.mark.parametrize(
+    ("has_reader", "expected"), [(False, "The cycle of script, worker is overloaded"), (True, "30")]
+)
+def test_a_cycle_raises_unless_another_thread_may_still_read(start, has_reader, expected):
+    start(WORKER)
+    assert output(start(SCATTER.format(has_reader=has_reader))) == expected
 
 
 def test_ctrl_c_ends_a_wait_and_those_who_must_not_wait_go_on(start):

@@ -1,4 +1,4 @@
-"""Back-pressure and queue groups between a program of this release and one of 0.9.0, in both directions."""
+"""Back-pressure and queue groups between a program of this release and one of 0.10.0, in both directions."""
 
 import pytest
 
@@ -8,13 +8,13 @@ from tests.support.releases import NEW, OLD, needs_release
 pytestmark = needs_release
 
 in_both_directions = pytest.mark.parametrize(
-    ("publisher", "subscriber"), [(NEW, OLD), (OLD, NEW)], ids=["to 0.9", "from 0.9"]
+    ("publisher", "subscriber"), [(NEW, OLD), (OLD, NEW)], ids=["to 0.10", "from 0.10"]
 )
 
 PICTURES_COUNT = 200  # three times what a backlog holds
 PICTURES = f"""
 with zc.Bus("plant") as bus:
-    bus.subscribers("pictures", min_count=%d, timeout_s=30)
+    bus.subscribers("pictures", min_count=1, timeout_s=30)
     for number in range({PICTURES_COUNT}):
         bus.publish("pictures", (number, bytes(1_000_000)))
         time.sleep(0.002)
@@ -55,25 +55,46 @@ def counts_of(recorder):
 
 
 @in_both_directions
-def test_a_slow_reader_is_told_of_all_that_it_loses(tmp_path, publisher, subscriber):
+def test_a_slow_reader_loses_nothing(tmp_path, publisher, subscriber):
     with scripts(tmp_path) as start:
         recorder = start(RECORDER, python=subscriber)
-        output(start(PICTURES % 1, python=publisher))
-        assert sum(counts_of(recorder)) == PICTURES_COUNT
+        output(start(PICTURES, python=publisher))
+        assert counts_of(recorder) == (PICTURES_COUNT, 0)
 
 
-def test_a_reader_of_this_release_loses_nothing_beside_one_of_the_last(tmp_path):
+def test_a_cycle_through_the_last_release_waits_and_sends_it_no_unknown_notice(tmp_path):
+    worker = """
+    with zc.Bus("plant") as bus:
+        bus.on("tasks", lambda task: bus.publish("results", task.value, wait=True))
+        print("ready")
+        bus.wait()
+    """
+    script = """
+    from zmqcluster.bus import waiting_calls
+    waiting_calls.DEADLOCK_S = 0.3
+    with zc.Bus("plant") as bus, bus.subscribe("results") as results:
+        bus.subscribers("tasks", min_count=1, timeout_s=30)
+        sent_count = 0
+        try:
+            while True:
+                bus.publish("tasks", bytes(1_000_000), wait=True, timeout_s=3)
+                sent_count += 1
+        except TimeoutError as error:
+            print(type(error).__name__)
+        for _ in range(sent_count):
+            results.get(30)
+    """
     with scripts(tmp_path) as start:
-        old, new = start(RECORDER, python=OLD), start(RECORDER)
-        output(start(PICTURES % 2))
-        assert counts_of(new) == (PICTURES_COUNT, 0)
-        assert sum(counts_of(old)) == PICTURES_COUNT
+        old = start(worker, python=OLD)
+        assert output(start(script)) == "TimeoutError"
+        old.terminate()
+        assert "decode" not in old.communicate()[1]
 
 
 @pytest.mark.parametrize(
     ("publisher", "leaving", "staying"),
     [(NEW, OLD, NEW), (NEW, NEW, OLD), (OLD, NEW, OLD), (OLD, OLD, NEW)],
-    ids=["0.9 leaves", "0.9 stays", "0.9 publishes and stays", "0.9 publishes and leaves"],
+    ids=["0.10 leaves", "0.10 stays", "0.10 publishes and stays", "0.10 publishes and leaves"],
 )
 def test_a_worker_that_leaves_loses_no_task(tmp_path, publisher, leaving, staying):
     with scripts(tmp_path) as start:

@@ -2,16 +2,17 @@
 
 The seed draws one of these systems, and how its programs are connected:
 
-    readers    a few publishers, and readers that are quick, slow, pausing, stuck, never read or viewers
-    chain      stages that multiply their messages, some of them queue groups, before a slow or stuck reader
-    cycle      stages that double their messages and feed each other
+    readers    a few publishers; readers that are quick, slow or pause for minutes; forgotten subscriptions; viewers
+    chain      stages that multiply their messages, some of them queue groups, before a slow or forgotten reader
+    cycle      stages that double their messages and feed each other, so that calls raise ``Overloaded``
+    requests   readers that ask a service, which publishes to those readers
     crowd      many callers and topics, whose subscriptions together exceed a node's budget
     scripts    publishers that start, publish and end, one after the other
     workers    the consumers of a queue group come and go, while one always stays
     tasks      the same with ``wait=True``, where all consumers may leave, also with their Bus or their node
 
-Meanwhile event loops are blocked, and links are slow. tests/support/bus/flow_checks.py has the checks. In addition,
-every publisher must end, or the run is *stuck*. All bounds in bytes are a 64th of the real ones.
+Meanwhile event loops are blocked for up to 50 s, and links are slow. tests/support/bus/flow_checks.py has the checks.
+In addition, every publisher must end, or the run is *stuck*. All bounds in bytes are a 64th of the real ones.
 
     python -m tests.simulation.bus.flow_faults SEED          one seed, with its trace
     python -m tests.simulation.bus.flow_faults FIRST END     a range of seeds
@@ -41,7 +42,7 @@ from zmqcluster.runtime.broadcasts.back_pressure import publisher
 
 __all__ = ["SYSTEMS", "run_seed", "run_seeds"]
 
-SYSTEMS = ("readers", "chain", "cycle", "crowd", "scripts", "workers", "tasks")
+SYSTEMS = ("readers", "chain", "cycle", "crowd", "scripts", "workers", "tasks", "requests")
 NAMES = ("a", "b", "c", "d")
 LAYOUTS = (
     {"nodes": NAMES, "hosts": [NAMES]},
@@ -51,9 +52,10 @@ LAYOUTS = (
 MIB = 2**20 // 64
 BACKLOG_COUNT = 100  # in place of 250,000
 UNREAD_S = 10
-GROUP_UNREAD_S = 60
-MARGIN_S = 6  # for the turns of the other callers, a slow link, and the longer patience of a stage
-RUN_S_MAX = 900
+DEADLOCK_S = 15
+MARGIN_S = 6  # for the turns of the other callers, and a slow link
+PAUSES_S = (13, 13, 70, 600)  # of one call of a reader
+RUN_S_MAX = 3_600
 TASK_S = 0.1
 HELD_TASKS_MAX = 20  # of one publisher: three consumers with a quarter of a second and a round trip of work each
 
@@ -79,6 +81,7 @@ class FlowCampaign:
         self.now_s = cluster.loop.time
         self.sent: list[Sent] = []
         self.finished: set[Sent] = set()
+        self.timed_out: list[Sent] = []  # the messages for which a request has timed out
         self.readings: list[Reading] = []
         self.consumers_count = 1  # of the largest queue group
         self.publishers: list[asyncio.Task[None]] = []
@@ -86,6 +89,7 @@ class FlowCampaign:
         self.busy_count = 0  # the readers that are working on a message
         self.moved_s = 0.0  # when a message was last published or read
         self.wait_s_max = float(UNREAD_S + MARGIN_S)
+        self.still_s_max = self.wait_s_max  # for which nothing may move
         self.has_published = asyncio.Event()
 
     def start_task(self, name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -96,7 +100,10 @@ class FlowCampaign:
     async def publish(self, name: str, caller: str, topic: str, size_bytes: int, hops: int = 0, **options: Any) -> None:
         message = Sent(len(self.sent), name, caller, topic, size_bytes, self.now_s())
         self.sent.append(message)
-        await self.world.buses[name].publish(topic, (message.serial, hops, bytes(size_bytes)), **options)
+        try:
+            await self.world.buses[name].publish(topic, (message.serial, hops, bytes(size_bytes)), **options)
+        except zc.Overloaded:
+            message.is_refused = True
         message.done_s = self.moved_s = self.now_s()
 
     def start_feed(self, name: str, topics: list[str], count: int, size_bytes: int, hops: int = 0) -> None:
@@ -151,9 +158,15 @@ class FlowCampaign:
         else:
             self.world.run(name, ReadingServer.start, bus, reading.topic, function, self.options_of(reading))
 
+    def allow_pause(self, pause_s: float) -> None:
+        """A call may meet all pauses in a row."""
+        self.wait_s_max += pause_s
+        self.still_s_max += pause_s
+
     def steady_work(self, work_s: float, pause_s: float = 0.0) -> Work:
-        """With ``pause_s``, two of the messages take that long."""
-        pauses_s = {self.chance.randrange(150): pause_s for _ in range(2)} if pause_s else {}
+        """With ``pause_s``, one of the messages takes that long."""
+        pauses_s = {self.chance.choice((0, self.chance.randrange(150))): pause_s} if pause_s else {}
+        self.allow_pause(pause_s)
         numbers = iter(range(10**9))
 
         async def work(message: Sent, hops: int) -> None:
@@ -161,30 +174,34 @@ class FlowCampaign:
 
         return work
 
-    def start_stuck_reader(self, name: str, reading: Reading, *, is_ever_read: bool) -> None:
-        """It stops for longer than it may. One that is never read is emptied only for the checks."""
+    def start_forgotten_reader(self, name: str, reading: Reading, *, is_ever_read: bool) -> None:
+        """It reads some messages with ``get`` or a loop that ends. One that is never read is emptied for the checks."""
         reading.may_lose_until_s = inf
-        first_count = self.chance.randrange(50) if is_ever_read else 0
+        first_count = self.chance.randrange(1, 50) if is_ever_read else 0
+        has_loop = is_ever_read and self.chance.random() < 0.5
         work = self.steady_work(0)
+        self.allow_pause(UNREAD_S)
 
         async def read() -> None:
             async with self.world.buses[name].subscribe(reading.topic, **self.options_of(reading)) as messages:
-                for _ in range(first_count):
+                while len(reading.got) < first_count and not has_loop:
                     await self.on_message(reading, work, await messages.get())
+                if has_loop:
+                    async for message in messages:
+                        await self.on_message(reading, work, message)
+                        if len(reading.got) == first_count:
+                            break
                 self.busy_count += 1
                 await (asyncio.sleep(UNREAD_S + 4) if is_ever_read else self.has_published.wait())
-                with suppress(TimeoutError):
-                    while True:
-                        await self.on_message(reading, work, await messages.get(0.5))
                 self.busy_count -= 1
-                reading.may_lose_until_s = self.now_s()
+                reading.may_lose_until_s = self.now_s() + MARGIN_S / 6  # until the publishers know
                 async for message in messages:
                     await self.on_message(reading, self.steady_work(0.01), message)
 
         self.readers.append(self.start_task(name, read()))
 
     def start_viewer(self, name: str, topic: str) -> None:
-        """It reads often enough to count as reading, so a publisher that waited for it would take too long."""
+        """It is a handler, so a publisher that waited for it would take too long."""
 
         async def view(message: zc.Message[Any]) -> None:
             await asyncio.sleep(UNREAD_S - 1)
@@ -192,12 +209,14 @@ class FlowCampaign:
         options = self.chance.choice(({"latest": True}, {"backlog_max": 5, "on_lagged": lambda _: None}))
         self.world.run(name, self.world.buses[name].on, topic, view, **options)
 
-    def start_stage(self, name: str, reading: Reading, target: str, factor: int, size_bytes: int) -> None:
+    def start_stage(
+        self, name: str, reading: Reading, target: str, factor: int, size_bytes: int, wait: bool | None = None
+    ) -> None:
         caller = f"stage {self.chance.random()}"
 
         async def multiply(message: Sent, hops: int) -> None:
             for _ in range(factor if hops else 0):
-                await self.publish(name, caller, target, size_bytes, hops - 1)
+                await self.publish(name, caller, target, size_bytes, hops - 1, wait=wait)
             await asyncio.sleep(0.001)
 
         self.start_reader(name, reading, multiply)
@@ -214,9 +233,9 @@ class FlowCampaign:
         for kind in kinds:
             reading = self.new_reading(choice(("rows.all", "rows.*")))
             if kind in ("stuck", "never"):
-                self.start_stuck_reader(choice(NAMES), reading, is_ever_read=kind == "stuck")
+                self.start_forgotten_reader(choice(NAMES), reading, is_ever_read=kind == "stuck")
             else:
-                work = self.steady_work(0 if kind == "quick" else 0.01, UNREAD_S - 1 if kind == "pausing" else 0)
+                work = self.steady_work(0 if kind == "quick" else 0.01, choice(PAUSES_S) if kind == "pausing" else 0)
                 self.start_reader(choice(NAMES), reading, work)
         if self.chance.random() < 0.3:
             self.start_viewer(choice(NAMES), "rows.all")
@@ -224,8 +243,7 @@ class FlowCampaign:
         count = choice((1, 2, 3))
         for _ in range(count):
             self.start_feed(choice(NAMES), ["rows.all"], 600 // count, self.draw_size())
-        self.wait_s_max += UNREAD_S * (len(kinds) - 1)  # a call may meet the pauses of all readers in a row
-        self.disturb(may_block="pausing" not in kinds)
+        self.disturb()
         if "stuck" in kinds:
             self.cluster.run_ms(20_000)
             self.start_feed(choice(NAMES), ["rows.all"], 200, 30_000)
@@ -241,12 +259,12 @@ class FlowCampaign:
         self.consumers_count = 2
         sink = self.new_reading(f"step.{len(factors)}")
         if self.chance.random() < 0.25:
-            self.start_stuck_reader(choice(NAMES), sink, is_ever_read=True)
+            self.start_forgotten_reader(choice(NAMES), sink, is_ever_read=True)
         else:
-            self.start_reader(choice(NAMES), sink, self.steady_work(0.01, choice((0, UNREAD_S - 1))))
+            self.start_reader(choice(NAMES), sink, self.steady_work(0.01, choice((0, *PAUSES_S))))
         self.settle()
         self.start_feed(choice(NAMES), ["step.0"], 250, size_bytes, hops=len(factors))
-        self.wait_s_max += UNREAD_S
+        self.disturb()
 
     def run_cycle(self) -> None:
         choice = self.chance.choice
@@ -255,11 +273,35 @@ class FlowCampaign:
         queue = choice((None, None, None, "stage"))
         for step in range(count):
             reading = self.new_reading(f"step.{step}", queue)
-            reading.may_lose_until_s = inf
-            self.start_stage(choice(NAMES), reading, f"step.{(step + 1) % count}", 2, size_bytes)
+            for _ in range(choice((1, 2)) if queue else 1):
+                wait = choice((None, None, True))
+                self.start_stage(choice(NAMES), reading, f"step.{(step + 1) % count}", 2, size_bytes, wait)
+        self.consumers_count = 2
         self.settle()
         self.start_feed(choice(NAMES), ["step.0"], 2, size_bytes, hops=8)
-        self.wait_s_max = (GROUP_UNREAD_S if queue else UNREAD_S) + MARGIN_S
+        self.still_s_max = DEADLOCK_S
+        self.wait_s_max = inf  # each deadlock lets only one call go on
+
+    def run_requests(self) -> None:
+        choice = self.chance.choice
+        server, size_bytes = choice(NAMES), choice((10, 10, 5_000))
+
+        async def price() -> None:
+            await self.publish(server, "price", "orders.priced", size_bytes)
+
+        async def work(message: Sent, hops: int) -> None:
+            if message.topic == "orders.new":
+                await asyncio.sleep(pause_s)
+                try:
+                    await self.world.buses[reader].request("price")
+                except zc.CallTimeout:
+                    self.timed_out.append(message)
+
+        reader, pause_s = choice(NAMES), choice((0, 0.01))
+        self.world.run(server, self.world.buses[server].serve, "price", price)
+        self.start_reader(reader, self.new_reading("orders.*", choice((None, "clerks"))), work)
+        self.settle()
+        self.start_feed(choice([each for each in NAMES if each != server]), ["orders.new"], 400, self.draw_size())
 
     def run_crowd(self) -> None:
         choice = self.chance.choice
@@ -272,7 +314,7 @@ class FlowCampaign:
         self.settle()
         for name in NAMES * 4:
             self.start_feed(name, self.chance.sample(topics, choice((1, 10, 80))), 40, 30_000)
-        self.disturb(may_block=True)
+        self.disturb()
 
     def run_scripts(self) -> None:
         """A script sends before it knows that the subscription is full, so its end waits for the reader."""
@@ -379,16 +421,17 @@ class FlowCampaign:
 
     # --- the run
 
-    def disturb(self, *, may_block: bool) -> None:
-        """A block and a pause in a row would exceed the time for which a subscription may be unread."""
+    def disturb(self) -> None:
         name = self.chance.choice(NAMES)
         fault = self.chance.choice(("none", "slow", "block"))
         self.cluster.run_ms(self.chance.choice((0, 50, 500)))
         if fault == "slow":
             self.links.bytes_per_s[name] = 2_000_000
-        elif fault == "block" and may_block:
+        elif fault == "block":
+            block_s = self.chance.choice((1.5, 8, 13, 50))
+            self.allow_pause(block_s)
             self.cluster.block(name)
-            self.cluster.run_ms(self.chance.choice((1_500, 4_000, 8_000)))
+            self.cluster.run_ms(block_s * 1_000)
             self.cluster.resume(name)
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
@@ -397,7 +440,8 @@ class FlowCampaign:
             for task in (*self.publishers, *self.readers):
                 if task.done():
                     task.result()
-            is_moving = self.now_s() < min(self.moved_s + 2 * GROUP_UNREAD_S, RUN_S_MAX)
+            assert not self.timed_out, f"timed out: the request for {self.timed_out[0]}"
+            is_moving = self.now_s() < min(self.moved_s + self.still_s_max, RUN_S_MAX)
             assert is_moving, f"stuck: {[each for each in self.sent if each.done_s == inf]}"
 
     def run(self, system: str) -> None:
@@ -406,11 +450,13 @@ class FlowCampaign:
         for name in reversed(NAMES):
             self.world.start(name)
         self.world.meet(self.chance.choice((1, 11)))
+        self.moved_s = self.now_s() + 11  # the readers settle
         getattr(self, f"run_{system}")()
         self.run_until(lambda: all(each.done() for each in self.publishers))
         self.has_published.set()
         self.run_until(lambda: self.busy_count == 0 and self.now_s() > self.moved_s + 3)
         self.check()
+        assert system == "cycle" or not any(each.is_refused for each in self.sent), "refused without a cycle"
 
     def check(self) -> None:
         for reading in self.readings:

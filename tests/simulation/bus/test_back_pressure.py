@@ -1,6 +1,7 @@
 """A plain ``publish`` between simulated nodes: for which subscriptions it waits, and what they then get."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -191,6 +192,166 @@ def test_concurrent_calls_keep_their_order_and_a_cancelled_one_sends_nothing(tri
     assert reader.read() == list(range(104))
 
 
+# --- readers that are at work
+
+
+class ReadingServer(zc.GenServer):
+    async def init(self, bus, topic, function, options):
+        self.function = function
+        await bus.on(topic, self.take, **options)
+
+    @zc.call
+    async def take(self, message):
+        await self.function(message)
+
+
+def start_task(world, name, work):
+    task = world.cluster.at(name, lambda: world.cluster.loop.create_task(work))
+    world.cluster.run_ms(100)
+    return task
+
+
+def start_reader(world, name, kind, function, topic="t", **options):
+    """Let a reader of that kind await ``function`` for each message, and return the list of its gaps."""
+    bus, gaps = world.buses[name], []
+    options["on_lagged"] = gaps.append
+
+    async def read():
+        async with bus.subscribe(topic, **options) as messages:
+            if kind == "loop":
+                async for message in messages:
+                    await function(message)
+            while kind == "get":
+                await function(await messages.get())
+
+    if kind == "handler":
+        world.run(name, bus.on, topic, function, **options)
+    elif kind == "method":
+        world.run(name, ReadingServer.start, bus, topic, function, options)
+    else:
+        start_task(world, name, read())
+    return gaps
+
+
+def first_call_takes(duration_s, got):
+    async def take(message):
+        await asyncio.sleep(0 if got else duration_s)
+        got.append(message.value)
+
+    return take
+
+
+@pytest.mark.usefixtures("quiet")
+@pytest.mark.parametrize(
+    ("kind", "name", "queue", "call_s"),
+    [
+        ("loop", "a", None, 13),
+        ("loop", "b", None, 600),
+        ("loop", "b", "workers", 70),
+        ("handler", "a", "workers", 70),
+        ("handler", "b", None, 13),
+        ("method", "a", None, 13),
+        ("method", "b", "workers", 70),
+    ],
+)
+def test_a_reader_that_is_at_work_holds_its_publisher_without_a_limit(trio, kind, name, queue, call_s):
+    got = []
+    gaps = start_reader(trio, name, kind, first_call_takes(call_s, got), queue=queue)
+    feed = Feed(trio, range(COUNT))
+    assert feed.count_after((call_s - 1) * 1_000) < 1.5 * LIMIT
+    feed.count_after(4_000)
+    assert (got, gaps) == (list(range(COUNT)), [])
+
+
+@pytest.mark.parametrize("end", ["break", "exception", "cancellation"])
+def test_a_loop_that_has_ended_holds_nobody(trio, end):
+    reader = trio.subscribe()
+
+    async def read():
+        with suppress(KeyError):
+            async for _ in reader.subscription:
+                await asyncio.sleep(20 if end != "cancellation" else 100)
+                if end == "exception":
+                    raise KeyError
+                break
+
+    task = start_task(trio, "b", read())
+    feed = Feed(trio, range(COUNT))
+    assert feed.count_after(20_000) < 1.5 * LIMIT
+    if end == "cancellation":
+        task.cancel()
+    assert feed.count_after(9_000) < 1.5 * LIMIT
+    assert feed.count_after(3_000) == COUNT
+
+
+def test_a_loop_that_begins_late_holds_from_its_start(trio):
+    reader, got = trio.subscribe(), []
+    assert Feed(trio, range(COUNT)).count_after(12_000) == COUNT
+
+    async def read():
+        async for message in reader.subscription:
+            await first_call_takes(20, got)(message)
+
+    start_task(trio, "b", read())
+    Feed(trio, range(COUNT, 2 * COUNT)).count_after(23_000)
+    assert got == list(range(COUNT - LIMIT, 2 * COUNT))
+
+
+@alone_and_in_a_group
+def test_a_blocked_event_loop_holds_its_publisher_until_it_counts_as_down(trio, queue):
+    got = []
+    handle(trio, "b", got, queue=queue)
+    trio.publish((0, b""))
+    trio.cluster.run_ms(100)
+    trio.cluster.block("b")
+    feed = Feed(trio, padded(200)[1:])
+    assert feed.count_after(50_000) < 199
+    trio.cluster.resume("b")
+    feed.count_after(3_000)
+    assert numbers_in(got) == list(range(200))
+    trio.cluster.block("b")
+    assert Feed(trio, padded(200)).count_after(70_000) == 200
+    trio.cluster.resume("b")
+
+
+def test_the_end_of_a_script_waits_for_a_blocked_event_loop(trio):
+    got = []
+    handle(trio, "b", got)
+    trio.publish((0, b""))
+    trio.cluster.run_ms(100)
+    trio.cluster.block("b")
+    assert Feed(trio, padded(20)[1:]).count_after() == 19
+    trio.cluster.stop("a", wait=False)
+    trio.cluster.run_ms(30_000)
+    assert "a" in trio.cluster.running
+    trio.cluster.resume("b")
+    trio.cluster.run_ms(3_000)
+    assert (numbers_in(got), "a" in trio.cluster.running) == (list(range(20)), False)
+
+
+@pytest.mark.parametrize("wait", [None, True])
+def test_a_publisher_names_a_hung_subscriber_after_5_s_and_then_each_minute(trio, caplog, wait):
+    handle(trio, "b", [], work_s=1_000)
+    feed = Feed(trio, range(COUNT), wait=wait)
+    feed.count_after(5_000)
+    assert not caplog.messages
+    feed.count_after(1_500)
+    [text] = caplog.messages
+    assert "a message to 't' has waited" in text and "room in the subscription of b. If that subscriber hangs" in text
+    assert ("latest=True" in text) == (not wait)
+    feed.count_after(123_000)
+    assert len(caplog.messages) == 3
+
+
+@pytest.mark.parametrize("name", "bc")
+@alone_and_in_a_group
+def test_a_publisher_that_has_put_little_into_a_full_backlog_passes(trio, monkeypatch, name, queue):
+    monkeypatch.setattr(subscriber, "LITTLE_COUNT_SHARE", LIMIT // 5)
+    handle(trio, "b", [], work_s=1_000, queue=queue)
+    assert is_held(Feed(trio, range(COUNT)))
+    assert 5 <= Feed(trio, range(COUNT), name=name).count_after(3_000) < 20
+
+
 # --- subscriptions that are not read
 
 
@@ -216,6 +377,20 @@ def test_a_forgotten_subscription_never_stops_a_publisher(trio, was_read):
     feed = Feed(trio, range(COUNT))
     assert feed.count_after() == COUNT
     assert feed.longest_wait_s < 0.05
+
+
+def test_a_forgotten_subscription_lets_go_although_its_task_publishes(trio):
+    handle(trio, "c", [], topic="u", work_s=0.5)
+
+    async def read_once():
+        async with trio.buses["b"].subscribe("t") as messages:
+            await messages.get()
+            for number in range(10_000):  # each call waits for half of the time
+                await trio.buses["b"].publish("u", number)
+                await asyncio.sleep(0.25 * (number > LIMIT))
+
+    start_task(trio, "b", read_once())
+    assert Feed(trio, range(COUNT)).count_after(30_000) == COUNT
 
 
 def test_a_forgotten_subscription_reports_its_drops_in_batches(trio, monkeypatch):
@@ -314,14 +489,14 @@ def test_consumers_that_come_and_go_do_not_overflow_the_one_that_stays(trio):
     assert sorted(numbers_in(got), key=str) == sorted(range(COUNT), key=str)
 
 
-@pytest.mark.parametrize("event", ["crash", "block", "cut"])
-def test_a_peer_that_is_down_or_frozen_holds_nobody(trio, event):
-    trio.subscribe()
+@pytest.mark.parametrize("event", ["crash", "stall", "cut"])
+def test_a_peer_that_is_down_or_suspended_holds_nobody(trio, event):
+    handle(trio, "b", [], work_s=1_000)
     feed = Feed(trio, range(COUNT))
     assert is_held(feed)
     trio.cut("b") if event == "cut" else getattr(trio.cluster, event)("b")
-    assert feed.count_after(13_000) == COUNT
-    if event == "block":
+    assert feed.count_after(6_000) == COUNT
+    if event == "stall":
         trio.cluster.resume("b")
 
 
@@ -364,91 +539,44 @@ def test_a_consumer_behind_a_full_link_causes_no_loss_for_a_full_one(trio):
     assert sorted(numbers_in(got + full.read())) == list(range(COUNT))
 
 
-# --- chains and cycles
+# --- chains. test_wait_cycles.py has the cycles
 
 
-def stage(world, name, source, target, factor, *, is_loop=False):
-    bus, gaps = world.buses[name], []
-
+def stage(world, name, source, target, factor, kind="handler"):
     async def multiply(message):
         for number in range(factor):
-            await bus.publish(target, message.value * factor + number)
+            await world.buses[name].publish(target, message.value * factor + number)
 
-    async def loop():
-        async with bus.subscribe(source, on_lagged=gaps.append) as messages:
-            async for message in messages:
-                await asyncio.gather(multiply(message))
-
-    if is_loop:
-        world.cluster.at(name, lambda: world.cluster.loop.create_task(loop()))
-        world.cluster.run_ms(100)
-    else:
-        world.run(name, bus.on, source, multiply, on_lagged=gaps.append)
-    return gaps
+    return start_reader(world, name, kind, multiply, source)
 
 
-@pytest.mark.parametrize("is_loop", [False, True])
-def test_a_stage_counts_as_reading_while_its_messages_leave(trio, is_loop):
+@pytest.mark.parametrize("kind", ["handler", "get"])
+def test_a_stage_loses_nothing_while_its_messages_leave_slowly(trio, kind):
     got = []
-    gaps = stage(trio, "b", "t", "u", 300, is_loop=is_loop)
+    gaps = stage(trio, "b", "t", "u", 300, kind)
     handle(trio, "c", got, topic="u", work_s=0.1)
     feed = Feed(trio, range(COUNT))
-    assert feed.count_after(100_000) < 2 * LIMIT
+    assert feed.count_after(60_000) < 2 * LIMIT
     assert (gaps, got) == ([], list(range(len(got))))
-    assert len(got) > 900
+    assert len(got) > 500
 
 
-def test_a_stage_counts_as_reading_while_the_messages_of_a_later_one_leave(trio):
+@pytest.mark.usefixtures("quiet")
+def test_stages_that_read_with_get_lose_nothing_before_a_long_call(trio):
     got = []
-    first, second = stage(trio, "b", "t", "u", 1), stage(trio, "a", "u", "v", 300)
-    handle(trio, "c", got, topic="v", work_s=0.1)
-    assert Feed(trio, range(COUNT)).count_after(70_000) < 3 * LIMIT
-    assert (first, second, got) == ([], [], list(range(len(got))))
-    assert len(got) > 600
+    first, second = stage(trio, "b", "t", "u", 1, "get"), stage(trio, "a", "u", "v", 1, "get")
+    start_reader(trio, "c", "handler", first_call_takes(90, got), "v")
+    feed = Feed(trio, range(COUNT))
+    assert feed.count_after(89_000) < COUNT
+    feed.count_after(4_000)
+    assert (first, second, got) == ([], [], list(range(COUNT)))
 
 
-def test_a_stuck_end_of_a_chain_causes_no_loss_before_it(trio):
-    gaps = stage(trio, "b", "t", "u", 1)
+def test_a_forgotten_end_of_a_chain_causes_no_loss_before_it(trio):
+    gaps = stage(trio, "b", "t", "u", 1, "get")
     trio.subscribe("u", name="c", queue="workers")
     assert Feed(trio, range(COUNT)).count_after(65_000) == COUNT
     assert gaps == []
-
-
-def test_a_cycle_of_full_programs_ends(trio):
-    handled = []
-
-    def double(name, target):
-        async def on_message(message):
-            handled.append(message.value)
-            for _ in range(2 if message.value else 0):
-                await trio.buses[name].publish(target, message.value - 1)
-                await asyncio.sleep(0.001)
-
-        return on_message
-
-    gaps = []
-    trio.run("b", trio.buses["b"].on, "t", double("b", "u"), on_lagged=gaps.append)
-    trio.run("c", trio.buses["c"].on, "u", double("c", "t"), on_lagged=gaps.append)
-    trio.publish(10)
-    trio.cluster.run_ms(60_000)
-    assert gaps
-    assert handled[-1] == 0
-
-
-@alone_and_in_a_group
-def test_a_handler_never_waits_for_its_own_subscription(trio, queue):
-    durations_s = []
-
-    async def echo(message):
-        began_s = trio.cluster.loop.time()
-        for number in range(COUNT if message.value == "go" else 0):
-            await trio.buses["a"].publish("t", number)
-        durations_s.append(trio.cluster.loop.time() - began_s)
-
-    trio.run("a", trio.buses["a"].on, "t", echo, queue=queue, on_lagged=lambda _: None)
-    trio.publish("go")
-    trio.cluster.run_ms(500)
-    assert durations_s[0] < 0.1
 
 
 # --- memory
@@ -500,7 +628,7 @@ def overfill(world):
         ({"wait": False}, "reads", 0),
         ({"topic": "u"}, "reads", 0),
         ({}, "stops reading", 10),
-        ({}, "is blocked", 10),
+        ({}, "is blocked", 48),
     ],
 )
 def test_the_end_of_a_script_waits_for_an_overfull_subscription(trio, queue, publication, event, wait_s):

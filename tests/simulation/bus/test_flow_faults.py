@@ -1,4 +1,4 @@
-"""Under overload, a reader that keeps reading misses nothing, and nobody waits for ever. See flow_faults.py."""
+"""Under overload, a handler or a loop misses nothing, and nobody waits for ever. See flow_faults.py."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.runtime.broadcasts.back_pressure import subscriber
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import BackPressure
 from zmqcluster.runtime.broadcasts.protocol.consumer_window import ConsumerWindow
+from zmqcluster.runtime.broadcasts.protocol.wait_cycles import Deadlocks
 from zmqcluster.runtime.broadcasts.returns import Returns
 from zmqcluster.runtime.broadcasts.stopping import Stopping
 
@@ -48,6 +49,12 @@ def drops_without_a_gap(pressure, on_full=BackPressure.on_full):
     pressure._backlog.take()
 
 
+def never_holds_again(backlog, stop_holding=Backlog.stop_holding):
+    stop_holding(backlog)
+    backlog.resume_holding = lambda at_once=False: False
+    backlog.on_loop = lambda _: None
+
+
 def says_nothing_when_it_is_full(pressure):
     pressure._backlog.set_alarm(2**60)
 
@@ -57,14 +64,15 @@ def says_nothing_when_it_is_full(pressure):
     [
         (Returns, "_pass_on", keeps_what_it_has_passed_on, "repeated", "tasks", 0),
         (BackPressure, "on_full", reverses_its_messages, "out of order", "readers", 0),
-        (subscriber, "UNREAD_S", 5.0, "^lost", "readers", 6),
+        (Backlog, "is_attended", False, "^lost", "readers", 6),
         (QueueReceiver, "_hand_over", lambda _: True, "^lost", "workers", 0),
         (Stopping, "overfull_nodes", lambda _: [], "^lost", "scripts", 0),
-        (BackPressure, "on_full", drops_without_a_gap, "silent loss", "cycle", 1),
-        (Backlog, "resume_holding", lambda _: False, "still losing", "readers", 2),
+        (BackPressure, "on_full", drops_without_a_gap, "silent loss", "readers", 2),
+        (Backlog, "stop_holding", never_holds_again, "still losing", "readers", 2),
         (UnfinishedTasks, "_count", lambda _: 0, "unfinished", "tasks", 0),
-        (subscriber, "UNREAD_S", 90.0, "long wait", "cycle", 1),
-        (BackPressure, "_is_unread", lambda _: False, "stuck", "cycle", 1),
+        (subscriber, "UNREAD_S", 90.0, "long wait|stuck", "readers", 2),
+        (Deadlocks, "start", lambda *_: [], "stuck", "cycle", 1),
+        (BackPressure, "_let_pass", lambda *_: None, "timed out", "requests", 0),
         (BackPressure, "on_full", says_nothing_when_it_is_full, "memory", "scripts", 0),
         (ConsumerWindow, "count_for", lambda *_: 1_000, "memory", "tasks", 0),
     ],

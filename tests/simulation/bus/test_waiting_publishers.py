@@ -478,13 +478,12 @@ def test_a_handler_cannot_wait_for_its_own_subscription(trio, queue):
     assert ["its own subscription to 't' is full" in each for each in errors] == [True]
 
 
-def test_a_long_wait_is_logged_once_with_its_cause(trio, caplog):
-    trio.subscribe(queue="workers", backlog_max=1)
-    producer = Producer(trio, range(2))
+def test_a_long_wait_for_a_consumer_is_logged_once(trio, caplog):
+    producer = Producer(trio, range(2), queue="workers")
     producer.count_after(9_000)
     assert not caplog.messages
-    producer.count_after(60_000)
-    awaited = "room in the queue group 'workers' (b)"
+    producer.count_after(90_000)
+    awaited = "a consumer of the queue group 'workers'"
     assert caplog.messages == [f"Bus('plant'): a message to 't' has waited 10 s for {awaited}"]
 
 

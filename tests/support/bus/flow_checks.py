@@ -4,11 +4,12 @@ Each check begins its error with the words on the left:
 
     repeated       no reader gets a message twice, and a queue group gives it to one consumer
     out of order   a subscription gets the messages of a caller in their order
-    lost           a reader that keeps reading misses nothing, and is told of no gap
-    silent loss    the gaps of any other reader account for what it has missed
-    still losing   once that reader has caught up, it misses nothing more
+    lost           a handler or a loop misses nothing and is told of no gap, however long its calls take
+    not refused    nobody gets a message whose call has raised ``Overloaded``
+    silent loss    the gaps of a forgotten subscription account for what it has missed
+    still losing   once that subscription has a loop, it misses nothing more
     unfinished     the block of a publisher with ``wait=True`` ends only when a queue group has finished its messages
-    long wait      no call waits much longer than a subscription may be unread
+    long wait      no call waits much longer than its readers pause, or than a subscription may be forgotten
     memory         what is published and has yet to be read stays within the bound of docs/reference/bus-limits.md
 """
 
@@ -34,6 +35,7 @@ class Sent:
     size_bytes: int
     began_s: float
     done_s: float = inf
+    is_refused: bool = False  # its call has raised ``Overloaded``
 
 
 @dataclass(eq=False)
@@ -43,7 +45,7 @@ class Reading:
     name: str
     topic: str
     queue: str | None = None
-    may_lose_until_s: float = -inf  # it has stopped reading, and has caught up only then
+    may_lose_until_s: float = -inf  # it is forgotten, and gets a loop only then
     got: list[tuple[float, Sent]] = field(default_factory=list)
     gaps: list[tuple[str, int]] = field(default_factory=list)  # the cause and the count
 
@@ -59,7 +61,9 @@ def check_reading(reading: Reading, sent: Sequence[Sent]) -> None:
         for _, message in reading.got:
             assert last.get(message.caller, -1) < message.serial, f"out of order: {reading.name} got {message}"
             last[message.caller] = message.serial
-    missing = [each for each in sent if each.done_s < inf and reading.matches(each.topic) and each not in counts]
+    assert not any(each.is_refused for each in counts), f"not refused: {reading.name}"
+    owed = [each for each in sent if each.done_s < inf and not each.is_refused and reading.matches(each.topic)]
+    missing = [each for each in owed if each not in counts]
     problem = f"{reading.name} lacks {len(missing)}, from {missing[:1]}, and has the gaps {reading.gaps[:5]}"
     if reading.may_lose_until_s == -inf:
         assert not missing and not reading.gaps, f"lost: {problem}"

@@ -96,10 +96,6 @@ class BackgroundCalls(ABC):
     def waiting_work(self) -> WaitingWork:
         """In any thread, for tools/monitoring/traffic."""
 
-    def reads(self, topic: str) -> bool:
-        """In any thread: return whether a publication to ``topic`` waits for this function."""
-        return False
-
     def oldest_call(self) -> Running | None:
         """In any thread, for tools/monitoring/traffic."""
         return self._callback.running

@@ -20,12 +20,11 @@ from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.ownership import warn_once
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
-from zmqcluster.bus.subscriptions.backlog import READ_BACKLOGS, Backlog
+from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Gap, Reader, TaskLoop, TaskReader, ThreadReader, current_tracer
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
@@ -79,7 +78,6 @@ class MessageHandler(BackgroundCalls):
         self._subscriptions = attachment.endpoint.subscriptions
         self._topics = tuple(each.text for each in plan.filters)
         self._backlog = self._read_backlog = plan.new_backlog(self._callback)
-        self._callback.runner.set_variable(READ_BACKLOGS, (self._backlog.reference,))
         self._callback.call_at_giving_up(self._stop_for_missing_subscriber)
         self._reader: Reader | None = None
         self._reading: Future[None] | None = None
@@ -123,9 +121,6 @@ class MessageHandler(BackgroundCalls):
 
     def waiting_work(self) -> WaitingWork:
         return WaitingWork(self._backlog.topic, self._backlog)
-
-    def reads(self, topic: str) -> bool:
-        return any(matches(each.text, topic) if each.is_pattern else each.text == topic for each in self._plan.filters)
 
     # --- reading
 

@@ -387,7 +387,7 @@ class BusAttachment:
         is_sent = await send_outbox(self.endpoint, self.outbox, self.failure or UsageError(CLOSED), deadline)
         unreached = [] if is_sent else ["a slow subscriber"]
         if self.outbox.required_queues and waits_for_peers:
-            is_brief = self._was_block_interrupted or self._has_had_ctrl_c
+            is_brief = self._was_block_interrupted or self._has_had_ctrl_c or self.outbox.has_deadlocked
             awaited = await self._unfinished_tasks().wait_or_abandon(
                 began_s, deadline, lambda: self.is_interrupted, is_brief=is_brief
             )

@@ -19,7 +19,8 @@ from weakref import WeakSet
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
 from zmqcluster.core import current_scheduler
-from zmqcluster.runtime.broadcasts.back_pressure.publisher import GROUP_UNREAD_S
+from zmqcluster.runtime.broadcasts.addressing import addressing_of
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import GROUP_UNREAD_S, IdleTime, WaitTime
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel, name_under_up, report_to_job
 
@@ -74,7 +75,7 @@ class JobReporter:
             report_to_job(ChannelEvent.ACTIVE)
         if self._drain is None and (self._name, ChannelEvent.DRAIN, "") in self._channel.read():
             backlogs = [backlog for each in self._subscriptions for backlog in each.protecting_backlogs()]
-            self._drain = BacklogDrain(backlogs, now_s)
+            self._drain = BacklogDrain(backlogs, addressing_of(self._scheduler).holders.waits, now_s)
             self._reported_s = now_s
         if self._drain is not None and self._drain.is_over(now_s):
             self.end()
@@ -86,10 +87,11 @@ class JobReporter:
 
 
 class BacklogDrain:
-    """One drain of these backlogs. It gives up on a backlog that is not being read."""
+    """One drain of these backlogs. As back-pressure does, it gives up on a backlog that is forgotten."""
 
-    def __init__(self, backlogs: list[Backlog], now_s: float) -> None:
-        self._progress = {each: (_progress_count(each), now_s) for each in backlogs}  # with the time of its change
+    def __init__(self, backlogs: list[Backlog], waits: WaitTime, now_s: float) -> None:
+        self._waits = waits
+        self._idle = {each: IdleTime(each, waits, now_s, now_s) for each in backlogs}
         self._targets = {each: each.put_count for each in backlogs}
         self._rounds_left = min(len(backlogs), ROUNDS_MAX)
 
@@ -97,29 +99,15 @@ class BacklogDrain:
         for backlog, arrived_count in list(self._targets.items()):
             if _has_finished(backlog, arrived_count):
                 del self._targets[backlog]
-            elif self._is_unread(backlog, now_s):
-                del self._targets[backlog], self._progress[backlog]
+            elif self._idle[backlog].review(now_s) >= GROUP_UNREAD_S:
+                del self._targets[backlog], self._idle[backlog]
                 log.warning(UNREAD, backlog.topic, GROUP_UNREAD_S)
         if not self._targets and self._rounds_left > 0:  # the next review sees what the readers have just published
             self._rounds_left -= 1
-            self._progress = {each: (_progress_count(each), now_s) for each in self._progress}
-            self._targets = {each: each.put_count for each in self._progress}
+            self._idle = {each: IdleTime(each, self._waits, now_s, now_s) for each in self._idle}
+            self._targets = {each: each.put_count for each in self._idle}
             return False
         return not self._targets
-
-    def _is_unread(self, backlog: Backlog, now_s: float) -> bool:
-        """The rule of back_pressure.py, except that each reader gets as long for one message as a queue group."""
-        count, moved_s = self._progress[backlog]
-        if count != _progress_count(backlog):
-            count, moved_s = _progress_count(backlog), now_s
-        awaited = [describe() for describe in list(backlog.reader_waits.values())]
-        moved_s = max([moved_s, *(each.moved_s for each in awaited)])
-        self._progress[backlog] = (count, moved_s)
-        return now_s - moved_s >= GROUP_UNREAD_S
-
-
-def _progress_count(backlog: Backlog) -> int:
-    return backlog.read_count + backlog.forwarded_count
 
 
 def _has_finished(backlog: Backlog, arrived_count: int) -> bool:

@@ -3,27 +3,24 @@
 from __future__ import annotations
 
 import time
-import weakref
-from collections.abc import Callable
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
-from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
-from zmqcluster.core import BaseBacklog, Delivery, Gap, ReentrantLock
+from zmqcluster.bus.subscriptions.consumers import current_consumer
+from zmqcluster.bus.subscriptions.readers import Readers
+from zmqcluster.core import Delivery, Gap, ReentrantLock
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import HoldingBacklog
 from zmqcluster.support.constants import REPLAY_S
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.callbacks import BusCallback
 
-__all__ = ["BACKLOG_MAX", "READ_BACKLOGS", "AwaitedReader", "Backlog", "backlogs_of_caller"]
+__all__ = ["BACKLOG_MAX", "Backlog"]
 
 BACKLOG_MAX = 250_000  # messages, by default
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024
 
 SAME_GAP_S = 1.0  # a full backlog drops one message at a time; a pause of this length ends its gap
-
-READ_BACKLOGS: ContextVar[tuple[weakref.ref[Backlog], ...]] = ContextVar("zmqcluster.read_backlogs", default=())
 
 
 class GapsOfCause:
@@ -78,14 +75,7 @@ class RejectedMessage(NamedTuple):
     time_s: float  # monotonic
 
 
-class AwaitedReader(NamedTuple):
-    """The reader of a full subscription for which a call of ``publish`` waits."""
-
-    unread_s: float  # for so long, that subscription may be unread
-    moved_s: float  # the latest known progress, on the node's clock
-
-
-class Backlog(BaseBacklog):
+class Backlog(HoldingBacklog):
     """The backlog of a subscription to ``topic``. It is safe in any thread.
 
     Attributes:
@@ -93,9 +83,7 @@ class Backlog(BaseBacklog):
         callback: calls the function of ``bus.on``. It is None if the program reads the messages itself.
         merged_into: the backlog to which its messages move at once, together with those of other subscriptions.
         has_own_bound: whether the program has set ``backlog_max``, and so lets it drop messages.
-        loops: the ``for`` loops over the subscription that have not ended, each with its thread or task.
-        reader_waits: the calls of ``publish`` in which its reader waits. Each value describes the awaited reader.
-        forwarded_count: how many of those calls have sent their message.
+        readers: those of a block of ``subscribe``, and otherwise None.
     """
 
     def __init__(
@@ -117,10 +105,7 @@ class Backlog(BaseBacklog):
         super().__init__(topic, is_pattern, latest, queue, backlog_max or BACKLOG_MAX, BACKLOG_BYTES_MAX, shared_lock)
         self.scope = scope
         self.has_own_bound = backlog_max is not None
-        self.loops: weakref.WeakKeyDictionary[object, Consumer] = weakref.WeakKeyDictionary()
-        self.reader_waits: dict[object, Callable[[], AwaitedReader]] = {}
-        self.forwarded_count = 0
-        self.reference = weakref.ref(self)
+        self.readers: Readers | None = None
         self.filters = (TopicFilter(topic, is_pattern), *further_filters)
         self.callback = callback
         self.merged_into = merged_into
@@ -148,21 +133,20 @@ class Backlog(BaseBacklog):
         else:
             self.put(item)
 
-    def set_alarm(self, size_bytes: int) -> None:
-        self.alarm_bytes = size_bytes
-
-    def on_forwarded(self) -> None:
-        self.forwarded_count += 1
+    def begin_block(self) -> None:
+        """The calling thread or task begins the block of ``subscribe``."""
+        self.readers = Readers()
 
     def on_loop(self, loop: object) -> None:
         """The calling thread or task begins a loop, which lasts as long as the object ``loop``."""
-        self.loops[loop] = current_consumer()
+        if self.readers is not None:
+            with self.lock:
+                self.readers.loops[loop] = current_consumer()
+                self.resume_holding(at_once=True)
 
-    def note_reader(self) -> None:
-        """The calling thread or task reads it, and so do the tasks that the caller starts from now on."""
-        if self.reference not in READ_BACKLOGS.get():
-            backlogs: list[Backlog] = [self, *backlogs_of_caller()]
-            READ_BACKLOGS.set(tuple(each.reference for each in backlogs))
+    @property
+    def is_attended(self) -> bool:
+        return self.callback is not None or (self.readers is not None and bool(self.readers.loops))
 
     def counts(self) -> dict[str, int]:
         """For runtime/totals.py."""
@@ -179,9 +163,3 @@ class Backlog(BaseBacklog):
         """A reader cannot decode a message."""
         self.last_rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
         self.reject(delivery)
-
-
-def backlogs_of_caller() -> list[Backlog]:
-    """Return the open backlogs that the calling thread or task reads."""
-    backlogs = [reference() for reference in READ_BACKLOGS.get()]
-    return [each for each in backlogs if each is not None and not each.is_closed]

@@ -20,7 +20,7 @@ __all__ = ["OnLagged", "SubscriptionBlock"]
 OnLagged = Callable[[Lagged], object]
 
 WITHOUT_BOUND = ". To slow the publisher down instead, subscribe without backlog_max"
-NOT_AWAITED = ". It was not read for too long, or the publisher does not wait: see docs/bus/delivery.md"
+NOT_AWAITED = ". No handler or loop was reading it, or the publisher does not wait: see docs/bus/delivery.md"
 
 
 class SubscriptionBlock:

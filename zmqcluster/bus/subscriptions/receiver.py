@@ -62,9 +62,9 @@ class Receiver(BacklogSink):
         self.program: str | None = None  # the name that ``bus.subscribers`` gives it, from its beginning to its end
         self.back_pressure: BackPressure | None = None
         if backlog.holds:
-            share_bytes = self._budget.share_bytes
+            holders, share_bytes = self._addressing.holders, self._budget.share_bytes
             self.back_pressure = BackPressure(
-                self._scheduler, self._addressing, self.scope, self.number, backlog, share_bytes, self.on_dropped
+                self._scheduler, holders, self.scope, self.number, filters, backlog, share_bytes, self.on_dropped
             )
 
     def attach(self) -> None:

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from functools import partial
 from math import inf
+from threading import get_ident
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
@@ -58,6 +59,7 @@ class BaseSubscription[R: Reader]:
         self._topic = plan.topic
         self._reader: R | None = None
         self._consumers: Consumers | None = None  # of a queue
+        self._last_caller: object = None
         self._has_ended = False
 
     def _usage(self) -> str:
@@ -72,6 +74,7 @@ class BaseSubscription[R: Reader]:
         """Make its reader, and return the call that subscribes."""
         plan = self._plan
         backlog = plan.new_backlog()
+        backlog.begin_block()
         self._reader = reader_class(SubscriptionBlock(attachment, backlog, plan.on_lagged), plan.decoder, Message)
         self._has_ended = False
         if backlog.queue is not None:
@@ -94,14 +97,17 @@ class BaseSubscription[R: Reader]:
         self._has_ended = True
         subscriptions = block.attachment.endpoint.subscriptions
         ended = block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, ack_state))
-        self._reader = None
+        self._reader = self._last_caller = None
         return ended
 
     def _current_reader(self) -> R:
         reader = self._reader
         if reader is None:
             raise UsageError(f"a subscription is read inside its block: {self._usage()}")
-        reader.block.backlog.note_reader()
+        caller = get_ident() if asyncio._get_running_loop() is None else asyncio.current_task()
+        if caller != self._last_caller:
+            self._last_caller = caller
+            reader.block.backlog.readers.add_caller()
         return reader
 
     def _iterated_reader(self) -> R:
@@ -235,8 +241,8 @@ class AsyncSubscription[T](BaseSubscription[TaskReader]):
             UsageError: The call is outside the subscription's block, or the bus is closed.
         """
         require_await("messages.get()")
-        if self._reader is not None:  # here, because ``asyncio.wait_for`` may run the coroutine in another task
-            self._reader.block.backlog.note_reader()
+        if self._reader is not None:  # the caller is the reader, even if another task runs the coroutine
+            self._current_reader()
         return MustAwait(self._get(checked_timeout(timeout_s)), "messages.get()")
 
     async def _get(self, timeout_s: float) -> Message[T]:

@@ -41,10 +41,11 @@ cdef class BaseLimits:
         self.by_topic = {}
 
 
-cdef bint take_allowances(BaseLimits limits, Delivery message) except -1:
-    """Take a place in all groups or in none."""
+cdef bint take_allowances(BaseLimits limits, Delivery message, tuple groups) except -1:
+    """Take a place in all groups or in none. None stands for the groups of the message's topic."""
     cdef BaseAllowance allowance
-    cdef tuple groups = limits.by_topic.get(message.topic)
+    if groups is None:
+        groups = limits.by_topic.get(message.topic)
     if groups is None:
         groups = limits.groups_for(message.topic)
     limits.lock.acquire()
@@ -74,14 +75,14 @@ cdef inline bint admit_message(BaseOutbox outbox, Delivery message) except -1:
         return True
     if message.can_wait and not message.is_admitted and message.topic in outbox.held_topics:
         return False
-    return admit_oldest(outbox, message)
+    return admit_oldest(outbox, message, None)
 
 
-cdef bint admit_oldest(BaseOutbox outbox, Delivery message) except -1:
+cdef bint admit_oldest(BaseOutbox outbox, Delivery message, tuple groups) except -1:
     if message.is_admitted or not message.can_wait:
         return True
     limits = outbox.limits.get(outbox.routes.scope)
-    message.is_admitted = limits is None or take_allowances(<BaseLimits>limits, message)
+    message.is_admitted = limits is None or take_allowances(<BaseLimits>limits, message, groups)
     return message.is_admitted
 
 

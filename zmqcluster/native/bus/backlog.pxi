@@ -265,10 +265,29 @@ cdef class BaseBacklog:
             self.stopped_count = self.read_count
             self.resume_count = self.read_count + max(1, self.messages_count // 2)
 
-    def resume_holding(self):
-        """Return whether it holds, after ``stop_holding``."""
+    def resume_holding(self, bint at_once=False):
+        """After ``stop_holding``: return whether it holds again, which ``at_once`` forces."""
         with self.lock:
+            if at_once and self.resume_count != NEVER_RESUMED:
+                self.resume_count = 0
             return resume_holding(self)
+
+    def reads_until_little(self, str publisher not None, size_t count_max, size_t bytes_max):
+        """Return how many items a reader must take until less than these bounds are left of one publisher."""
+        cdef size_t count = 0, size_bytes = 0, place
+        cdef PyObject* item
+        with self.lock:
+            for place in range(self.spared.used + self.items.used, 0, -1):
+                if place > self.spared.used:
+                    item = <PyObject*>ring_at(&self.items, place - 1 - self.spared.used)
+                else:
+                    item = <PyObject*>ring_at(&self.spared, place - 1)
+                if type(<object>item) is Delivery and (<Delivery>item).publisher == publisher:
+                    count += 1
+                    size_bytes += backlog_bytes_of(<Delivery>item)
+                    if count >= count_max or size_bytes >= bytes_max:
+                        return place
+        return 0
 
     def drop_oldest(self, size_t bytes_max):
         """``shrink`` that spares only the protected messages, and counts only bytes."""

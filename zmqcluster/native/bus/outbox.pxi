@@ -140,9 +140,9 @@ cdef class BaseOutbox:
         """Return whether a plain message need not wait for any subscription."""
         return self.limits is None or admit_message(self, message)
 
-    def admit_oldest(self, Delivery message not None):
-        """``admit`` for the first of the messages that wait for one topic."""
-        return admit_oldest(self, message)
+    def admit_oldest(self, Delivery message not None, tuple groups not None):
+        """``admit`` for the first of the messages that wait in one line, which needs these groups of allowances."""
+        return admit_oldest(self, message, groups)
 
     def hold_topic(self, str topic not None, int change):
         """A task begins or ends a wait for an allowance, with a ``change`` of 1 or -1."""

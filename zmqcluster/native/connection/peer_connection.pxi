@@ -152,6 +152,11 @@ cdef class PeerConnection:
         return self.sent_count != self.acked_count or self.calls.used > 0
 
     @property
+    def has_open_calls(self):
+        """Whether this node waits for a reply of the peer."""
+        return self.calls.used > 0
+
+    @property
     def paused_count(self):
         """Processes that wait because they have filled this connection."""
         return len(self.paused_senders.keys() | self.paused_publishers.keys())

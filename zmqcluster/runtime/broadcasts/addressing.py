@@ -26,7 +26,7 @@ from zmqcluster.network.discovery.local_nodes import announce_subscription
 from zmqcluster.network.discovery.meetings import is_meeting, join_pool, leave_pool, meet, need, refill_pools
 from zmqcluster.network.discovery.protocol.needs import SEND
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.runtime.broadcasts.back_pressure.publisher import Allowance, Allowances, Windows
+from zmqcluster.runtime.broadcasts.back_pressure.publisher import Allowance, Allowances, CreditWindow, Windows
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import Credits, Holders
 from zmqcluster.runtime.broadcasts.handovers import Handovers
 from zmqcluster.runtime.broadcasts.link import Link
@@ -37,6 +37,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     BacklogState,
     Credit,
     CreditWanted,
+    DeadlockProbe,
     Filter,
     GivenBack,
     Handled,
@@ -54,6 +55,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 )
 from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
+from zmqcluster.runtime.broadcasts.protocol.wait_cycles import Waiters
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
@@ -64,12 +66,11 @@ if TYPE_CHECKING:
     from zmqcluster.runtime.broadcasts.attendance import Inquiries
     from zmqcluster.runtime.broadcasts.returns import Returns
 
-__all__ = ["ADDRESSING", "STALLS", "AddressedScope", "Addressing", "Stall", "addressing_of"]
+__all__ = ["ADDRESSING", "AddressedScope", "Addressing", "Stall", "addressing_of"]
 
 log = logging.getLogger("zmqcluster.bus")
 
 ADDRESSING: NodeKey[Addressing] = NodeKey("runtime.addressing")
-STALLS: NodeKey[Callable[[], list[Stall]]] = NodeKey("runtime.stalls")  # of a node whose publishers have waited
 GROUP_START_S_MAX = 1.0  # the first broadcasts wait this long for the other members, and a member for the publishers
 POLL_S = 0.01
 NOTICE_BYTES_MAX = 4_096  # of a GivenBack, without its payloads
@@ -104,6 +105,16 @@ class AddressedScope(Protocol):
     def attendees(self, topic: str | None) -> list[str]: ...
 
 
+class WaitingCalls(Protocol):
+    """The calls of ``publish`` that wait on this node: see bus/waiting_calls.py."""
+
+    def stalls(self) -> list[Stall]: ...
+
+    def on_awaited(self, subscription: int) -> None: ...
+
+    def on_probe(self, node: str, probe: DeadlockProbe) -> None: ...
+
+
 def addressing_of(scheduler: Scheduler) -> Addressing:
     """Return that of a node. One without a name has no peers, and gets it at the first use."""
     if ADDRESSING not in scheduler.node_local:
@@ -123,7 +134,9 @@ class Addressing(BaseAddressing):
         self.addressees: dict[str, AddressedScope] = {}  # by scope
         self.subscription_numbers = count(1)
         self.inquiries: Inquiries | None = None  # until this node asks who is there, or is asked
-        self.windows: Windows | None = None  # until this node publishes with ``wait=True``
+        self.windows: Windows | None = None  # until a ``publish`` waits, as ``waiting_calls``
+        self.waiting_calls: WaitingCalls | None = None
+        self.waiters = Waiters(scheduler.node)
         self.credits = Credits(scheduler, self.tell_publisher)
         call_when_room = (lambda _: None) if publishing is None else publishing.call_when_room
         self.allowances = Allowances(scheduler, table, self.links, self.limits, call_when_room)
@@ -165,8 +178,10 @@ class Addressing(BaseAddressing):
                 self.windows.ask(member.node, scope)
         self.assign(scope, members, message, sender)
 
-    def use_windows(self, windows: Windows) -> None:
-        self.windows = windows
+    def start_windows(self, waiting_calls: WaitingCalls, on_room: Callable[[CreditWindow | None], None]) -> Windows:
+        self.waiting_calls = waiting_calls
+        self.windows = Windows(self._scheduler, self.table, self.links, self.credits, self.report_lost_work, on_room)
+        return self.windows
 
     def on_overdue(self, link: Link) -> None:
         link.marks.on_overdue()
@@ -260,8 +275,12 @@ class Addressing(BaseAddressing):
                 self.table.on_handled(link.node, subscription, handled_count)
             case WindowState() | Credit() if self.windows is not None:
                 self.windows.on_notice(link.node, notice)
-            case WindowsWanted() | CreditWanted() | Stalled():
+            case WindowsWanted() | CreditWanted():
                 self.credits.on_notice(link.node, notice)
+            case Stalled():
+                self.on_stalled(link.node, notice)
+            case DeadlockProbe() if self.waiting_calls is not None:
+                self.waiting_calls.on_probe(link.node, notice)
             case Holding() | BacklogState() | Room():
                 self.allowances.on_notice(link.node, notice)
             case RoomWanted(_, subscription):
@@ -278,6 +297,18 @@ class Addressing(BaseAddressing):
                     self.addressees[scope].on_retaining(link)
             case RetainedWanted(scope) if scope in self.addressees:
                 self.addressees[scope].on_retained_wanted(link, notice)
+
+    def on_stalled(self, node: str, notice: Stalled) -> None:
+        """See protocol/wait_cycles.py. The notice is outdated if room for its sender is on its way."""
+        is_in_cycle = node != self._scheduler.node and self._scheduler.node in notice.nodes
+        if is_in_cycle and self.credits.widen_window(notice.scope, notice.subscription):
+            return
+        lacks_credit = self.credits.withholds_credit(node, notice.subscription, even_if_widened=False)
+        if lacks_credit or self.holders.withholds_room(node, notice.subscription):
+            if node != self._scheduler.node:
+                self.waiters.on_stalled(node, notice.nodes, self._scheduler.loop.time())
+            if self.waiting_calls is not None:
+                self.waiting_calls.on_awaited(notice.subscription)
 
     def _on_member(self, link: Link, notice: QueueMember) -> None:
         if self.windows is not None:

@@ -8,8 +8,9 @@
 
 known_peers.py defines these terms. A *mark* asks a peer to confirm all that precedes the mark.
 
-During the wait the node still reconnects and replays. The close gives up after ``PATIENCE_S`` without progress.
-Once it has waited that long in all, it admits no further peer, or new subscriptions could prolong it without end.
+During the wait the node still reconnects and replays. The close gives up after ``PATIENCE_S`` without progress,
+except on a connected peer whose subscriptions make their publishers wait. Once the close has waited that long in all,
+it admits no further peer, or new subscriptions could prolong it without end.
 """
 
 from __future__ import annotations
@@ -67,7 +68,8 @@ class BusClose:
         is_stalled = all(acked_bytes.get(node, inf) <= before for node, before in self._acked_bytes.items())
         now_s = self._peers.publishing.now_s()
         step_s = min(now_s - self._reviewed_s, STEP_S_MAX) if self._acked_bytes else 0.0
-        self._stalled_s = self._stalled_s + step_s if is_stalled and self._acked_bytes else 0.0
+        is_held = not self._is_interrupted() and any(map(self._peers.addressing.allowances.has_backlogs_on, waiting))
+        self._stalled_s = self._stalled_s + step_s if is_stalled and self._acked_bytes and not is_held else 0.0
         self._waited_s += step_s
         self._reviewed_s = now_s
         self._acked_bytes = acked_bytes

@@ -25,7 +25,7 @@ from math import inf
 
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.protocol.session.handshake import CLIENT, DEADLOCKS
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.promises import LinkPromises
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -114,6 +114,7 @@ class Link(ConflatingLink):
         self.up_s = up_s
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
+        self.reads_probes = DEADLOCKS in capabilities
         self.gives_credit = not self.is_hidden
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent

@@ -35,6 +35,7 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.promises import Owed, PeerTopics
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.verdicts import Contact, PeerFacts, Verdict, judge
+from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.node_log import log_fields
 
@@ -169,7 +170,6 @@ class Stopping:
         return Owed(topics, self._publishing.offering_scopes, self._publishing.handed_over_s)
 
     def _overfull_nodes(self, scopes: Container[str], since_s: float) -> list[str]:
-        """Asking for room starts the timer after which a silent peer holds nobody."""
         if not self._publishing.has_paced:
             return []
         nodes = set()
@@ -177,7 +177,7 @@ class Stopping:
         for backlog, patterns in addressing.allowances.overfull():
             owed = self._owed([backlog.scope], since_s)
             if backlog.scope in scopes and any(owed.matches(backlog.scope, each) for each in patterns):
-                addressing.ask_for_room(backlog)
+                addressing.ask_for_room(backlog)  # so that the failure detector watches a quiet peer
                 nodes.add(backlog.node)
         return sorted(nodes)
 
@@ -192,6 +192,9 @@ class Stopping:
             scopes = [each for each in self._ledger.latest_s if promised_s.get(each, -inf) >= failed_s.get(each, -inf)]
             self._last_close = self._new_close(self._owed(scopes), self._bus.is_interrupted, is_last=True)
         self._send_held()
+        if self._bus is None:
+            for link in list(filter(self._is_held_by, self._links.values())):
+                link.marks.send(lambda: None, after=BUS_SENDER)  # the peer would acknowledge only at its tick
 
     def _send_held(self) -> None:
         """Send the last broadcast of each topic to the nodes that want only the latest."""
@@ -294,7 +297,13 @@ class Stopping:
 
     def _of_link(self, link: Link) -> PeerFacts:
         is_reading = link.is_behind and not (self._is_bystander(link) or self._publishing.pacing.is_stalled(link.node))
-        return PeerFacts(link.node, Contact.CONNECTED, is_reading or self._publishing.replays[link.node].is_busy)
+        is_busy = is_reading or self._publishing.replays[link.node].is_busy
+        return PeerFacts(link.node, Contact.CONNECTED, is_busy or self._is_held_by(link))
+
+    def _is_held_by(self, link: Link) -> bool:
+        """A peer whose subscriptions make their publishers wait may have a blocked event loop."""
+        is_holding = self._publishing.has_paced and self._peers.addressing.allowances.has_backlogs_on(link.node)
+        return is_holding and link.may_lack_promised
 
     def _of_absent_peers(self) -> list[PeerFacts]:
         connections = self._connections

@@ -37,7 +37,7 @@ from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.otp.gen_server import call, reply
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
-from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, STALLS
+from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.overload import lost_broadcasts, overload_counts
 from zmqcluster.runtime.process import monitor, receive, send, spawn
@@ -542,7 +542,8 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
         fields["consumers"] = queue_readings.consumer_reports(own_node())
         fields["surveys_any"] = queue_readings.surveys_any_kind(own_node())
         fields.update(fault_fields(current_scheduler()))
-        stalls = current_scheduler().node_local.get(STALLS, list)()
+        addressing = current_scheduler().node_local.get(ADDRESSING)
+        stalls = [] if addressing is None or addressing.waiting_calls is None else addressing.waiting_calls.stalls()
         fields["stalls"] = [tuple(each) for each in stalls[:REPORTED_MAX]]
         fields["droppable"] = droppable_backlogs(own_node())
     reply(caller, fields)

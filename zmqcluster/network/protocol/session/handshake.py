@@ -72,6 +72,7 @@ WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see f
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
+DEADLOCKS = "deadlocks"  # reads ``broadcast.deadlock_probe``: see runtime/broadcasts/protocol/wait_cycles.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

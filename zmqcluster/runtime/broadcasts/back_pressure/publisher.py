@@ -1,7 +1,8 @@
 """The publisher's side of back-pressure: ``Allowances`` for a plain ``publish``, and ``Windows`` for ``wait=True``.
 
 A link is full where it would otherwise drop a message for a subscription that holds. The link then admits half of what
-the peer acknowledges, until the link is half empty.
+the peer acknowledges, until the link is half empty. No wait has a time limit: a subscription says when it holds nobody,
+and the failure detector ends the session of a peer that hangs.
 
 Invariant: credit is a total, and ``CreditWanted`` follows the messages that it counts. So a message that never reaches
 a backlog cannot occupy its window forever.
@@ -16,7 +17,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from zmqcluster.core import (
@@ -33,6 +34,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.network.node_identity import program_name
+from zmqcluster.runtime.broadcasts.back_pressure.subscriber import Credits
 from zmqcluster.runtime.broadcasts.link import PUBLISHER_BYTES_MAX, Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     CLOSED,
@@ -48,33 +50,20 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     PlainFilter,
     QueueMember,
     Room,
-    Stalled,
     WindowState,
     WindowsWanted,
 )
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
-from zmqcluster.runtime.broadcasts.protocol.wait_cycles import REPEAT_S
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 
-if TYPE_CHECKING:
-    from zmqcluster.runtime.broadcasts.addressing import Addressing
-
-__all__ = [
-    "ASK_S", "GROUP_UNREAD_S", "STEP_S_MAX", "UNREAD_S", "Allowance", "Allowances", "CreditWindow", "Obstacle",
-    "Windows",
-]
+__all__ = ["ASK_S", "Allowance", "Allowances", "CreditWindow", "Obstacle", "Windows"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-UNREAD_S = 10.0  # a subscription that has not been read for so long holds nobody
-GROUP_UNREAD_S = 60.0  # the same in a queue group, whose tasks are often long
-REVIEW_S = 0.05  # between two reviews, while a caller may be waiting for a peer
-STEP_S_MAX = 0.25  # if a review is later, this node's own loop was blocked, and that time does not count
+REVIEW_S = 0.05  # between two reviews of the links that are full
 CACHED_TOPICS_MAX = 65_536  # then the cache is emptied
 ALLOWED_COUNTS = {OPEN: sys.maxsize, FULL: 0, UNREAD: -(2**50)}  # a member that is not read is the last choice
-
-SILENT = "%s has read nothing for %g s, so publishers no longer wait for it; above a bound, its subscribers get a gap"
 
 ASK_S = 0.05  # between two questions to one subscription, so that credit still comes in bulk
 
@@ -93,7 +82,6 @@ class Allowance(BaseAllowance):
         self.state = OPEN
         self.is_overfull = False
         self.is_asked = False
-        self.moved_s = -inf  # the latest progress of its reader, as far as a ``Room`` has told
 
 
 class PeerBacklogs:
@@ -105,19 +93,11 @@ class PeerBacklogs:
         self.by_number: dict[int, Allowance] = {}  # the members of queue groups, and the others that are not open
         self.not_open: dict[Allowance, None] = {}
         self.link = Allowance(node)
-        self.silent_s = 0.0  # for how long it has owed an answer or an acknowledgement
         self.acked_bytes = 0
 
-    @property
-    def is_awaited(self) -> bool:
-        return self.link.state == FULL or any(each.is_asked for each in self.not_open)
-
     def holds_topic(self, scope: str, topic: str) -> bool:
-        filters = self.topics.get(scope, ()) if self.silent_s < UNREAD_S else ()
+        filters = self.topics.get(scope, ())
         return any(matches(text, topic) if is_pattern else text == topic for text, is_pattern, _ in filters)
-
-    def holds(self, backlog: Allowance) -> bool:
-        return backlog.state != UNREAD and self.silent_s < (UNREAD_S if backlog.filters else GROUP_UNREAD_S)
 
     def limit_of(self, backlog: Allowance) -> Allowance | None:
         """A full subscription also bounds its link, because each question follows the messages that wait there."""
@@ -185,7 +165,6 @@ class Allowances:
 
     def on_notice(self, node: str, notice: Holding | BacklogState | Room) -> None:
         peer = self._peers.get(node) or self._peers.setdefault(node, PeerBacklogs(node))
-        self._on_heard(peer)
         if isinstance(notice, Holding):
             peer.topics[notice.scope] = notice.filters
             if not notice.filters:
@@ -196,21 +175,16 @@ class Allowances:
         backlog = peer.by_number.get(notice.subscription)
         if isinstance(notice, BacklogState):
             self._on_state(peer, backlog or Allowance(node, notice.scope, notice.subscription), notice)
-        elif backlog is not None and backlog.state == FULL:
+        elif backlog is not None and backlog.state == FULL and notice.count > 0:
             self._on_granted(backlog, notice)
 
     def _on_granted(self, backlog: Allowance, room: Room) -> None:
-        """The time in transit counts as idle, or the readers of a cycle would keep each other's progress recent."""
-        link = self._links.get(backlog.node)
-        transit_s = 0.0 if link is None else link.connection.round_trip_s
-        backlog.moved_s = self._scheduler.loop.time() - room.idle_ms / 1000 - transit_s
-        if room.count > 0:
-            backlog.is_asked = False
-            with self._lock:
-                backlog.left_count, backlog.left_bytes = room.count, room.size_bytes
-            if (member := self._table.find(backlog.node, room.subscription)) is not None:
-                member.set_allowed(max(0, member.allowed_count) + room.count)
-            self._on_room(backlog)
+        backlog.is_asked = False
+        with self._lock:
+            backlog.left_count, backlog.left_bytes = room.count, room.size_bytes
+        if (member := self._table.find(backlog.node, room.subscription)) is not None:
+            member.set_allowed(max(0, member.allowed_count) + room.count)
+        self._on_room(backlog)
 
     def _on_state(self, peer: PeerBacklogs, backlog: Allowance, notice: BacklogState) -> None:
         backlog.filters += notice.filters
@@ -225,22 +199,17 @@ class Allowances:
             del peer.by_number[notice.subscription]
         elif notice.state != OPEN:
             peer.not_open[backlog] = None
-        self._rank_member(peer, backlog)
+        if (member := self._table.find(peer.node, notice.subscription)) is not None:
+            backlog.queue = member.notice.queue
+            member.set_allowed(ALLOWED_COUNTS.get(backlog.state, 0))
         if peer.not_open or peer in self._limited:
             self._update(peer)
-
-    def _rank_member(self, peer: PeerBacklogs, backlog: Allowance) -> None:
-        member = None if backlog.subscription is None else self._table.find(peer.node, backlog.subscription)
-        if member is not None:
-            backlog.queue = member.notice.queue
-            member.set_allowed(ALLOWED_COUNTS.get(backlog.state if peer.holds(backlog) else UNREAD, 0))
 
     def begin_question(self, allowance: Allowance) -> bool:
         """A caller waits. Return whether the subscription has yet to be asked for room."""
         if allowance.subscription is None or allowance.is_asked or allowance.state != FULL or allowance.has_room:
             return False
         allowance.is_asked = True
-        self._review_later()
         return True
 
     def overfull(self) -> list[tuple[Allowance, list[str]]]:
@@ -248,7 +217,7 @@ class Allowances:
         found = []
         for peer in [each for each in self._limited if each.node in self._links]:
             for number, backlog in peer.by_number.items():
-                if backlog.is_overfull and peer.holds(backlog):
+                if backlog.is_overfull:
                     member = self._table.find(peer.node, number)
                     found.append((backlog, [member.notice.topic] if member else [each[0] for each in backlog.filters]))
         return found
@@ -281,7 +250,7 @@ class Allowances:
     def waits_for_member(self, member: QueueTableMember) -> bool:
         """``waits_for_topic`` for a message to a member of a queue group on another node."""
         peer = self._peers.get(member.node)
-        if peer is None or member.address not in peer.by_number or not peer.holds(peer.by_number[member.address]):
+        if peer is None or member.address not in peer.by_number or peer.by_number[member.address].state == UNREAD:
             return False
         self._limit_link(peer, self._links[member.node])
         return True
@@ -304,47 +273,26 @@ class Allowances:
             self._call_when_room(partial(self._watch_link, peer, link))
         else:
             peer.link.state = OPEN
-            self._on_heard(peer)
             self._update(peer)
 
     def _review_later(self) -> None:
         if self._timer is None:
-            loop = self._scheduler.loop
-            self._timer = loop.call_later(REVIEW_S, self._review, loop.time(), context=self._scheduler.context.copy())
+            context = self._scheduler.context.copy()
+            self._timer = self._scheduler.loop.call_later(REVIEW_S, self._review, context=context)
 
-    def _review(self, since_s: float) -> None:
+    def _review(self) -> None:
         self._timer = None
-        elapsed_s = min(self._scheduler.loop.time() - since_s, STEP_S_MAX)
         for limits in self._limits.values():
             if limits.of_links:  # the peers may want other topics by now
                 limits.by_topic.clear()
-        for peer in [each for each in self._limited if each.is_awaited and each.node in self._links]:
+        for peer in [each for each in self._limited if each.link.state == FULL and each.node in self._links]:
             self._review_later()
             connection = self._links[peer.node].connection
             sent_bytes, peer.acked_bytes = connection.acked_bytes - peer.acked_bytes, connection.acked_bytes
-            if sent_bytes == 0:
-                self._set_silence(peer, peer.silent_s + elapsed_s)
-                continue
-            self._on_heard(peer)
-            if peer.link.state == FULL and connection.broadcast_memory_bytes < 2 * PUBLISHER_BYTES_MAX:
+            if sent_bytes > 0 and connection.broadcast_memory_bytes < 2 * PUBLISHER_BYTES_MAX:
                 with self._lock:
                     peer.link.left_bytes += sent_bytes // 2
                 self._on_room(peer.link)
-
-    def _on_heard(self, peer: PeerBacklogs) -> None:
-        if peer.silent_s:
-            self._set_silence(peer, 0.0)
-
-    def _set_silence(self, peer: PeerBacklogs, silent_s: float) -> None:
-        before_s, peer.silent_s = peer.silent_s, silent_s
-        if all((before_s < each_s) == (silent_s < each_s) for each_s in (UNREAD_S, GROUP_UNREAD_S)):
-            return
-        for backlog in peer.by_number.values():
-            self._rank_member(peer, backlog)
-        limit_s = GROUP_UNREAD_S if silent_s >= GROUP_UNREAD_S else UNREAD_S
-        if silent_s and (peer.topics if limit_s == UNREAD_S else any(each.queue for each in peer.by_number.values())):
-            log.warning(SILENT, program_name(peer.node), limit_s)
-        self._update(peer)
 
     # --- what the callers see
 
@@ -358,7 +306,7 @@ class Allowances:
             for scope in peer.topics if peer.link.state == FULL and peer.node in self._links else ():
                 found[scope].of_links.append((partial(_is_held, peer, self._links[peer.node], scope), peer.link))
             for backlog in peer.by_number.values() if peer.link.state == FULL else peer.not_open:
-                if peer.holds(backlog) and (limit := peer.limit_of(backlog)) is not None:
+                if backlog.state != UNREAD and (limit := peer.limit_of(backlog)) is not None:
                     self._add(found[backlog.scope], backlog, limit)
         self._limits.update(found)
         for scope in self._limits.keys() - found.keys():
@@ -379,7 +327,7 @@ class Allowances:
             peer = self._peers.get(member.node)
             if peer is None or member.address not in peer.by_number:
                 yield member, None
-            elif peer.holds(backlog := peer.by_number[member.address]):
+            elif (backlog := peer.by_number[member.address]).state != UNREAD:
                 yield member, peer.limit_of(backlog)
 
 
@@ -400,8 +348,6 @@ class CreditWindow(BaseWindow):
         self.filters: list[PlainFilter] = []
         self.asked_count: int | None = None  # its ``sent_count`` at the question that has no answer yet
         self.asked_s = -inf
-        self.stalled_nodes: tuple[str, ...] = ()  # of the latest ``Stalled``
-        self.stalled_s = -inf
         self.has_reported_loss = False
 
 
@@ -455,14 +401,21 @@ class Windows(BaseWindows):
     """
 
     def __init__(
-        self, scheduler: Scheduler, addressing: Addressing, on_room: Callable[[CreditWindow | None], None]
+        self,
+        scheduler: Scheduler,
+        table: QueueTable,
+        links: Mapping[str, Link],
+        own_credits: Credits,
+        report_lost_work: Callable[[str, QueueMember], None],
+        on_room: Callable[[CreditWindow | None], None],
     ) -> None:
         self.outboxes: WeakKeyDictionary[BaseOutbox, None] = WeakKeyDictionary()
         self._node = scheduler.node
         self._now_s = scheduler.loop.time
-        self._addressing = addressing
-        self._addressing.use_windows(self)
-        self._links = self._addressing.links
+        self._table = table
+        self._links = links
+        self._credits = own_credits
+        self._report_lost_work = report_lost_work
         self._on_room = on_room
         self._by_node: dict[str, dict[str, NodeWindows]] = {}  # and then by scope
         self._is_changing = False  # a waiting call in the outbox must not get a gate that lacks the change
@@ -478,7 +431,7 @@ class Windows(BaseWindows):
             return Obstacle("a subscription to begin or end", is_brief=True)
         if self._meetings is not None and (unmet := self._meetings.late_subscriber(scope, topic)) is not None:
             return Obstacle(f"the connection to {program_name(unmet)}", is_brief=True)
-        queues = self._addressing.table.queues_of(scope, topic)
+        queues = self._table.queues_of(scope, topic)
         member_nodes = {member.node for members in queues.values() for member in members}
         windows = self._windows_on(None, scope).matching(topic)
         visible = [link for link in self._links.values() if not link.is_hidden]
@@ -517,7 +470,7 @@ class Windows(BaseWindows):
             known = by_scope[scope] = NodeWindows()
             if link is None:
                 known.has_answered = True
-                self._addressing.credits.on_notice(self._node, WindowsWanted(scope))
+                self._credits.on_notice(self._node, WindowsWanted(scope))
             else:
                 link.notify(WindowsWanted(scope))
                 link.marks.send(partial(self._on_answered, known))
@@ -557,22 +510,9 @@ class Windows(BaseWindows):
         wanted = CreditWanted(window.scope, window.subscription, window.sent_count, window.sent_bytes)
         link = self._links.get(window.node)
         if window.node == self._node:
-            self._addressing.credits.on_notice(self._node, wanted)
+            self._credits.on_notice(self._node, wanted)
         elif link is not None:
             link.notify(wanted, BUS_SENDER)
-
-    def tell_of_stall(self, windows: Iterable[CreditWindow]) -> None:
-        """A caller has waited for one of these windows for a while."""
-        now_s = self._now_s()
-        nodes = self._addressing.credits.waiters.names(now_s)
-        for window in windows:
-            if window.stalled_nodes == nodes and now_s < window.stalled_s + REPEAT_S:
-                continue
-            window.stalled_nodes = nodes
-            window.stalled_s = now_s
-            link = self._links.get(window.node)
-            if link is not None:
-                link.notify(Stalled(window.scope, window.subscription, nodes), BUS_SENDER)
 
     # --- events
 
@@ -641,7 +581,7 @@ class Windows(BaseWindows):
         for window in chosen:
             if window.queue not in (queues or ()) and not window.has_reported_loss:
                 window.has_reported_loss = True
-                self._addressing.report_lost_work(window.node, window.member.notice)
+                self._report_lost_work(window.node, window.member.notice)
         is_lost = not chosen and all(window.state == CLOSED for window in gate.windows)
         if is_lost and not gate.windows[0].has_reported_loss:
             gate.windows[0].has_reported_loss = True

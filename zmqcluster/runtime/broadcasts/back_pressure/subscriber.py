@@ -2,12 +2,14 @@
 
 ``BackPressure`` belongs to one subscription with neither ``backlog_max`` nor ``latest``, and gives allowances:
 
-    open ──reaches its limit──> full ──is not read for 10 s, or 60 s in a queue group──> unread: drops its oldest
-      ^                           │                                                        │
-      └──────is half empty────────┴─────────────────half of it has been read───────────────┘
+    open ──reaches its limit──> full ──is forgotten for 10 s, or 60 s in a queue group──> unread: drops its oldest
+      ^                           │                                                         │
+      └──────is half empty────────┴────────half of it has been read, or a loop begins───────┘
 
-A timer watches the reader of a full subscription, so reading a message costs nothing more. The subscription has at most
-``_overflow_bytes``, even if publishers keep arriving that do not know yet that it is full.
+A subscription is *forgotten* while it has neither a handler nor a loop, is not read, and no ``publish`` of its node
+waits, except for that subscription itself: see protocol/wait_cycles.py. A timer watches a full subscription, so reading
+a message costs nothing more. The subscription has at most ``_overflow_bytes``, even if publishers keep arriving that do
+not know yet that it is full.
 
 ``Holders`` announces these states. The peers learn of a subscription before they need to, because this node may be
 blocked by then. An open subscription outside of a queue group is only part of one summary of its scope, so a peer that
@@ -22,13 +24,13 @@ those that have ended. It then withholds all credit, and a new publisher begins 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from math import ceil
-from typing import TYPE_CHECKING, Any, Protocol
+from math import ceil, inf
+from typing import Protocol
 
 from zmqcluster.core import CREDIT_WINDOW_BYTES, BaseBacklog, CreditAccount, Delivery, Scheduler
-from zmqcluster.runtime.broadcasts.back_pressure.publisher import GROUP_UNREAD_S, STEP_S_MAX, UNREAD_S
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
@@ -45,24 +47,25 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Holding,
     PlainFilter,
     Room,
-    Stalled,
     WindowState,
     WindowsWanted,
 )
-from zmqcluster.runtime.broadcasts.protocol.wait_cycles import Waiters
 from zmqcluster.support.shown_text import encodable
 
-if TYPE_CHECKING:
-    from zmqcluster.runtime.broadcasts.addressing import Addressing
+__all__ = [
+    "GROUP_UNREAD_S", "BackPressure", "Credits", "Holders", "HoldingBacklog", "IdleTime", "WaitTime", "is_overfull",
+]
 
-__all__ = ["BackPressure", "Credits", "Holders"]
-
+UNREAD_S = 10.0  # a subscription that has been forgotten for so long holds nobody
+GROUP_UNREAD_S = 60.0  # the same in a queue group, whose tasks are often long
+STEP_S_MAX = 0.25  # if a review is later, this node's own loop was blocked, and that time does not count
 REVIEW_S = 0.01  # while it is full, and a publisher waits for a reader that makes progress
 SLOW_REVIEW_S = 0.1  # otherwise, while it is full
 UNREAD_REVIEW_S = 1.0
-ALIVE_S = 1.0  # between two notices that tell a waiting publisher that this node is not frozen
-CHAIN_MARGIN_S = 2.0  # a reader that waits in ``publish`` outlasts the subscription for which it waits
+ALIVE_S = 1.0  # between two notices without room: see ``Room``
 GRANT_SHARE = 8  # one answer gives at most this part of the limit
+LITTLE_COUNT_SHARE = 250  # a publisher has put *little* into a backlog below this part of its limit: 1,000 messages
+LITTLE_BYTES_SHARE = 64  # and 1 MiB
 OVERFULL_SHARE = 3  # times the limit
 OVERFLOW_SHARE = 4  # times the limit, and half of that again for each connected publisher
 
@@ -76,6 +79,68 @@ NOTICE_FILTERS_MAX = 50  # a notice must be short, or later envelopes would pass
 FILTER_LENGTH_MAX = 512  # a longer filter matches no topic
 
 
+class HoldingBacklog(BaseBacklog):
+    """What back-pressure needs of the subclass in bus/subscriptions/backlog.py."""
+
+    @property
+    def is_attended(self) -> bool:
+        """Whether a handler or a loop reads it, however long its current message takes."""
+        return False
+
+    def set_alarm(self, size_bytes: int) -> None:
+        self.alarm_bytes = size_bytes
+
+
+class WaitTime:
+    """For how long, in all, any call of ``publish`` has waited on one node."""
+
+    def __init__(self) -> None:
+        self._is_waiting = False
+        self._total_s = 0.0  # until the latest change
+        self._changed_s = -inf
+
+    def set_waiting(self, now_s: float, *, is_waiting: bool) -> None:
+        self._total_s, self._changed_s, self._is_waiting = self.total_s(now_s), now_s, is_waiting
+
+    def total_s(self, now_s: float) -> float:
+        return self._total_s + (now_s - self._changed_s if self._is_waiting else 0.0)
+
+    def latest_s(self, now_s: float) -> float:
+        """Return the latest time at which a call was waiting."""
+        return now_s if self._is_waiting else self._changed_s
+
+
+class IdleTime:
+    """For how long a backlog has been forgotten. ``read_s`` is the latest time at which it may have been read."""
+
+    def __init__(self, backlog: HoldingBacklog, waits: WaitTime, now_s: float, read_s: float) -> None:
+        self._backlog = backlog
+        self._waits = waits
+        self._read_s = min(read_s, now_s)
+        self._read_count = backlog.read_count
+        self._idle_s = now_s - max(self._read_s, waits.latest_s(now_s))
+        self._reviewed_s = now_s
+        self._waited_s = waits.total_s(now_s)
+
+    def count_waits(self) -> None:
+        """The calls of its node wait in vain until this backlog lets go, so their time counts after all."""
+        self._idle_s = self._reviewed_s - self._read_s
+
+    def review(self, now_s: float) -> float:
+        """Return that time. Call this several times a second."""
+        waited_s = self._waits.total_s(now_s)
+        self._idle_s += min(now_s - self._reviewed_s - (waited_s - self._waited_s), STEP_S_MAX)
+        if self._backlog.read_count != self._read_count or self._backlog.is_attended:
+            self._read_s, self._idle_s = now_s, 0.0
+        self._read_count, self._reviewed_s, self._waited_s = self._backlog.read_count, now_s, waited_s
+        return self._idle_s
+
+
+def is_overfull(backlog: BaseBacklog) -> bool:
+    """Return whether the backlog has so much that the end of a publisher waits for it, and its own handler too."""
+    return backlog.paced[1] > OVERFULL_SHARE * backlog.bytes_max
+
+
 class BackPressure:
     """That of one backlog, on the node's loop.
 
@@ -87,29 +152,30 @@ class BackPressure:
     def __init__(
         self,
         scheduler: Scheduler,
-        addressing: Addressing,
+        holders: Holders,
         scope: str,
         number: int,
-        backlog: Any,
+        filters: tuple[Filter, ...],
+        backlog: HoldingBacklog,
         share_bytes: Callable[[], int],
         on_dropped: Callable[[Sequence[Delivery]], None],
     ) -> None:
         self.scope = scope
         self.number = number
-        self.filters = () if backlog.queue else tuple(Filter(each.text, each.is_pattern) for each in backlog.filters)
+        self.filters = () if backlog.queue else filters
         self._scheduler = scheduler
-        self._addressing = addressing
+        self._holders = holders
         self._backlog = backlog
         self._share_bytes = share_bytes
         self._on_dropped = on_dropped
         self._state = CLOSED
         self._is_overfull = False
         self._waiting: dict[str, None] = {}  # the nodes that have asked for room, the earliest first
+        self._refused_until: dict[tuple[str, bool], int] = {}  # a ``read_count``: see ``_let_pass``
         self._timer: asyncio.TimerHandle | None = None
         self._publishers_max = 0  # that were connected at one time, since it became full
         self._granted_count = 0  # ``read_count`` of the backlog at the latest answer
-        self._progress_count = 0
-        self._reviewed_s = self._told_s = self._idle_s = 0.0
+        self._told_s = self._granted_s = 0.0
 
     def open(self) -> None:
         self._set_state(OPEN)
@@ -122,10 +188,9 @@ class BackPressure:
     def on_full(self) -> None:
         """The backlog is above its limit, its share of the budget, or its overflow."""
         if self._state in (OPEN, UNREAD):
-            now_s = self._reviewed_s = self._told_s = self._scheduler.loop.time()
-            self._idle_s = max(0.0, now_s - self._backlog.last_read_s) if self._backlog.forwarded_count == 0 else 0.0
+            now_s = self._told_s = self._granted_s = self._scheduler.loop.time()
+            self._idle = IdleTime(self._backlog, self._holders.waits, now_s, self._backlog.last_read_s)
             self._granted_count = self._backlog.read_count
-            self._progress_count = self._backlog.read_count + self._backlog.forwarded_count
             self._publishers_max = 0
             self._set_state(FULL)
             self._review_after(REVIEW_S)
@@ -135,24 +200,40 @@ class BackPressure:
             self._on_dropped(self._backlog.drop_oldest(overflow_bytes * 15 // 16))
 
     def _overflow_bytes(self) -> int:
-        links = self._addressing.links.values()
+        links = self._holders.links.values()
         self._publishers_max = max(self._publishers_max, 1 + sum(self.scope in each.account.received for each in links))
         return OVERFLOW_SHARE * self._backlog.bytes_max * (2 + self._publishers_max) // 2
 
     def on_room_wanted(self, node: str) -> None:
         if self._state == FULL:
             self._waiting[node] = None
+            self._let_pass(node)
             self._review_after(REVIEW_S)
+
+    @property
+    def may_be_forgotten(self) -> bool:
+        """Whether it holds its publishers only for a limited time."""
+        return self._state == FULL and not self._backlog.is_attended
+
+    def on_deadlock(self) -> None:
+        self._idle.count_waits()
+
+    def withholds_room(self, node: str) -> bool:
+        """Return whether a publisher has to wait until a message is read."""
+        if node in self._waiting:
+            self._give_room()
+        return node in self._waiting
 
     def _set_state(self, state: str) -> None:
         before, self._state = self._state, state
         self._is_overfull = False
         self._waiting.clear()
+        self._refused_until.clear()
         self._backlog.set_alarm(0)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._addressing.holders.on_state_changed(self, before, state)
+        self._holders.on_state_changed(self, before, state)
 
     # --- reviews
 
@@ -169,74 +250,94 @@ class BackPressure:
             self._review_after(UNREAD_REVIEW_S)
         elif self._state == UNREAD or self._fullness() <= 0.5:
             self._set_state(OPEN)
-        elif self._is_unread():
-            self._backlog.stop_holding()
+        elif self._lets_go():
             self._set_state(UNREAD)
             self._review_after(UNREAD_REVIEW_S)
         else:
-            self._review_after(REVIEW_S if self._waiting and self._idle_s < 1.0 else SLOW_REVIEW_S)
+            is_moving = self._scheduler.loop.time() < self._granted_s + 1.0
+            self._review_after(REVIEW_S if self._waiting and is_moving else SLOW_REVIEW_S)
             self._tell_if_overfull()
             self._give_room()
 
+    def _lets_go(self) -> bool:
+        """Stop holding if the backlog has been forgotten for too long. The lock keeps a loop from beginning."""
+        limit_s = UNREAD_S if self._backlog.queue is None else GROUP_UNREAD_S
+        with self._backlog.lock:
+            is_unread = self._idle.review(self._scheduler.loop.time()) >= limit_s
+            if is_unread:
+                self._backlog.stop_holding()
+        return is_unread
+
     def _tell_if_overfull(self) -> None:
         """Short scripts send before they know that it is full, and consumers that leave hand their messages over."""
-        is_overfull = self._backlog.paced[1] > OVERFULL_SHARE * self._backlog.bytes_max
-        if is_overfull != self._is_overfull:
-            self._is_overfull = is_overfull
+        if is_overfull(self._backlog) != self._is_overfull:
+            self._is_overfull = not self._is_overfull
             self._waiting.clear()
-            self._addressing.holders.on_state_changed(self, FULL, OVERFULL if is_overfull else FULL)
+            self._holders.on_state_changed(self, FULL, OVERFULL if self._is_overfull else FULL)
+
+    def _limit_bytes(self) -> int:
+        return min(self._backlog.bytes_max, self._share_bytes())
 
     def _fullness(self) -> float:
         count, size_bytes = self._backlog.paced
-        return max(count / self._backlog.count_max, size_bytes / min(self._backlog.bytes_max, self._share_bytes()))
+        return max(count / self._backlog.count_max, size_bytes / self._limit_bytes())
 
-    def _is_unread(self) -> bool:
+    def _let_pass(self, node: str) -> None:
+        """Give a little room beyond the limit to a publisher that has put little into the backlog.
+
+        The reader may be waiting for that publisher. A service that publishes an event for each request of the reader
+        soon has more than little, so a node that owes this node a reply may have twice the limit.
+        """
         backlog = self._backlog
-        now_s = self._scheduler.loop.time()
-        progress_count = backlog.read_count + backlog.forwarded_count
-        has_moved = progress_count != self._progress_count
-        self._idle_s = 0.0 if has_moved else self._idle_s + min(now_s - self._reviewed_s, STEP_S_MAX)
-        self._progress_count = progress_count
-        self._reviewed_s = now_s
-        awaited = [describe() for describe in list(backlog.reader_waits.values())]
-        # The next stage of a chain may need long for one message, and admits nothing while its own messages leave.
-        self._idle_s = min([self._idle_s, *(max(0.0, now_s - each.moved_s) for each in awaited)])
-        own_s = UNREAD_S if backlog.queue is None else GROUP_UNREAD_S
-        return self._idle_s >= max((max(own_s, each.unread_s) + CHAIN_MARGIN_S for each in awaited), default=own_s)
+        count = max(1, backlog.count_max // LITTLE_COUNT_SHARE)
+        size_bytes = max(1, self._limit_bytes() // LITTLE_BYTES_SHARE)
+        link = self._holders.links.get(node)
+        owes_reply = link is not None and link.connection.has_open_calls
+        is_refused = backlog.read_count < self._refused_until.get((node, owes_reply), 0)  # a search may take 1 ms
+        if is_refused or backlog.paced[1] > self._overflow_bytes() * 3 // 4:
+            return
+        bounds = (sys.maxsize, 2 * self._limit_bytes()) if owes_reply else (count, size_bytes)
+        if reads_count := backlog.reads_until_little(node, *bounds):
+            self._refused_until[node, owes_reply] = backlog.read_count + reads_count
+        else:
+            del self._waiting[node]
+            self._holders.send(node, Room(self.scope, self.number, count, size_bytes))
 
     def _give_room(self) -> None:
         """Above its limit, it admits half of what is read, so that it shrinks and yet each wait is short."""
+        for node in list(self._waiting):
+            self._let_pass(node)
         if not self._waiting:
             return
         count, size_bytes = self._backlog.paced
         count = max(1, count)
         fullness = max(0.5, self._fullness())
         free_count = int(count / fullness) - count
-        limit_bytes = min(self._backlog.bytes_max, self._share_bytes())
-        if size_bytes < 2 * limit_bytes + self._publishers_max * self._backlog.bytes_max:  # more than was on its way
+        on_its_way_bytes = self._publishers_max * self._backlog.bytes_max
+        if size_bytes < 2 * self._limit_bytes() + on_its_way_bytes:
             free_count = max(free_count, ceil((self._backlog.read_count - self._granted_count) / 2))
         now_s = self._scheduler.loop.time()
-        idle_ms = ceil(self._idle_s * 1000)
         if free_count > 0:
-            self._granted_count = self._backlog.read_count
+            self._granted_count, self._granted_s = self._backlog.read_count, now_s
             each_count = max(1, min(free_count // len(self._waiting), int(count / fullness) // GRANT_SHARE))
-            room = Room(self.scope, self.number, each_count, max(1, each_count * size_bytes // count), idle_ms)
+            room = Room(self.scope, self.number, each_count, max(1, each_count * size_bytes // count))
             for node in list(self._waiting)[:free_count]:
                 del self._waiting[node]
-                self._addressing.tell_publisher(node, room)
+                self._holders.send(node, room)
         if now_s >= self._told_s + ALIVE_S:
             self._told_s = now_s
             for node in list(self._waiting):
-                self._addressing.tell_publisher(node, Room(self.scope, self.number, 0, 0, idle_ms))
+                self._holders.send(node, Room(self.scope, self.number, 0, 0))
 
 
 class Holders:
     """Those of one node. ``send`` takes a node, which may be this one, and a notice."""
 
-    def __init__(self, node: str, links: Mapping[str, Link], send: Callable[[str, BacklogState], None]) -> None:
+    def __init__(self, node: str, links: Mapping[str, Link], send: Callable[[str, BacklogState | Room], None]) -> None:
+        self.waits = WaitTime()
         self._node = node
-        self._links = links
-        self._send = send
+        self.links = links
+        self.send = send
         self._announced: dict[int, tuple[BackPressure, str]] = {}  # by number, each with its state
         self._filters: dict[str, Counter[Filter]] = {}  # by scope, those of the subscriptions that hold
 
@@ -252,9 +353,9 @@ class Holders:
         else:
             return
         notices = [BacklogState(holder.scope, holder.number, (), state)] if was_announced else _states(holder, state)
-        for node in [self._node, *self._links]:
+        for node in [self._node, *self.links]:
             for notice in notices:
-                self._send(node, notice)
+                self.send(node, notice)
 
     def greet(self, link: Link) -> None:
         for scope in list(self._filters):
@@ -264,8 +365,16 @@ class Holders:
                 link.notify(notice)
 
     def on_room_wanted(self, node: str, subscription: int) -> None:
-        if subscription in self._announced:
-            self._announced[subscription][0].on_room_wanted(node)
+        if (holder := self.find(subscription)) is not None:
+            holder.on_room_wanted(node)
+
+    def find(self, subscription: int) -> BackPressure | None:
+        """Return None for a subscription that is not announced, such as an ordinary one that has room."""
+        return self._announced[subscription][0] if subscription in self._announced else None
+
+    def withholds_room(self, node: str, subscription: int) -> bool:
+        holder = self.find(subscription)
+        return holder is not None and holder.withholds_room(node)
 
     def _count_filters(self, holder: BackPressure, change: int) -> None:
         counts = self._filters.setdefault(holder.scope, Counter())
@@ -278,7 +387,7 @@ class Holders:
             del self._filters[holder.scope]
         if len(counts) != before_count and min(len(counts), before_count) <= NOTICE_FILTERS_MAX:
             summary = self._summary(holder.scope)
-            for link in list(self._links.values()):
+            for link in list(self.links.values()):
                 link.notify(summary)
 
     def _summary(self, scope: str) -> Holding:
@@ -318,7 +427,6 @@ class Credits:
     """The subscriptions of one node that give credit. ``send`` takes a node, which may be this one, and a notice."""
 
     def __init__(self, scheduler: Scheduler, send: Callable[[str, WindowState | Credit], None]) -> None:
-        self.waiters = Waiters(scheduler.node)
         self._scheduler = scheduler
         self._send = send
         self._creditors: dict[str, dict[int, Creditor]] = {}  # by scope and number
@@ -354,17 +462,13 @@ class Credits:
 
     # --- publishers
 
-    def on_notice(self, node: str, notice: WindowsWanted | CreditWanted | Stalled) -> None:
+    def on_notice(self, node: str, notice: WindowsWanted | CreditWanted) -> None:
         creditors = self._creditors.get(notice.scope, {})
         if isinstance(notice, WindowsWanted):
             self._publishers.setdefault(notice.scope, {})[node] = None
             for creditor in list(creditors.values()):
                 self._introduce(node, creditor)
-        elif notice.subscription not in creditors:
-            return
-        elif isinstance(notice, Stalled):
-            self._on_stalled(node, creditors[notice.subscription], notice.nodes)
-        else:
+        elif notice.subscription in creditors:
             self._answer(node, creditors[notice.subscription], notice)
 
     def on_down(self, node: str) -> None:
@@ -410,15 +514,30 @@ class Credits:
                 return
         self._send_credit(node, creditor)
 
-    def _on_stalled(self, node: str, creditor: Creditor, nodes: tuple[str, ...]) -> None:
-        """See protocol/wait_cycles.py. The notice is outdated if credit for its sender is on its way."""
-        if self._scheduler.node in nodes and creditor.widen_window():
-            for publisher in self.publishers_in(creditor.scope):
-                self._send_credit(publisher, creditor)
-            return
-        account = creditor.counted_backlog.account_of(node)
-        if self._is_crowded(creditor) or _is_full(account, creditor.window_count_for(node)):
-            self.waiters.on_stalled(node, nodes, self._scheduler.loop.time())
+    # --- cycles: see protocol/wait_cycles.py
+
+    def widen_window(self, scope: str, subscription: int) -> bool:
+        """Return whether the subscription was a consumer with a small window."""
+        creditor = self._creditors.get(scope, {}).get(subscription)
+        if creditor is None or not creditor.widen_window():
+            return False
+        for publisher in self.publishers_in(scope):
+            self._send_credit(publisher, creditor)
+        return True
+
+    def withholds_credit(self, node: str, subscription: int, *, even_if_widened: bool) -> bool:
+        """Return whether a publisher has to wait until a message is read. Otherwise credit is on its way."""
+        creditor = self.creditor(subscription)
+        if creditor is None or node not in self._publishers.get(creditor.scope, ()):
+            return False
+        backlog = creditor.counted_backlog
+        window_count = backlog.count_max if even_if_widened else creditor.window_count_for(node)
+        return self._is_crowded(creditor) or _is_full(backlog.account_of(node), window_count)
+
+    def creditor(self, subscription: int) -> Creditor | None:
+        return next((each[subscription] for each in self._creditors.values() if subscription in each), None)
+
+    # --- credit
 
     def _is_crowded(self, creditor: Creditor) -> bool:
         return creditor in self._withheld or creditor.counted_backlog.protected_bytes >= PROTECTED_BYTES_MAX

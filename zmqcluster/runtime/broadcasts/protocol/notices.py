@@ -14,10 +14,10 @@ from zmqcluster.support.frozen import frozen
 __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "DROPPED", "ENDED", "EVERYTHING", "FIRST_USE", "FULL", "HELD", "JOINED",
     "JOINING", "LEAVING", "LEFT", "LISTED", "NOTHING", "OPEN", "OVERFULL", "RELAYED", "UNREAD", "WANTED", "Attendance",
-    "BacklogState", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "Departed", "Discarding", "Dropped", "Filter",
-    "GivenBack", "Greeting", "Handled", "Holding", "Inquiry", "Interest", "Listening", "Mark", "MarkReached", "Notice",
-    "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room", "RoomWanted", "ServerHandover", "Stalled",
-    "Total", "WindowState", "WindowsWanted", "is_well_formed",
+    "BacklogState", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "DeadlockProbe", "Departed", "Discarding",
+    "Dropped", "Filter", "GivenBack", "Greeting", "Handled", "Holding", "Inquiry", "Interest", "Listening", "Mark",
+    "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room", "RoomWanted",
+    "ServerHandover", "Stalled", "Total", "WindowState", "WindowsWanted", "is_well_formed",
 ]
 
 
@@ -305,11 +305,29 @@ class Credit:
 @message(tag="broadcast.stalled")
 @frozen
 class Stalled:
-    """The sender has long waited for credit of a subscription. ``nodes`` are the sender and those that wait for it."""
+    """The sender has long waited for room in a subscription. ``nodes`` are the sender and those that wait for it."""
 
     scope: str
     subscription: int
     nodes: tuple[str, ...]
+
+
+@message(tag="broadcast.deadlock_probe")
+@frozen
+class DeadlockProbe:
+    """Asks whether ``subscription`` is deadlocked, for a reader of ``blocked``, which waits for it in ``publish``.
+
+    Attributes:
+        search: see ``Search`` in wait_cycles.py.
+        is_plain: the reader waits for an allowance, and not for a window.
+        nodes: empty in the question. The answer *yes* is the same notice with the nodes that are deadlocked.
+    """
+
+    search: tuple[int, str, int, int]
+    blocked: int
+    subscription: int
+    is_plain: bool
+    nodes: tuple[str, ...] = ()
 
 
 @message(tag="broadcast.holding")
@@ -344,16 +362,17 @@ class RoomWanted:
 @message(tag="broadcast.room")
 @frozen
 class Room:
-    """A subscription that is full admits so many messages and bytes. With 0, it only shows that its node runs.
+    """A subscription that is full admits so many messages and bytes.
 
-    ``idle_ms`` is the time since a message has moved, at its reader or in the chain for which that reader waits.
+    Release 0.10 stops waiting for a node that says nothing, so it gets a count of 0 each second. It also stops if
+    ``idle_ms`` grows, which is always 0.
     """
 
     scope: str
     subscription: int
     count: int
     size_bytes: int
-    idle_ms: int
+    idle_ms: int = 0
 
 
 @message(tag="broadcast.handover")
@@ -377,7 +396,7 @@ Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
     | WindowsWanted | WindowState | CreditWanted | Credit | Holding | BacklogState | RoomWanted | Room
-    | GivenBack | Stalled | ServerHandover
+    | GivenBack | Stalled | DeadlockProbe | ServerHandover
 )
 
 
@@ -412,6 +431,8 @@ def is_well_formed(notice: object) -> bool:
             return all(type(each) is tuple and tuple(map(type, each)) == (str, bytes) for each in messages)
         case Stalled(str(), int(), tuple(nodes)):
             return _are_texts(nodes)
+        case DeadlockProbe(tuple(search), int(), int(), bool(), tuple(nodes)):
+            return tuple(map(type, search)) == (int, str, int, int) and _are_texts(nodes)
         case ServerHandover(str(), str(state), tuple() | None as positions, age_ms, bool()):
             is_known = state in (HELD, WANTED, ENDED, DROPPED, RELAYED)
             return is_known and _is_count(age_ms) and all(map(_is_position, positions or ()))

@@ -1,7 +1,7 @@
 """The rules of a close: whether to wait for a peer that may lack a broadcast, and what to report if waiting is over.
 
     the peer lacks a message, and       policy of a Bus     policy of a node
-    is connected                        wait, then fail     wait while it reads; report it if the goodbye fails
+    is connected                        wait, then fail     wait while it reads or holds; report it if the goodbye fails
     is known to be running              wait, then fail     report
     was lost, and may be running        report              report
     was never met, and may be running   warn                report
