@@ -124,6 +124,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "the headers of a message": [of("bus.headers.HEADERS_BYTES_MAX") / 1024],
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
+        "replaced retained values": [of("bus.retained.REPLACED_BYTES_MAX") / MIB],
         "time for a queue group": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
         "combinations of queue": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
         "messages waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],

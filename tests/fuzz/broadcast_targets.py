@@ -333,7 +333,10 @@ def _send_retaining(nodes: Nodes, choices: Choices) -> None:
 
 def _send_retained_wanted(nodes: Nodes, choices: Choices) -> None:
     fields = (_scope(choices), choices.of(NUMBERS), *_filter(choices)[:2])
-    _send_notice(nodes, choices, "broadcast.retained_wanted", *fields)
+    if choices.of((True, False)):
+        _send_notice(nodes, choices, "broadcast.retained_wanted", *fields)
+    else:
+        _send_notice(nodes, choices, "broadcast.earlier_values_wanted", *fields, choices.of(NUMBERS))
 
 
 def _send_inquiry(nodes: Nodes, choices: Choices) -> None:

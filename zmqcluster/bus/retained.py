@@ -1,11 +1,13 @@
 """Retained values: a publisher keeps the last value of a topic for later subscriptions.
 
-A subscription asks for them in bus/subscriptions/topic_receiver.py.
+A subscription asks for them in bus/subscriptions/topic_receiver.py. The publisher also keeps the values that it
+has replaced last, because the messages that are kept for a server's next instance may be older than the present ones.
 Source: the latched topics of ROS, which also end with their publisher.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -14,13 +16,15 @@ from zmqcluster.core import Delivery, running_sender
 from zmqcluster.errors import UsageError
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted, Retaining
+from zmqcluster.runtime.broadcasts.protocol.notices import EarlierValuesWanted, Retaining, ValuesWanted
 from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
 
 __all__ = ["RETAINED_MAX", "RetainedValues", "Retainer"]
 
 RETAINED_MAX = 50_000  # topics of one scope on one node
 RETAINED_BYTES_MAX = 16 * 1024 * 1024
+REPLACED_BYTES_MAX = 8 * 1024 * 1024
+REPLACED_ENTRY_BYTES = 300  # the memory of a replaced value, without its payload
 
 
 class Retained(NamedTuple):
@@ -37,6 +41,8 @@ class RetainedValues:
         self._index = TopicIndex()
         self._by_owner: dict[object, set[str]] = {}
         self._size_bytes = 0
+        self._replaced: deque[tuple[Delivery, int]] = deque()  # each with the number of the value that has replaced it
+        self._replaced_bytes = 0
 
     def __contains__(self, topic: object) -> bool:
         return topic in self._values
@@ -55,6 +61,7 @@ class RetainedValues:
         topic = published.topic
         if topic in self._values:
             self._discount(self._values[topic])
+            self._keep_replaced(self._values[topic].message, published.number)
         else:
             self._index.add(topic)
         payload = bytes(published.payload)  # in no shared slot
@@ -64,6 +71,13 @@ class RetainedValues:
         self._values[topic] = Retained(message, sender, owner)
         self._by_owner.setdefault(owner, set()).add(topic)
         self._size_bytes += len(payload)
+
+    def _keep_replaced(self, message: Delivery, next_number: int) -> None:
+        self._replaced.append((message, next_number))
+        self._replaced_bytes += REPLACED_ENTRY_BYTES + len(message.payload)
+        while self._replaced_bytes > REPLACED_BYTES_MAX:
+            oldest, _ = self._replaced.popleft()
+            self._replaced_bytes -= REPLACED_ENTRY_BYTES + len(oldest.payload)
 
     def remove(self, topic: str) -> None:
         if topic in self._values:
@@ -88,6 +102,21 @@ class RetainedValues:
             return {text: self._values[text]}
         return {}
 
+    def with_earlier(self, values: dict[str, Retained], number: int) -> list[Retained]:
+        """Return ``values`` after those that their topics had at the message ``number``, if these are still known."""
+        earlier = self._replaced_after(number) if values else {}
+        replaced = [value._replace(message=earlier[topic]) for topic, value in values.items() if topic in earlier]
+        return [*replaced, *values.values()]
+
+    def _replaced_after(self, number: int) -> dict[str, Delivery]:
+        found = {}
+        for message, next_number in reversed(self._replaced):
+            if next_number <= number:
+                break
+            if message.number <= number:
+                found[message.topic] = message
+        return found
+
 
 class Retainer(RetainedValues):
     """Publishes retained values, and sends them to the peers that ask. ``is_used`` stays true after the first one."""
@@ -108,9 +137,10 @@ class Retainer(RetainedValues):
         (route or self._topics.publish)(message)
         self.put(message, running_sender(), owner)
 
-    def answer(self, link: Link, wanted: RetainedWanted) -> None:
+    def answer(self, link: Link, wanted: ValuesWanted) -> None:
         values = self.matching(wanted.topic, is_pattern=wanted.is_pattern)
         link.send_held(lambda scope, topic: scope == wanted.scope and topic in values)  # they are not newer
-        for value in values.values():
+        due = self.with_earlier(values, wanted.number) if isinstance(wanted, EarlierValuesWanted) else values.values()
+        for value in due:
             link.send_retained(wanted.scope, wanted.subscription, value.message, value.sender)
         self._topics.addressing.review_if_behind(link)

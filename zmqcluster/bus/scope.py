@@ -25,7 +25,7 @@ from zmqcluster.core import Gap, Scheduler
 from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.broadcasts.protocol.notices import ValuesWanted
 from zmqcluster.runtime.lifecycle.phase import phase_of, shutdown_plan
 
 __all__ = ["bus_scope_of"]
@@ -135,7 +135,7 @@ class BusScope:
             if isinstance(receiver, TopicReceiver):
                 receiver.ask(link)
 
-    def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None:
+    def on_retained_wanted(self, link: Link, wanted: ValuesWanted) -> None:
         self.retainer.answer(link, wanted)
 
     def on_member_lost(self, queue: str, cause: str) -> None:

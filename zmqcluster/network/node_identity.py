@@ -9,7 +9,17 @@ from random import SystemRandom
 from secrets import token_hex
 
 from zmqcluster.ids import NodeName
-from zmqcluster.network.protocol.session.handshake import CLIENT, DEADLOCKS, DIALS, HIDDEN, MESH, REQUIRED, TEXTS, WATCH
+from zmqcluster.network.protocol.session.handshake import (
+    CLIENT,
+    DEADLOCKS,
+    DIALS,
+    EARLIER,
+    HIDDEN,
+    MESH,
+    REQUIRED,
+    TEXTS,
+    WATCH,
+)
 
 __all__ = [
     "INCARNATION_RANDOM_BITS",
@@ -69,8 +79,9 @@ def start_time_s(incarnation: int) -> float:
 def capabilities_of(*, hidden: bool, connect_all: bool) -> tuple[str, ...]:
     """Return the capabilities of a node with these options, without those of its store."""
     if hidden:
-        return (HIDDEN, *REQUIRED, TEXTS)
-    return (MESH, *REQUIRED, TEXTS, DEADLOCKS, WATCH) if connect_all else (*REQUIRED, TEXTS, DEADLOCKS)
+        return (HIDDEN, *REQUIRED, TEXTS, EARLIER)
+    common = (*REQUIRED, TEXTS, EARLIER, DEADLOCKS)
+    return (MESH, *common, WATCH) if connect_all else common
 
 
 def of_client(capabilities: tuple[str, ...]) -> tuple[str, ...]:

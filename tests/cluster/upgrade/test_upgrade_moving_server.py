@@ -1,6 +1,4 @@
-"""A Singleton that subscribes in ``init`` moves between a node of this release and one of 0.9.0."""
-
-import time
+"""A Singleton that subscribes in ``init`` moves from a node of the last release to one of this release, and back."""
 
 import pytest
 
@@ -10,25 +8,25 @@ from tests.support.releases import NEW, OLD, needs_release
 pytestmark = needs_release
 
 
-@pytest.mark.parametrize(("first", "second"), [(NEW, OLD), (OLD, NEW)], ids=["to 0.9", "from 0.9"])
-def test_only_the_ticks_of_the_move_are_missed(tmp_path, first, second):
+@pytest.mark.parametrize(
+    ("publisher", "method"), [(OLD, "update"), (NEW, "on_tick")], ids=["old publisher", "renamed handler"]
+)
+def test_deploy_and_rollback_miss_and_repeat_no_tick(tmp_path, publisher, method):
     with PricerCluster(tmp_path) as cluster:
-        cluster.start("a", first)
-        cluster.start_feed(bad_every=10**9)
+        cluster.start("a", OLD)
+        cluster.start_feed(bad_every=10**9, python=publisher)
         cluster.publish(0, 1_000)
         cluster.wait_for_tick(999)
-        cluster.start("b", second)
-        cluster.publish(1_000, 20_000)
-        cluster.stop("a")
-        end = 20_000
-        while cluster.notes("tick")[-1][0] == "a" and end < 26_000:  # until the next instance has subscribed
-            cluster.publish(end, end + 1)
-            end += 1
-            time.sleep(0.01)
-        cluster.wait_for_tick(end - 1)
-        of_a, of_b = ([number for node, number in cluster.notes("tick") if node == name] for name in "ab")
-        assert of_a == list(range(len(of_a)))
-        assert of_b == list(range(of_b[0], end))
-        assert of_b[0] > of_a[-1]
+        end = 1_000
+        for old, new, python, name in [("a", "b", NEW, method), ("b", "c", OLD, "update")]:
+            cluster.start(new, python, name)
+            cluster.publish(end, end + 10_000)
+            cluster.stop(old)
+            cluster.publish(end + 10_000, end + 10_100)
+            end += 10_100
+            cluster.wait_for_tick(end - 1)
+            cluster.wait_until(lambda new=new: (new, 2) in cluster.notes("rate"))
+            assert cluster.notes("tick")[-1][0] == new
+        assert (cluster.ticks(), cluster.notes("gap")) == (list(range(end)), [])
     assert "Traceback" not in (tmp_path / "log").read_text()
-    assert "malformed" not in (tmp_path / "log").read_text()
+    assert "malformed" not in (tmp_path / "log").read_text().lower()

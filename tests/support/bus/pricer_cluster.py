@@ -22,6 +22,7 @@ class Pricer(zc.GenServer):
         self.price = "no price yet"
         note("init", os.getpid())
         await bus.on("ticks.gold", self.update, on_lagged=self.on_gap)
+        await bus.on("rate", lambda rate: note("rate", rate.value))
         await bus.serve("quote", self.quote)
 
     @zc.cast
@@ -52,6 +53,7 @@ import zmqcluster as zc
 
 bad_every = int(sys.argv[1])
 with zc.Bus("market") as bus:
+    bus.publish("rate", 2, retain=True)
     bus.subscribers("ticks.gold", min_count=1, timeout_s=30)
     for line in sys.stdin:
         for number in range(*map(int, line.split())):
@@ -69,8 +71,7 @@ class PricerCluster(ExitStack):
         self._journal = self.enter_context((folder / "journal").open("w+"))
         self._log = self.enter_context((folder / "log").open("a"))
         self._rest = ""
-        self._notes = {"init": [], "tick": [], "gap": [], "ready": []}
-        (folder / "node.py").write_text(NODE)
+        self._notes = {"init": [], "tick": [], "rate": [], "gap": [], "ready": []}
         (folder / "feed.py").write_text(FEED)
 
     def _run(self, *command):
@@ -101,16 +102,17 @@ class PricerCluster(ExitStack):
     def wait_for_tick(self, number):
         self.wait_until(lambda: self.notes("tick") and self.notes("tick")[-1][1] >= number)
 
-    def start(self, name, python=sys.executable):
-        node = self.nodes[name] = self._run(python, "node.py", name)
+    def start(self, name, python=sys.executable, method="update"):
+        (self._folder / f"{name}.py").write_text(NODE.replace("update", method))
+        node = self.nodes[name] = self._run(python, f"{name}.py", name)
         self.wait_until(lambda: (name, node.pid) in self.notes("ready"))
 
     def stop(self, name):
         self.nodes[name].terminate()
         assert self.nodes.pop(name).wait(60) == 0
 
-    def start_feed(self, bad_every):
-        self._feed = self._run(sys.executable, "feed.py", str(bad_every))
+    def start_feed(self, bad_every, python=sys.executable):
+        self._feed = self._run(python, "feed.py", str(bad_every))
 
     def publish(self, first, end):
         """Return at once."""

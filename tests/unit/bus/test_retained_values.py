@@ -77,3 +77,15 @@ def test_value_ends_with_the_owner_that_has_published_it_last() -> None:
     assert list(values.matching("*", is_pattern=True)) == ["shared"]
     values.remove_those_of("second")
     assert "shared" not in values
+
+
+def test_replaced_values_are_kept_within_a_bound():
+    values = RetainedValues()
+
+    def numbers_at(number):
+        return [each.message.number for each in values.with_earlier(values.matching("t", is_pattern=False), number)]
+
+    for number in range(10, 210, 10):
+        values.put(Delivery("t", bytes(2**20), "p", number=number), 0, None)
+    assert [numbers_at(each) for each in (200, 199, 190, 135)] == [[200], [190, 200], [190, 200], [130, 200]]
+    assert numbers_at(125) == [200]

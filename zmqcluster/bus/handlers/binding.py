@@ -19,12 +19,10 @@ from typing import Any
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.handlers.bad_messages import bad_messages
 from zmqcluster.bus.handlers.ownership import (
-    Lineage,
     Registration,
     drain_at_shutdown,
     end_with_process,
     end_with_server,
-    lineage_of,
     start_worker_again,
     warn_once,
 )
@@ -39,6 +37,7 @@ from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.otp.server.init_origin import current_origin
+from zmqcluster.otp.supervision.lineage import Lineage, lineage_of
 from zmqcluster.support.node_log import RateLimit
 
 __all__ = ["HandlerBinding", "Start"]

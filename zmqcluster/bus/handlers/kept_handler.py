@@ -8,7 +8,12 @@ A paused handler is a subscription that is not read, so it has the same bounds, 
 positions of a released one let a later instance ask for a replay: see runtime/broadcasts/handovers.py. A queue group
 has no replay, so its only consumer stays until the next instance has joined, and hands its messages over.
 
-Each later instance first gets a *prelude*: the retained values and past messages that an earlier instance has read.
+A kept message may need a retained value of any handler of its server. So the handlers of a later instance start in
+steps, and each step waits for the previous one of all of them:
+
+    1. each handles its *prelude*, and ``init`` returns: see bus/subscriptions/prelude_receiver.py
+    2. those with a newer retained value among their kept messages handle all of these messages
+    3. the others handle their kept messages
 """
 
 from __future__ import annotations
@@ -16,25 +21,31 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Hashable
+from enum import IntEnum, auto
 from typing import Any, Self
 
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.handler import Handlers
 from zmqcluster.bus.handlers.message_handler import UNREAD, MessageHandler
-from zmqcluster.bus.handlers.ownership import MOVES, Lineage, registrations_of
+from zmqcluster.bus.handlers.ownership import MOVES, registrations_of
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import Origin
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.open_subscriptions import start_on_node
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
+from zmqcluster.bus.subscriptions.prelude_receiver import Prelude
 from zmqcluster.core import Delivery, Gap, current_scheduler, is_in_terminate
 from zmqcluster.core import self as current_pid
-from zmqcluster.exits import is_expected
+from zmqcluster.exits import Shutdown, is_expected
 from zmqcluster.network.protocol.restart_policy import PERMANENT, TEMPORARY
+from zmqcluster.otp.server.init_origin import is_init_running
+from zmqcluster.otp.supervision.lineage import Lineage
 from zmqcluster.runtime.broadcasts.handovers import ReadProgress
+from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.support.node_local import NodeKey
 
 __all__ = ["start_kept_handler"]
@@ -45,12 +56,24 @@ KEEP_S = 60.0  # for the next instance
 BRIEF_KEEP_S = 1.0  # in a shutdown, or if other consumers can take its messages
 LAST_CALL_S = 5.0  # for which the next instance waits for a function of the previous one
 SUCCESSOR_S = 10.0  # for which the only consumer of a queue group waits for the next instance on another node
-STOPPING_SUCCESSOR_S = 2.0  # the other nodes may be stopping too
+SUCCESSOR_SHARE = 0.75  # of the time that its Bus has for closing
+FUNCTION_S = 5.0  # for a step that involves a function, which ``init`` or another handler may be waiting for
 
 NO_INSTANCE = "%s is released with %d unread publications, because no new instance of its server has registered it"
 OVERDUE = "%s is cut off during a message, because its server has exited, and the next instance is waiting"
 
+NO_PRELUDE = Prelude([], has_newer_values=False)
+
 PAUSED: NodeKey[dict[Hashable, dict[KeptHandler, None]]] = NodeKey("bus.paused_handlers")
+
+
+class StartStage(IntEnum):
+    """How far a handler is in the start of its server's instance."""
+
+    FETCHING_PRELUDE = auto()
+    READING_PRELUDE = auto()
+    CATCHING_UP = auto()  # with the newer retained values
+    HAS_VALUES = auto()
 
 
 async def start_kept_handler(
@@ -111,21 +134,23 @@ class KeptHandler(MessageHandler):
         self._put_count_at_pause = 0
         self._put_count_at_crash = 0  # at the pause of the previous crash by a message
         self._is_reading = False
-        self._preparing: asyncio.Task[None] | None = None  # the prelude
+        self._is_own_method = binding.identity is not None
+        self._stage = StartStage.HAS_VALUES
+        self._starting: asyncio.Task[None] | None = None  # the steps of a later instance
         self._leaving: asyncio.Task[None] | None = None
         self._of_instance: list[Callable[[Any], object]] = []
 
     async def begin(self) -> None:
         """It reads nothing before it is in effect, so a server that is stopped meanwhile takes no message with it."""
         self._count_failures()
-        earlier = await self._handovers.progress_of(self._key, waits=self._plan.queue is None)
+        earlier_key = self._handovers.earlier_key(self._key, may_move=self.may_move)
+        earlier = await self._handovers.progress_of(earlier_key or self._key, waits=self._plan.queue is None)
+        prelude = None if earlier_key is None or self._plan.queue is None else NO_PRELUDE
         if earlier is not None and earlier.positions is not None and self._plan.queue is None:
             self._earlier = earlier
             self._backlog.resume(earlier.positions, self._scheduler.loop.time() - earlier.began_s)
-            if self._needs_prelude():
-                self._backlog.remember()  # so that its subscription does not bring the retained values again
-                for item in await self._prelude(earlier.positions):
-                    self._backlog.put_item(item)
+            prelude = await self._fetch_prelude(is_patient=False)  # a late value arrives with the subscription
+            self._skip_values_in(prelude)
         await self._subscriptions.subscribe(self._backlog)
         if self._is_last_call:  # its Bus has stopped it meanwhile
             self._subscriptions.unsubscribe_nowait(self._backlog, AckState.HANDLED)
@@ -139,7 +164,36 @@ class KeptHandler(MessageHandler):
         self._handovers.forget(self._key)
         if self.may_move:
             self._handovers.hold(self._key, self._on_successor)
-        self._start_reading(self._backlog)
+        if self._has_starting_sibling() or (prelude is not None and self._may_have_prelude()):
+            self._stage = StartStage.FETCHING_PRELUDE
+            self._starting = start_on_node(self._start_in_steps(prelude or NO_PRELUDE))
+        else:
+            self._start_reading(self._backlog)
+
+    def _skip_values_in(self, prelude: Prelude) -> None:
+        """Before its subscription: a backlog refuses a retained value that it has had."""
+        for item in prelude.items:
+            if isinstance(item, Delivery):
+                self._backlog.remember()
+                self._backlog.put(item)
+                self._backlog.take_all()
+
+    async def until_values_delivered(self) -> None:
+        """Wait until the retained values have arrived, and a function has handled them. ``on`` returns after this.
+
+        The waits are brief, because a publisher may be blocked, and the function may need the end of ``init``.
+        """
+        receiver = self._subscriptions.topic_receiver_of(self._backlog)
+        if receiver is None or not self._subscriptions.has_retained_values():
+            return
+        if self._starting is None and self._next is None:
+            await receiver.until_answered()
+            if receiver.value_numbers and not self._is_own_method:
+                await wait_until(self.backlog_check(), CONFIRMATION_S_MAX)
+            return
+        await wait_until(lambda: self._stage > StartStage.FETCHING_PRELUDE, CONFIRMATION_S_MAX)
+        if not self._is_own_method:
+            await wait_until(lambda: self._stage > StartStage.READING_PRELUDE, CONFIRMATION_S_MAX)
 
     def _start_reading(self, backlog: Backlog) -> None:
         self._is_reading = True
@@ -179,9 +233,10 @@ class KeptHandler(MessageHandler):
 
     def _interrupt_reading(self) -> None:
         self._end_reader()
-        if self._preparing is not None:
-            self._preparing.cancel()
-            self._preparing = None
+        self._stage = StartStage.HAS_VALUES
+        if self._starting is not None:
+            self._starting.cancel()
+            self._starting = None
 
     def _unpause(self) -> None:
         if self._paused_s is not None:
@@ -206,9 +261,12 @@ class KeptHandler(MessageHandler):
         self._lineage = binding.lineage
         self._process = binding.process
         self._next = (plan, function, binding)
+        self._is_own_method = binding.identity is not None
+        if self._may_have_prelude() or self._has_starting_sibling():
+            self._stage = StartStage.FETCHING_PRELUDE
         if not self._is_reading:
             self._begin_instance()
-        elif binding.identity is None and self._call_timer is None:  # a method of ``self`` ends with its server
+        elif not self._is_own_method and self._call_timer is None:  # a method of ``self`` ends with its server
             context = self._scheduler.context.copy()
             self._call_timer = self._scheduler.loop.call_later(LAST_CALL_S, self._on_call_overdue, context=context)
 
@@ -224,27 +282,10 @@ class KeptHandler(MessageHandler):
         assert self._next is not None
         self._use(*self._next)
         self._next = None
-        if self._needs_prelude():
-            self._preparing = start_on_node(self._read_prelude())
+        if self._stage is StartStage.FETCHING_PRELUDE:
+            self._starting = start_on_node(self._start_in_steps(None))
         else:
             self._start_reading(self._backlog)
-
-    def _needs_prelude(self) -> bool:
-        return self._plan.queue is None and (self._plan.past_s > 0 or self._subscriptions.has_retained_values())
-
-    async def _prelude(self, positions: dict[str, int]) -> list[Delivery | Gap]:
-        """Return what a new subscription begins with, except for the messages that this one has yet to deliver."""
-        items = await self._subscriptions.beginning_of(self._plan.new_backlog())
-        return [each for each in items if isinstance(each, Gap) or 0 < each.number <= positions.get(each.publisher, 0)]
-
-    async def _read_prelude(self) -> None:
-        prelude = self._plan.new_backlog(self._callback)
-        for item in await self._prelude(self._backlog.positions):
-            prelude.put_item(item)
-        prelude.close()
-        self._preparing = None
-        if not self._is_last_call:
-            self._start_reading(prelude if len(prelude) else self._backlog)
 
     def _on_reading_ended(self) -> None:
         assert self._reading is not None
@@ -258,9 +299,7 @@ class KeptHandler(MessageHandler):
             super()._on_reading_ended()
         elif self._next is not None:
             self._begin_instance()
-        elif self._paused_s is None and self._read_backlog is not self._backlog:
-            self._start_reading(self._backlog)
-        elif self._paused_s is None:
+        elif self._paused_s is None and self._read_backlog is self._backlog:
             super()._on_reading_ended()
 
     def was_waiting_at_last_crash(self) -> bool:
@@ -272,6 +311,69 @@ class KeptHandler(MessageHandler):
     def on_interrupted(self) -> None:
         if self._read_backlog is self._backlog:  # the next instance gets the prelude again
             self._report_gap(Gap(1, "lost"))
+
+    # --- the steps of a later instance
+
+    async def _start_in_steps(self, prelude: Prelude | None) -> None:
+        """``prelude`` is None if that has yet to be fetched."""
+        prelude = prelude or await self._fetch_prelude(is_patient=True)
+        if prelude.items and not self._is_last_call:
+            await self._read_prelude(prelude)
+        self._stage = StartStage.CATCHING_UP if prelude.has_newer_values else StartStage.HAS_VALUES
+        await self._wait_for_siblings(self._stage)
+        if not (self._is_last_call or self._attachment.has_ended):
+            self._start_reading(self._backlog)
+        if prelude.has_newer_values and (receiver := self._subscriptions.topic_receiver_of(self._backlog)):
+            await receiver.until_replayed()
+            await wait_until(super().backlog_check(), None)
+        self._stage = StartStage.HAS_VALUES
+
+    def _may_have_prelude(self) -> bool:
+        """Return whether this handler, or another one of its Bus, may have a prelude."""
+        return self._plan.past_s > 0 or self._subscriptions.has_retained_values()
+
+    async def _fetch_prelude(self, *, is_patient: bool) -> Prelude:
+        if self._plan.queue is not None or not self._may_have_prelude():
+            return NO_PRELUDE
+        receiver = self._subscriptions.topic_receiver_of(self._backlog)
+        got = {} if receiver is None else dict(receiver.value_numbers)
+        fetcher = self._subscriptions.prelude_receiver(self._plan.new_backlog(), self._positions(), got)
+        return await fetcher.fetch(is_patient=is_patient)
+
+    async def _read_prelude(self, prelude: Prelude) -> None:
+        backlog = self._plan.new_backlog(self._callback)
+        for item in prelude.items:
+            backlog.put_item(item)
+        backlog.close()
+        self._stage = StartStage.READING_PRELUDE
+        self._start_reading(backlog)
+        await wait_until(lambda: not self._is_reading or self._attachment.has_ended, None)
+
+    async def _wait_for_siblings(self, stage: StartStage) -> None:
+        """Wait until ``init`` has returned, and all handlers of the server have reached ``stage``."""
+
+        def is_due(*, counts_functions: bool) -> bool:
+            assert self._process is not None
+            siblings = [each for each in self._siblings() if counts_functions or each._is_own_method]
+            return not is_init_running(self._process) and all(each._stage >= stage for each in siblings)
+
+        if self._is_own_method:  # it would have to wait in the mailbox for these anyway
+            await wait_until(lambda: is_due(counts_functions=False), None)
+        await wait_until(lambda: is_due(counts_functions=True), FUNCTION_S)
+
+    def _siblings(self) -> list[KeptHandler]:
+        assert self.server is not None
+        return [each for each in registrations_of(self.server) if isinstance(each, KeptHandler) and each is not self]
+
+    def _has_starting_sibling(self) -> bool:
+        return any(each._stage < StartStage.HAS_VALUES for each in self._siblings())
+
+    def _positions(self) -> dict[str, int]:
+        """Return the greatest number that any instance has read of each publisher."""
+        positions = dict(self._earlier.positions or {})
+        for publisher, number in self._backlog.positions.items():
+            positions[publisher] = max(number, positions.get(publisher, 0))
+        return positions
 
     # --- its release
 
@@ -300,8 +402,13 @@ class KeptHandler(MessageHandler):
             self._leaving = start_on_node(self._release_to_successor())
 
     async def _release_to_successor(self) -> None:
-        limit_s = STOPPING_SUCCESSOR_S if is_stopping() else SUCCESSOR_S
-        await wait_until(lambda: self._is_last_call or not self._awaits_successor(), limit_s)
+        watcher = spawn(self._lineage.until_successors_exit)
+
+        def is_over() -> bool:
+            return self._is_last_call or not (self._awaits_successor() and self._scheduler.is_alive(watcher))
+
+        await wait_until(is_over, SUCCESSOR_S)
+        exit(watcher, Shutdown())
         self._release()
 
     def _awaits_successor(self) -> bool:
@@ -309,10 +416,7 @@ class KeptHandler(MessageHandler):
         return is_only_consumer and self._stopping is None and self._may_have_successor()
 
     def _may_have_successor(self) -> bool:
-        """A shard does not know its successors."""
-        if not (self.may_move and self._handovers.has_peers):
-            return False
-        return bool(getattr(self._lineage.ancestors[-1], "successors", True))
+        return any(map(self._subscriptions.is_connected, self._lineage.successors))
 
     def _on_successor(self) -> None:
         if self._paused_s is not None:
@@ -350,9 +454,10 @@ class KeptHandler(MessageHandler):
     def _progress(self, unread: list[Delivery | Gap]) -> ReadProgress:
         if self._plan.queue is not None:
             return ReadProgress(None, 0.0, has_gap=True)
-        positions = dict(self._earlier.positions or {})
-        for publisher, number in self._backlog.positions.items():
-            positions[publisher] = max(number, positions.get(publisher, 0))
+        positions = self._positions()
+        for item in unread:
+            if isinstance(item, Delivery) and item.is_retained:  # it belongs to the next prelude
+                positions[item.publisher] = max(item.number, positions.get(item.publisher, 0))
         positions = {node: number for node, number in positions.items() if self._subscriptions.is_present(node)}
         has_gap = False
         for item in unread:
@@ -382,8 +487,10 @@ class KeptHandler(MessageHandler):
         return super().start_stopping(limit_s)
 
     async def refuse_other_nodes(self, limit_s: float) -> None:
+        if self._paused_s is not None and self._attachment.is_closing and is_stopping():
+            self._leave()  # also if its server has crashed instead of stopping
         if self._leaving is not None:
-            await asyncio.wait([self._leaving], timeout=limit_s)
+            await asyncio.wait([self._leaving], timeout=SUCCESSOR_SHARE * limit_s)
         if self._paused_s is not None and self._attachment.is_closing:  # no instance can register any more
             self._release()
         await super().refuse_other_nodes(limit_s)
@@ -405,8 +512,11 @@ class KeptHandler(MessageHandler):
         def has_no_instance() -> bool:
             return self._paused_s is not None and self._scheduler.loop.time() > self._paused_s + BRIEF_KEEP_S
 
-        return lambda: has_handled() or (not self._is_reading and (has_no_instance() or not len(self._backlog)))
+        return lambda: has_handled() or (not self._is_reading and (has_no_instance() or self._is_empty()))
+
+    def _is_empty(self) -> bool:
+        return not len(self._backlog) and self._stage is not StartStage.FETCHING_PRELUDE
 
     def _has_ended(self) -> bool:
-        is_finished = self._is_last_call or (self._backlog.is_closed and not len(self._backlog))
+        is_finished = self._is_last_call or (self._backlog.is_closed and self._is_empty())
         return is_finished and super()._has_ended()

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, Protocol, Self
+from typing import Any, Protocol, Self
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
 from zmqcluster.bus.portal import Portal
@@ -25,12 +25,10 @@ from zmqcluster.support.node_local import NodeKey
 
 __all__ = [
     "MOVES",
-    "Lineage",
     "Registration",
     "drain_at_shutdown",
     "end_with_process",
     "end_with_server",
-    "lineage_of",
     "registrations_of",
     "start_worker_again",
     "warn_once",
@@ -57,31 +55,6 @@ class Registration(Protocol):
     async def drain_for_server(self, limit_s: float) -> None: ...
 
 
-class Lineage(NamedTuple):
-    """The place of a server in its supervision tree.
-
-    Attributes:
-        path: The same for all instances of the server. It ends at a cluster supervisor, so it is the same on any node.
-        ancestors: The servers above it, up to that supervisor. None stands for a process that is no server.
-        may_move: Whether the last of them is a cluster supervisor or a shard, and ``path`` holds on other nodes.
-    """
-
-    path: tuple[Hashable, ...]
-    parent: Pid | None
-    ancestors: tuple[Any, ...]
-    may_move: bool
-
-    @property
-    def expects_restart(self) -> bool:
-        """Whether a supervisor above the server is stopping its children because of a failure."""
-        return any(getattr(each, "_expects_restart", False) for each in self.ancestors)
-
-    def restart_type_of(self, pid: Pid) -> str | None:
-        """Return that of the server, unless it has no supervisor, or its supervisor has stopped it."""
-        supervisor: Any = self.ancestors[0] if self.ancestors else None
-        return supervisor._restart_type_of(pid) if hasattr(supervisor, "_restart_type_of") else None
-
-
 Registrations = dict[Registration, Portal]
 
 OWNED: NodeKey[dict[Pid, Registrations]] = NodeKey("bus.owned_registrations")
@@ -93,26 +66,6 @@ def warn_once(text: str, *arguments: str) -> None:
     if (text, *arguments) not in warned:
         warned.add((text, *arguments))
         log.warning(text, *arguments)
-
-
-def lineage_of(pid: Pid) -> Lineage:
-    scheduler = current_scheduler()
-    server = scheduler.server_of(pid)
-    described = scheduler.describe(pid) or {}
-    parent = described.get("parent")
-    step = (type(server).__qualname__, *described.get("names", ()))
-    if parent is None:
-        return Lineage(step, None, (), may_move=False)
-    above: Any = scheduler.server_of(parent)
-    if hasattr(above, "child_id_of"):
-        return Lineage((step[0], above.child_id_of(pid), getattr(above, "_name", "")), parent, (above,), may_move=True)
-    if hasattr(above, "_id_of_supervised_child"):
-        step += (above._id_of_supervised_child(pid),)
-    is_anonymous = hasattr(above, "_first_pid_of") and not described.get("names")
-    if is_anonymous:  # nothing identifies the child of a DynamicSupervisor on another node
-        step += (above._first_pid_of(pid),)
-    rest = lineage_of(parent)
-    return Lineage((*step, *rest.path), parent, (above, *rest.ancestors), rest.may_move and not is_anonymous)
 
 
 def drain_at_shutdown(pid: Pid, registration: Registration, portal: Portal, stop_s: float) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from zmqcluster.bus.checks import check_callback
 from zmqcluster.bus.handlers.binding import HandlerBinding, Start
 from zmqcluster.bus.handlers.handler import Handlers
-from zmqcluster.bus.handlers.kept_handler import start_kept_handler
+from zmqcluster.bus.handlers.kept_handler import KeptHandler, start_kept_handler
 from zmqcluster.bus.handlers.message_handler import MessageHandler
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
@@ -39,4 +39,10 @@ def prepare_handler(
         await handlers.start(handler, origin)
         return handler
 
-    return binding.starting(start)
+    async def start_with_values(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> MessageHandler:
+        handler = await binding.starting(start)(attachment, loop)
+        if isinstance(handler, KeptHandler):  # its server owns the handler by now, and may exit during this wait
+            await handler.until_values_delivered()
+        return handler
+
+    return start_with_values

@@ -16,16 +16,17 @@ The other methods choose which subscriptions end:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Coroutine, Iterable
+from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
 from typing import Any
 
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumer, Consumers
+from zmqcluster.bus.subscriptions.prelude_receiver import PreludeReceiver
 from zmqcluster.bus.subscriptions.queue_receiver import DRAIN_S_MAX, QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import Delivery, Gap, current_scheduler
+from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
@@ -108,17 +109,13 @@ class OpenSubscriptions:
         """Return whether a publisher is connected, or is expected back."""
         return self._topics.driver is None or self._topics.driver.recoveries.is_present(publisher)
 
-    async def beginning_of(self, backlog: Backlog) -> list[Delivery | Gap]:
-        """Subscribe briefly, and return what has arrived once the retained values and the past are complete."""
-        receiver = TopicReceiver(self._topics, backlog, self._retainer, 0.0)
-        receiver.attach()
-        try:
-            await receiver.begin()
-            await receiver.until_complete()
-        finally:
-            backlog.observe(None)
-            receiver.detach()
-        return backlog.take_all()
+    def topic_receiver_of(self, backlog: Backlog) -> TopicReceiver | None:
+        """Return None for the member of a queue, and for a subscription that has not begun or has ended."""
+        receiver = self._receivers.get(backlog)
+        return receiver if isinstance(receiver, TopicReceiver) else None
+
+    def prelude_receiver(self, backlog: Backlog, read: Mapping[str, int], got: Mapping[str, int]) -> PreludeReceiver:
+        return PreludeReceiver(self._topics, backlog, self._retainer, read, got)
 
     async def unsubscribe(
         self, backlog: Backlog, ack_state: AckState = AckState.HANDLED, limit_s: float | None = None

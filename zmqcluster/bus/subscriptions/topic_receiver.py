@@ -13,10 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Iterable
 from functools import partial
 from math import inf
 from weakref import WeakSet
 
+from zmqcluster.bus.checks import TopicFilter
 from zmqcluster.bus.retained import RETAINED_MAX, Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.receiver import Receiver
@@ -25,8 +27,8 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
-from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, JOINING, OPEN, RetainedWanted
+from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount, forget_oldest
+from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, JOINING, OPEN, RetainedWanted, ValuesWanted
 from zmqcluster.runtime.broadcasts.replay.recoveries import replay_own_past
 from zmqcluster.runtime.broadcasts.replay.recovery import begins_in_past
 from zmqcluster.runtime.fairness import wait_until
@@ -37,15 +39,21 @@ log = logging.getLogger("zmqcluster.bus")
 
 UNCONFIRMED = "the handler of %r stops, and may miss the last messages of %s, which has not answered in time"
 
-PAST_S_MAX = 5.0  # for the replay of ``past_s`` in ``until_complete``
+PAST_S_MAX = 5.0  # for a replay, in ``until_replayed``
+PUBLISHERS_MAX = 1_000  # in ``value_numbers``
 ASK_AGAIN_S = 1.0  # a reader that keeps losing messages asks at most this often
 
 
 class TopicReceiver(Receiver):
-    """``own`` are the retained values of its node. ``close_s`` limits ``close_windows``."""
+    """``own`` are the retained values of its node. ``close_s`` limits ``close_windows``.
+
+    Attributes:
+        value_numbers: for a handler, the greatest number among the retained values that it has got of each publisher.
+    """
 
     def __init__(self, topics: Topics, backlog: Backlog, own: Retainer, close_s: float) -> None:
         super().__init__(topics, backlog)
+        self.value_numbers: dict[str, int] = {}
         self._own = own
         self._close_s = close_s
         self._last_marks: dict[str, asyncio.Future[None]] = {}  # by waiting publisher, while its windows close
@@ -81,18 +89,22 @@ class TopicReceiver(Receiver):
         if self._window_state == JOINING:
             self._set_window_states(own=OPEN, others=OPEN)
 
-    async def until_complete(self) -> None:
-        """After ``begin``: wait for the retained values and the past messages, unless a publisher is blocked."""
+    async def until_answered(self) -> None:
+        """After ``begin``: wait for the retained values, unless their publisher is blocked."""
         answers = {link: answer for link, answer in self._answers.items() if not link.marks.is_overdue}
         if answers:
             await asyncio.wait(answers.values(), timeout=CONFIRMATION_S_MAX)
-        if (driver := self._topics.driver) is not None:
-            is_blocked = any(link.marks.is_overdue for link in self._addressing.links.values())
-            limit_s = CONFIRMATION_S_MAX if is_blocked else PAST_S_MAX
-            await wait_until(lambda: not (self.past_s and driver.recoveries.is_replaying_to(self)), limit_s)
         for link, answer in answers.items():
             if not answer.done():
                 self._addressing.on_overdue(link)
+
+    async def until_replayed(self) -> None:
+        """After ``begin``: wait for the messages from before its block, unless their publisher is blocked."""
+        driver = self._topics.driver
+        if driver is not None and begins_in_past(self):
+            is_blocked = any(link.marks.is_overdue for link in self._addressing.links.values())
+            limit_s = CONFIRMATION_S_MAX if is_blocked else PAST_S_MAX
+            await wait_until(lambda: not driver.recoveries.is_replaying_to(self), limit_s)
 
     def window_state_for(self, node: str) -> str:
         return self._own_window_state if node == self._scheduler.node else self._window_state
@@ -151,7 +163,12 @@ class TopicReceiver(Receiver):
     def pass_on(self, item: Delivery | Gap) -> None:
         if not self.is_in_effect and self._own.is_used:  # a retained value must not follow its replay from the past
             self.backlog.remember()
-        if isinstance(item, Gap) or not item.is_retained or self._is_due(item):
+        if isinstance(item, Gap) or not item.is_retained:
+            super().pass_on(item)
+        elif self._is_due(item):
+            if self.backlog.callback is not None:
+                self.value_numbers[item.publisher] = max(item.number, self.value_numbers.get(item.publisher, 0))
+                forget_oldest(self.value_numbers, PUBLISHERS_MAX)
             super().pass_on(item)
 
     def _is_due(self, value: Delivery) -> bool:
@@ -178,11 +195,16 @@ class TopicReceiver(Receiver):
                 return
             on_answered = partial(self._on_answered, link, self._gaps_count)
         self._answers.setdefault(link, self._scheduler.loop.create_future())
-        filters = backlog.filters
-        *earlier, last = [RetainedWanted(self.scope, self.number, each.text, each.is_pattern) for each in filters]
+        *earlier, last = [self._question(link, each) for each in backlog.filters]
         for wanted in earlier:
             link.retained.ask(wanted, lambda: None)
         link.retained.ask(last, on_answered)
+
+    def _question(self, link: Link, wanted: TopicFilter) -> ValuesWanted:
+        return RetainedWanted(self.scope, self.number, wanted.text, wanted.is_pattern)
+
+    def _own_values(self, wanted: TopicFilter) -> Iterable[Delivery]:
+        return [each.message for each in self._own.matching(wanted.text, is_pattern=wanted.is_pattern).values()]
 
     def _on_answered(self, link: Link, gaps_count: int) -> None:
         """This is also called when the session ends."""
@@ -198,8 +220,8 @@ class TopicReceiver(Receiver):
         if self.backlog.is_closed:
             return
         for each in self.backlog.filters:
-            for value in self._own.matching(each.text, is_pattern=each.is_pattern).values():
-                self.pass_on(value.message)
+            for value in self._own_values(each):
+                self.pass_on(value)
         for link in list(self._addressing.links.values()):
             if self.scope in link.retained.scopes:
                 self.ask(link)

@@ -17,7 +17,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.support.node_local import NodeKey
 
-__all__ = ["InitOrigin", "current_origin", "end_origin", "record_origins"]
+__all__ = ["InitOrigin", "current_origin", "end_origin", "is_init_running", "record_origins"]
 
 CALL_INIT: NodeKey[Callable[..., Any]] = NodeKey("otp.call_init")  # the core's ``run_init`` reads it
 
@@ -45,6 +45,11 @@ def current_origin() -> InitOrigin | None:
 def _running_server() -> InitOrigin | None:
     process = asyncio.current_task()
     return None if process is None else InitOrigin(current_pid(), process)
+
+
+def is_init_running(process: asyncio.Task[Any]) -> bool:
+    """Return whether a server is in an async ``init`` that has begun after ``record_origins``."""
+    return process.get_context().get(_origin) is not None
 
 
 def end_origin() -> None:

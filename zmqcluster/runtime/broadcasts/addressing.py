@@ -38,6 +38,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Credit,
     CreditWanted,
     DeadlockProbe,
+    EarlierValuesWanted,
     Filter,
     GivenBack,
     Handled,
@@ -50,6 +51,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     RoomWanted,
     ServerHandover,
     Stalled,
+    ValuesWanted,
     WindowState,
     WindowsWanted,
 )
@@ -98,7 +100,7 @@ class AddressedScope(Protocol):
 
     def on_retaining(self, link: Link) -> None: ...
 
-    def on_retained_wanted(self, link: Link, wanted: RetainedWanted) -> None: ...
+    def on_retained_wanted(self, link: Link, wanted: ValuesWanted) -> None: ...
 
     def on_member_lost(self, queue: str, cause: str) -> None: ...
 
@@ -295,7 +297,7 @@ class Addressing(BaseAddressing):
                 link.retained.scopes.add(scope)
                 if scope in self.addressees:
                     self.addressees[scope].on_retaining(link)
-            case RetainedWanted(scope) if scope in self.addressees:
+            case RetainedWanted(scope) | EarlierValuesWanted(scope) if scope in self.addressees:
                 self.addressees[scope].on_retained_wanted(link, notice)
 
     def on_stalled(self, node: str, notice: Stalled) -> None:

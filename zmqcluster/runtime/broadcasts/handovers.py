@@ -7,18 +7,22 @@
 A *key* names one subscription of one server, and is the same for all instances. Each node keeps the latest notice of
 each key. A next instance that finds no positions, because the old node is lost, reports a gap.
 
+A key contains the names of the server's class and of its handler, which a deploy may change. Keys that differ only in
+those are *alike*. An instance whose key is new continues one that is alike. It also holds all that are alike, so that a
+rollback finds the present positions under the old names.
+
 The next instance may begin on a node that has started after the end of the last one. So a node also tells each new peer
 of the subscriptions that nobody holds. Such a *relayed* notice may be outdated, and never replaces one from a holder.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import NamedTuple
 
 from zmqcluster.core import Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.notices import DROPPED, ENDED, HELD, RELAYED, WANTED, ServerHandover
 from zmqcluster.runtime.fairness import wait_until
 
@@ -26,6 +30,9 @@ __all__ = ["UNKNOWN", "Handovers", "ReadProgress"]
 
 KEYS_MAX = 100_000
 ANSWER_S_MAX = 2.0
+
+# A key is the ``repr`` of ``(((class, *place), scope, handler, filters, queue), index)``.
+KEY_PARTS = re.compile(r"\(\(\(('[^']*')(.*)\), ('[^']*'), '[^']*', (\(\(.*)")
 
 
 class ReadProgress(NamedTuple):
@@ -55,31 +62,49 @@ class LastInstance(NamedTuple):
         return UNKNOWN if self.progress is None else self.progress
 
 
+class HeldKeys(NamedTuple):
+    keys: list[str]  # of one subscription. A later one takes its own key from it
+    on_successor: Callable[[], None]
+
+
 class Handovers:
     """Those of one node. Times are of its loop's clock."""
 
     def __init__(self, scheduler: Scheduler, links: dict[str, Link]) -> None:
         self._scheduler = scheduler
         self._links = links
-        self._held: dict[str, Callable[[], None]] = {}  # by this node
+        self._held: dict[str, HeldKeys] = {}  # by this node
         self._last: dict[str, LastInstance] = {}
-
-    @property
-    def has_peers(self) -> bool:
-        """Whether a connected node may run the next instance of a server."""
-        return any(map(_may_run_servers, self._links.values()))
+        self._keys: dict[str, dict[str, None]] = {}  # those of ``_last``, by their text without names
 
     def hold(self, key: str, on_successor: Callable[[], None]) -> None:
         """A server that may move has subscribed. Call ``on_successor`` when an instance begins on another node."""
-        self._held[key] = on_successor
-        self._tell_all(ServerHandover(key, HELD))
+        keys = [*(each for each in self._alike(key) if each not in self._held), key]
+        held = HeldKeys(keys, on_successor)
+        for each in keys:
+            self._held[each] = held
+            self._tell_all(ServerHandover(each, HELD))
 
     def end(self, key: str, progress: ReadProgress | None) -> None:
         """A subscription has ended. Without ``progress``, a later server of that key has missed nothing."""
-        if progress is not None:
-            self._remember(key, self._scheduler.node, progress, may_move=key in self._held)
-        if self._held.pop(key, None) is not None:
-            self._tell_all(ServerHandover(key, DROPPED) if progress is None else self._notice_of(key, progress))
+        held = self._held.get(key)
+        for each in [key] if held is None else [each for each in held.keys if self._held.get(each) is held]:
+            if each != key:
+                self.forget(each)
+            if progress is not None:
+                self._remember(each, self._scheduler.node, progress, may_move=each in self._held)
+            if self._held.pop(each, None) is not None:
+                self._tell_all(ServerHandover(each, DROPPED) if progress is None else self._notice_of(each, progress))
+
+    def earlier_key(self, key: str, *, may_move: bool) -> str | None:
+        """Return the key of the earlier instance, or None if no such instance is known."""
+        if key in self._last:
+            return key
+        return next(reversed(self._alike(key)), None) if may_move else None
+
+    def _alike(self, key: str) -> list[str]:
+        keys = self._keys.get(_without_names(key), ())
+        return [each for each in keys if each != key and self._last[each].may_move]
 
     async def progress_of(self, key: str, *, waits: bool) -> ReadProgress | None:
         """Return None unless there was an earlier instance. If it ``waits``, that must end its subscription first."""
@@ -99,8 +124,12 @@ class Handovers:
         return None if last.node is None or last.progress is not None else self._links.get(last.node)
 
     def forget(self, key: str) -> None:
-        """An instance on this node has continued."""
-        self._last.pop(key, None)
+        """An instance on this node has continued, or the last notice of a key is outdated."""
+        if self._last.pop(key, None) is not None:
+            text = _without_names(key)
+            del self._keys[text][key]
+            if not self._keys[text]:
+                del self._keys[text]
 
     def greet(self, link: Link) -> None:
         if _may_run_servers(link):
@@ -120,7 +149,8 @@ class Handovers:
             return
         if key in self._held:
             if notice.state in (HELD, WANTED):
-                self._scheduler.loop.call_soon(self._held[key], context=self._scheduler.context.copy())
+                on_successor = self._held[key].on_successor
+                self._scheduler.loop.call_soon(on_successor, context=self._scheduler.context.copy())
             else:  # a duplicate has ended, whose positions no peer may use
                 self._tell_all(ServerHandover(key, HELD))
         if notice.state == WANTED:
@@ -130,7 +160,7 @@ class Handovers:
         elif notice.state == HELD:
             self._remember(key, link.node, None)
         elif last is not None and last.node == link.node:
-            del self._last[key]
+            self.forget(key)
             if notice.state == ENDED:
                 self._remember(key, link.node, self._progress_in(notice))
 
@@ -139,9 +169,11 @@ class Handovers:
         return ReadProgress(positions, self._scheduler.loop.time() - notice.age_ms / 1000, notice.has_gap)
 
     def _remember(self, key: str, node: str | None, progress: ReadProgress | None, *, may_move: bool = True) -> None:
-        self._last.pop(key, None)
+        self.forget(key)
         self._last[key] = LastInstance(node, progress, may_move)
-        forget_oldest(self._last, KEYS_MAX)
+        self._keys.setdefault(_without_names(key), {})[key] = None
+        if len(self._last) > KEYS_MAX:
+            self.forget(next(iter(self._last)))
 
     def _notice_of(self, key: str, progress: ReadProgress, state: str = ENDED) -> ServerHandover:
         if progress.positions is None:
@@ -152,6 +184,15 @@ class Handovers:
     def _tell_all(self, notice: ServerHandover) -> None:
         for link in list(filter(_may_run_servers, self._links.values())):
             link.notify(notice)
+
+
+def _without_names(key: str) -> str:
+    """A shard has no name in the place of its workers, so only their classes tell two kinds of workers apart."""
+    parts = KEY_PARTS.fullmatch(key)
+    if parts is None:
+        return key
+    server_class, place, scope, rest = parts.groups()
+    return (server_class if place.endswith("''") else "") + place + scope + rest
 
 
 def _merged(one: ReadProgress, other: ReadProgress | None) -> ReadProgress:

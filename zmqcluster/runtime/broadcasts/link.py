@@ -25,7 +25,7 @@ from math import inf
 
 from zmqcluster.core import Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.network.protocol.session.handshake import CLIENT, DEADLOCKS
+from zmqcluster.network.protocol.session.handshake import CLIENT, DEADLOCKS, EARLIER
 from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
 from zmqcluster.runtime.broadcasts.promises import LinkPromises
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
@@ -115,6 +115,7 @@ class Link(ConflatingLink):
         self.is_hidden = account.peer.is_hidden
         self.is_client = CLIENT in capabilities
         self.reads_probes = DEADLOCKS in capabilities
+        self.has_earlier_values = EARLIER in capabilities
         self.gives_credit = not self.is_hidden
         self.safe_bytes = min(PUBLISHER_BYTES_MAX, EXCUSED_BYTES_MAX, PACING_BYTES_MAX)
         self.totals = account.sent

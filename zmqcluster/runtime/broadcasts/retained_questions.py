@@ -14,13 +14,13 @@ from typing import NamedTuple
 
 from zmqcluster.core import PeerConnection, encode
 from zmqcluster.runtime.broadcasts.marks import Marks
-from zmqcluster.runtime.broadcasts.protocol.notices import RetainedWanted
+from zmqcluster.runtime.broadcasts.protocol.notices import ValuesWanted
 
 __all__ = ["RetainedQuestions"]
 
 
 class WaitingQuestion(NamedTuple):
-    wanted: RetainedWanted
+    wanted: ValuesWanted
     on_answered: Callable[[], None]
 
 
@@ -34,7 +34,7 @@ class RetainedQuestions:
         self._waiting: OrderedDict[tuple[int, str], WaitingQuestion] = OrderedDict()  # by subscription and topic
         self._is_asking = False
 
-    def ask(self, wanted: RetainedWanted, on_answered: Callable[[], None]) -> None:
+    def ask(self, wanted: ValuesWanted, on_answered: Callable[[], None]) -> None:
         """Ask after the earlier questions. The end of the session also calls ``on_answered``."""
         self._waiting[wanted.subscription, wanted.topic] = WaitingQuestion(wanted, on_answered)
         self._ask_next()

@@ -6,7 +6,7 @@ restore or a plain function that hangs, are in tests/cluster/bus.
 """
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 
 import pytest
 
@@ -73,14 +73,16 @@ class Durable(Work, zc.GenServer, durable="contract.workers"):
 
 
 class Table:
-    def __init__(self, cluster, kind, verb, options):
+    def __init__(self, cluster, kind, verb, topics, options):
         self.cluster = cluster
         self.kind = kind
         self.verb = verb
+        self.topics = topics  # each with the further options of its ``on``
         self.options = options
         self.begun = Counter()
         self.done = []
         self.node_of = {}
+        self.by_instance = defaultdict(list)
         self.gaps = []
         self.servers = []
         self.init_s = 0.0
@@ -89,6 +91,7 @@ class Table:
     def begin(self, name, node):
         self.begun[name] += 1
         self.node_of[name] = node
+        self.by_instance[len(self.servers)].append(name)
         if name.startswith("bad"):
             raise ZeroDivisionError(name)
 
@@ -109,7 +112,8 @@ class Table:
     async def register(self, answer, take):
         if self.verb == "on":
             queue = {"queue": "g"} if self.kind == "worker" else {}
-            await bus.on("t", take, on_lagged=self.gaps.append, **queue | self.options)
+            for topic, options in self.topics.items():
+                await bus.on(topic, take, on_lagged=self.gaps.append, **queue | self.options | options)
         elif self.verb == "serve":
             await bus.serve("t", answer, **self.options)
         else:
@@ -164,6 +168,16 @@ class Table:
         self.pass_s(0.1)
         return outcome
 
+    def publish_in_order(self, names, node="user"):
+        """A name such as "rate a 1" is the first retained value of the rate a. Any other is an order."""
+
+        async def publish():
+            for name in names:
+                is_rate = name.startswith("rate")
+                await bus.publish(f"t.rates.{name.split()[1]}" if is_rate else "t.orders", (name, 0.0), retain=is_rate)
+
+        self.cluster.run_on(node, publish)
+
     def feed(self, names, every_s, **options):
         """Publish in the background."""
 
@@ -186,8 +200,8 @@ class Table:
 def start(monkeypatch):
     with Simulation(1, ["a", "b", "user"], timing=zc.Timing.lan(), store=ObservedStore()) as cluster:
 
-        def start(kind, verb, **options):
-            table = Table(cluster, kind, verb, options)
+        def start(kind, verb, topics=None, **options):
+            table = Table(cluster, kind, verb, topics or {"t": {}}, options)
             monkeypatch.setattr(Work, "table", table)
             cluster.start("user")
             table.start("a")
@@ -461,12 +475,105 @@ def test_next_instance_begins_with_retained_values_and_its_past(start, kind, eve
     table.pass_s(0.3)
     table.send("meanwhile", retain=not options)
     table.pass_s(20)
-    assert table.done == (["settings", "settings", "meanwhile"] if options else ["settings", "meanwhile"])
+    assert table.done == ["settings", "settings", "meanwhile"]
     table.init_s = 0
     table.done.clear()
     table.crash_server()
     table.pass_s(20)
     assert (table.done, table.gaps) == (["settings", "meanwhile"] if options else ["meanwhile"], [])
+
+
+LAYOUTS = {
+    "pattern": {"t.>": {}},
+    "list": {("t.orders", "t.rates.*"): {}},
+    "rates first": {"t.rates.*": {}, "t.orders": {}},
+    "orders first": {"t.orders": {}, "t.rates.*": {"latest": True}},
+    "group": {"t.rates.*": {}, "t.orders": {"queue": "g"}},
+    "group first": {"t.orders": {"queue": "g"}, "t.rates.*": {}},
+}
+RATES = ["rate a 1", "rate b 1", "rate c 1"]
+
+
+def check_rates_before_orders(published, handled):
+    """Each order must follow the rates that were retained when it was published, or newer ones."""
+    for order in (each for each in handled if not each.startswith("rate")):
+        due, known = (
+            dict(each.split()[1:] for each in names[: names.index(order)] if each.startswith("rate"))
+            for names in (published, handled)
+        )
+        assert all(known.get(rate, "") >= version for rate, version in due.items()), (order, handled)
+
+
+@pytest.mark.parametrize(
+    ("kind", "event", "layout"),
+    [
+        (kind, event, layout)
+        for kind in OWNED + OF_SINGLETON
+        for event in ("crash", "move")
+        for layout in LAYOUTS
+        if (kind, event) != ("self", "move")
+        and not (kind == "task of init" and layout in ("orders first", "group first"))
+    ],
+)
+def test_kept_messages_follow_the_values_that_were_retained_at_their_time(start, kind, event, layout):
+    table = start(kind, "on", LAYOUTS[layout])
+    if kind != "self":
+        table.start("b")
+    table.publish_in_order(RATES)
+    table.pass_s(1)
+    table.init_s = 1
+    table.crash_server() if event == "crash" else table.cluster.stop("a", wait=False)
+    table.pass_s(0.5)
+    kept = ["0", "1", "rate c 2", "rate c 3", "rate d 1", "2", "rate b 2", "3"]
+    table.publish_in_order(kept)
+    table.pass_s(20)
+    handled = table.by_instance[2]
+    check_rates_before_orders(RATES + kept, handled)
+    assert [each for each in handled if each.isdigit()] == numbered(4)
+    # The old node has sent its unread orders, so it counts as a publisher that may end before its replay.
+    assert [short_name(gap.publisher) for gap in table.gaps] in ([], ["a"] if layout == "group first" else [])
+    assert table.gaps or len(handled) == len(set(handled))
+    if layout in ("pattern", "list"):
+        assert handled == RATES + kept
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("publisher", ["user", "a"])
+def test_each_restart_in_a_burst_begins_with_the_retained_values(start, layout, publisher):
+    table = start("self", "on", LAYOUTS[layout])
+    table.publish_in_order(RATES, publisher)
+    table.pass_s(1)
+    names = numbered(30, bad_every=7)
+    burst = [*names[:20], "rate a 2", *names[20:]]
+    table.publish_in_order(burst, publisher)
+    table.pass_s(10)
+    assert [each for each in table.done if each.isdigit()] == good_ones(names)
+    for instance in range(2, len(table.servers) + 1):
+        check_rates_before_orders(RATES + burst, table.by_instance[instance])
+
+
+@pytest.mark.parametrize("kind", MOVING + OF_SINGLETON)
+def test_only_consumer_loses_nothing_while_the_next_init_is_slow(start, kind):
+    table = start(kind, "on", queue="g")
+    table.start("b")
+    table.init_s = 8
+    table.feed(numbered(100), 0.1)
+    table.pass_s(1)
+    table.cluster.stop("a")
+    table.pass_s(20)
+    assert (sorted(table.done, key=int), table.gaps) == (numbered(100), [])
+
+
+@pytest.mark.parametrize("kind", MOVING)
+@pytest.mark.parametrize("nodes", ["a", "ab"])
+def test_only_consumer_does_not_delay_the_stop_of_the_last_nodes(start, kind, nodes):
+    table = start(kind, "on", queue="g")
+    for node in nodes[1:]:
+        table.start(node)
+    for node in nodes:
+        table.cluster.stop(node, wait=False)
+    table.pass_s(3)
+    assert list(table.cluster.running) == ["user"]
 
 
 @pytest.mark.parametrize("kind", KINDS[1:])

@@ -37,6 +37,12 @@ class TidyListener(Listener):
         await self.handler.stop()
 
 
+class Renamed(Listener):
+    @zc.cast
+    def take(self, message):
+        self.world.seen[""].append(message.value)
+
+
 class Sibling(zc.GenServer):
     failures_count = 0
 
@@ -196,7 +202,118 @@ def test_function_that_waits_for_the_crashed_instance_is_cut_off(world, caplog):
     assert "is cut off during a message, because its server has exited" in caplog.text
 
 
+def test_on_returns_after_a_function_has_got_the_retained_values(world):
+    class Configured(Sibling):
+        async def init(self):
+            settings = []
+            await bus.on("t", lambda message: settings.append(message.value))
+            seen.append(list(settings))
+
+    seen = []
+    world.cluster.run_on("p", lambda: bus.publish("t", 5, retain=True))
+    world.start_dynamically(zc.ChildSpec("server", Configured, name="server"))
+    world.cluster.run_on("a", lambda: Configured.at("server").crash())
+    world.pass_s(1)
+    assert seen == [[5], [5]]
+
+
+def test_init_that_waits_for_a_message_of_its_function_gets_it(world):
+    class Waiting(Sibling):
+        async def init(self):
+            has_message = asyncio.Event()
+
+            async def note(_):
+                has_message.set()
+
+            await bus.on("settings", self.configure)
+            await bus.on("t", note)
+            await has_message.wait()
+            world.servers.append(zc.self())
+
+        @zc.cast
+        def configure(self, _):
+            pass
+
+    world.cluster.run_on("p", lambda: bus.publish("settings", 5, retain=True))
+    world.supervise(zc.ChildSpec("server", Waiting, name="server"))
+    world.publish(1, then_s=0.1)
+    world.cluster.run_on("a", lambda: Waiting.at("server").crash())
+    world.pass_s(1)
+    world.publish(2, then_s=6)
+    assert len(world.servers) == 2
+
+
+def test_value_that_was_replaced_before_the_subscription_is_never_delivered(world):
+    class Valves(Listener):
+        async def init(self):
+            await bus.on("valves.*", self.take, on_lagged=self.on_gap)
+
+        label = ""
+
+    for topic, value in [("valves.b", "open"), ("valves.a", "crash"), ("valves.b", "closed")]:
+        world.cluster.run_on("p", partial(bus.publish, topic, value, retain=True))
+    world.pass_s(10)
+    world.supervise(Valves)
+    assert world.seen[""] == [*["crash"] * 4, "gap", "closed"]
+
+
+def test_kept_messages_wait_for_the_values_of_a_blocked_publisher(world):
+    world.cluster.run_on("p", lambda: bus.publish("t", "rate", retain=True))
+    world.supervise(Listener)
+    world.publish("crash", 1, then_s=0.1)
+    world.cluster.block("p")
+    world.pass_s(2.5)
+    world.cluster.resume("p")
+    world.pass_s(1)
+    assert world.seen[""] == ["rate", "crash", "rate", 1]
+
+
 # --- on another node
+
+
+def test_deploys_that_rename_the_server_and_its_handler_lose_and_repeat_nothing(world):
+    world.host("a")
+    world.init_s = 1
+    world.publish(0)
+    for number, (old, new, server) in enumerate([("a", "b", Renamed), ("b", "c", Renamed), ("c", "a", Listener)]):
+        world.host(new, server=server)
+        world.cluster.stop(old)
+        world.publish(2 * number + 1)
+        world.publish(2 * number + 2)
+    assert world.seen[""] == list(range(7))
+
+
+def test_deploy_that_adds_a_handler_of_the_same_topic_takes_nothing_from_the_other(world):
+    class Extended(Listener):
+        async def init(self):
+            await asyncio.sleep(1)
+            await bus.on("t", lambda _: None)
+            await super().init(init_s=0.5)
+
+    world.host("a")
+    world.publish(1)
+    world.host("b", server=Extended)
+    world.cluster.stop("a")
+    world.publish(2)
+    world.publish(3)
+    assert world.seen[""] == [1, 2, 3]
+
+
+def test_only_consumers_on_two_stopping_nodes_do_not_wait_for_each_other(world):
+    class Consumer(Listener):
+        async def init(self, queue):
+            self.world.servers.append(zc.self())
+            await bus.on("t", self.take, queue=queue)
+
+    for node in "ab":
+        hosts = zc.ClusterSupervisor("hosts", redistribute=True)
+        world.supervise(hosts, *[zc.Singleton(hosts, queue, Consumer, queue) for queue in "uvwxyz"], node=node)
+    world.pass_s(20)
+    assert {each.node[0] for each in world.servers[6:]} == {"b"}
+    for node in "ab":
+        world.cluster.stop(node, wait=False)
+    world.pass_s(3)
+    assert list(world.cluster.running) == ["p"]
 
 
 def test_node_that_starts_during_a_move_continues_it(world):

@@ -1,7 +1,7 @@
 """A campaign of restarts and moves: a server that subscribes in ``init`` gets each message once, or a gap.
 
 The seed draws the kind of server, its subscription, and a series of crashes, deploys and kills of the nodes a, b and c.
-Two other nodes publish meanwhile.
+Two other nodes publish meanwhile. With some seeds each also retains a rate, which must precede its later messages.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ import zmqcluster as zc
 from tests.simulation.planted_bugs import search_from
 from tests.support.bus.queue_world import ObservedStore
 from zmqcluster.bus.handlers.kept_handler import KeptHandler
+from zmqcluster.bus.retained import RetainedValues
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.testing import Simulation
 
@@ -33,17 +34,31 @@ class Listening:
         run = self.run
         run.servers.append(zc.self())
         await asyncio.sleep(run.init_s)
-        await bus.on("t", self.take, on_lagged=self.on_gap, queue=run.queue)
+        self.rates = {}
+        if run.rates == "before":
+            await bus.on("t.rates.*", self.set_rate)
+        await bus.on("t.>" if run.rates == "pattern" else "t.orders", self.take, on_lagged=self.on_gap, queue=run.queue)
+        if run.rates == "after":
+            await bus.on("t.rates.*", self.set_rate)
         await bus.serve("s", self.ping)
 
     @zc.cast
     async def take(self, message):
-        publisher, number, is_bad = message.value
+        if message.topic != "t.orders":
+            self.rates[message.topic] = message.value
+            return
+        publisher, number, is_bad, rate = message.value
         self.run.taken.append((publisher, number))
+        if self.rates.get(f"t.rates.{publisher}", -1) < rate:
+            self.run.too_early.append((publisher, number))
         if self.run.work_s:
             await asyncio.sleep(self.run.work_s)
         if is_bad:
             raise ZeroDivisionError
+
+    @zc.cast
+    def set_rate(self, message):
+        self.rates[message.topic] = message.value
 
     @zc.cast
     def on_gap(self, gap):
@@ -80,8 +95,10 @@ class Run:
         self.work_s = draw.choice([0, 0, 0.005])
         self.bad_share = draw.choice([0, 0.02, 0.1])
         self.may_kill = draw.random() < 0.25
+        self.rates = random.Random(-seed - 1).choice([None, "before", "after", None if self.queue else "pattern"])
         self.title = f"seed {seed}: " + ", ".join(f"{name}={each}" for name, each in list(vars(self).items())[1:])
         self.servers, self.taken, self.gaps, self.sent = [], [], [], []
+        self.too_early = []
         self.is_publishing = True
         self.has_killed = False
 
@@ -95,10 +112,15 @@ class Run:
         await zc.forever()
 
     async def publish(self, name):
-        number = 0
+        number, rate = 0, -1
         while self.is_publishing:
+            if self.rates and (rate < 0 or self.random.random() < 0.1):
+                rate += 1
+                await bus.publish(f"t.rates.{name}", rate, retain=True)
+                await asyncio.sleep(0.05)  # two handlers of a running instance have no order between them
             for _ in range(self.random.choice([1, 1, 5])):
-                await bus.publish("t", (name, number, self.random.random() < self.bad_share), wait=self.wait)
+                order = (name, number, self.random.random() < self.bad_share, rate)
+                await bus.publish("t.orders", order, wait=self.wait)
                 self.sent.append((name, number))
                 number += 1
             await asyncio.sleep(0.15)
@@ -125,6 +147,7 @@ class Run:
         for name in PUBLISHERS if self.queue is None else ():
             numbers = [number for publisher, number in self.taken if publisher == name]
             assert numbers == sorted(numbers), f"out of order, {self.title}"
+        assert self.has_killed or not self.too_early, f"before its rate: {self.too_early[:5]}, {self.title}"
         missing = sorted(set(self.sent) - set(self.taken))
         assert not missing or self.gaps, f"silent loss: {missing[:5]}, {self.title}"
         assert self.has_killed or not missing, f"lost: {missing[:5]}, {self.title}"
@@ -152,7 +175,7 @@ def run_seed(seed, monkeypatch):
         run.check()
 
 
-@pytest.mark.seeds(range(40))
+@pytest.mark.seeds([*range(40), 134])
 def test_restarts_and_moves_lose_nothing_silently(seeds, monkeypatch):
     for seed in seeds:
         run_seed(seed, monkeypatch)
@@ -168,6 +191,8 @@ def forgets_the_positions(backlog, _, earlier_s, resume=Backlog.resume):
         (Backlog, "resume", lambda *_: None, "^silent loss", 0),
         (Backlog, "resume", forgets_the_positions, "^repeated", 0),
         (KeptHandler, "give_up", lambda _: 0, "^silent loss", 0),
+        (RetainedValues, "_replaced_after", lambda *_: {}, "^before its rate", 0),
+        (KeptHandler, "_siblings", lambda _: [], "^before its rate", 0),
     ],
 )
 @pytest.mark.always

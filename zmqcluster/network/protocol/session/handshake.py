@@ -73,6 +73,7 @@ MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_mem
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/quiet_peers.py
 TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
 DEADLOCKS = "deadlocks"  # reads ``broadcast.deadlock_probe``: see runtime/broadcasts/protocol/wait_cycles.py
+EARLIER = "earlier"  # answers ``broadcast.earlier_values_wanted``: see bus/retained.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it
 DIALS = "dials"  # may be unreachable, and dials the nodes that a RELAY frame names: see runtime/connections/relay/
 DUPLEX = "duplex"  # only in the HELLO of such a peer, over tcp

@@ -15,9 +15,10 @@ __all__ = [
     "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "DROPPED", "ENDED", "EVERYTHING", "FIRST_USE", "FULL", "HELD", "JOINED",
     "JOINING", "LEAVING", "LEFT", "LISTED", "NOTHING", "OPEN", "OVERFULL", "RELAYED", "UNREAD", "WANTED", "Attendance",
     "BacklogState", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "DeadlockProbe", "Departed", "Discarding",
-    "Dropped", "Filter", "GivenBack", "Greeting", "Handled", "Holding", "Inquiry", "Interest", "Listening", "Mark",
-    "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room", "RoomWanted",
-    "ServerHandover", "Stalled", "Total", "WindowState", "WindowsWanted", "is_well_formed",
+    "Dropped", "EarlierValuesWanted", "Filter", "GivenBack", "Greeting", "Handled", "Holding", "Inquiry", "Interest",
+    "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room",
+    "RoomWanted", "ServerHandover", "Stalled", "Total", "ValuesWanted", "WindowState", "WindowsWanted",
+    "is_well_formed",
 ]
 
 
@@ -240,6 +241,21 @@ class RetainedWanted:
     is_pattern: bool
 
 
+@message(tag="broadcast.earlier_values_wanted")
+@frozen
+class EarlierValuesWanted:
+    """Also asks for the values that were retained as of the publisher's message ``number``, and are now replaced."""
+
+    scope: str
+    subscription: int
+    topic: str
+    is_pattern: bool
+    number: int
+
+
+ValuesWanted = RetainedWanted | EarlierValuesWanted
+
+
 @message(tag="broadcast.inquiry")
 @frozen
 class Inquiry:
@@ -396,7 +412,7 @@ Notice = (
     Listening | Dropped | Total | Greeting | ClientEnded | Departed | Interest | Confirmed | Discarding
     | Mark | MarkReached | QueueMember | Handled | Retaining | RetainedWanted | Inquiry | Attendance
     | WindowsWanted | WindowState | CreditWanted | Credit | Holding | BacklogState | RoomWanted | Room
-    | GivenBack | Stalled | DeadlockProbe | ServerHandover
+    | GivenBack | Stalled | DeadlockProbe | ServerHandover | EarlierValuesWanted
 )
 
 
@@ -407,6 +423,8 @@ def is_well_formed(notice: object) -> bool:
             return True
         case Dropped(str(), str() | bytes() | None, count):
             return _is_count(count)
+        case EarlierValuesWanted(str(), int(), str(), bool(), int()):
+            return True
         case Discarding() | Mark(int(), bool()) | Retaining(str()) | RetainedWanted(str(), int(), str(), bool()):
             return True
         case MarkReached(int(), count) | Handled(int(), count):
