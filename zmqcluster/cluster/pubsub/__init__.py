@@ -4,6 +4,7 @@
     server.py            the processes of a ``PubSub`` on one node
     subscription.py      the record of a subscription, and the checks of topics
     subscriber_index.py  the subscribed processes of one node
+    restarts.py          the ``Lagged`` of a subscriber that has crashed
     topics.py            the route of each topic
     listener.py          a subscription for code that is not a process
 

@@ -14,7 +14,7 @@ nodes nothing. With ``routed=True`` it wants only those that it subscribes to, a
 A process that subscribes twice gets everything twice; its subscriptions are removed when it exits.
 Order: each subscriber receives the messages of one sender in the order of sending, broadcasts and direct messages
 alike. Delivery is at most once, like every message. A subscriber gets ``Lagged`` in place of what it has missed,
-whether it reads too slowly, its node does, or its node was not connected. See runtime/broadcasts.
+whether it reads too slowly, its node does, its node was not connected, or it has restarted. See runtime/broadcasts.
 Source: Phoenix.PubSub. ``Groups`` list their members, and send only to nodes that have some.
 """
 
@@ -24,6 +24,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from zmqcluster.cluster.pubsub.listener import Listener
+from zmqcluster.cluster.pubsub.restarts import restarts_of
 from zmqcluster.cluster.pubsub.server import PubSubTree
 from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, check_topic
 from zmqcluster.cluster.pubsub.topics import KIND, Topics, topics_of
@@ -145,7 +146,9 @@ class PubSub:
         """
         self._topics()
         if pattern is not None or isinstance(topic, str):
-            self._subscribers.unregister(MailboxSubscription.checked(topic, pattern).key)
+            subscription = MailboxSubscription.checked(topic, pattern)
+            self._subscribers.unregister(subscription.key)
+            restarts_of(current_scheduler(), self._name).on_unsubscribed(subscription)
 
     def subscribers(self, topic: str) -> list[Pid]:
         """Return the pids of a topic's subscribers on this node, once for each subscription. Subscriptions to matching
@@ -164,6 +167,7 @@ class PubSub:
             subscribers.warn_of_mistake(subscription)
         self._subscribers.register(subscription.key, subscription)
         on_subscribed()
+        restarts_of(current_scheduler(), self._name).on_subscribed(subscription)
 
     async def _subscribe_and_wait(self, subscription: MailboxSubscription) -> None:
         self._subscribe(subscription)
