@@ -20,7 +20,7 @@ from zmqcluster.exits import NoConnection, NoProcess
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.network.protocol.session.handshake import EARLIER, HIDDEN, MESH, TEXTS, WATCH, Terms
+from zmqcluster.network.protocol.session.handshake import DEADLOCKS, EARLIER, HIDDEN, MESH, TEXTS, WATCH, Terms
 from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
@@ -208,7 +208,7 @@ def test_connect_to_one_of_two_connected_nodes_then_connected_to_both(cluster: M
         ["NodeUp a", "NodeUp c"],
         ["NodeUp a", "NodeUp b"],
     ]
-    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, TEXTS, EARLIER, WATCH))))
+    assert b.terms(C) == Terms(1, tuple(sorted((MESH, *CAPABILITIES, TEXTS, EARLIER, DEADLOCKS, WATCH))))
 
 
 def test_connect_two_pairs_then_one_mesh_of_four(cluster: MemoryCluster) -> None:
@@ -633,7 +633,7 @@ def test_session_up_and_down_then_structured_log_records(
         "node_type": "visible",
         "incarnation": 2,
         "version": 1,
-        "capabilities": (MESH, *CAPABILITIES, TEXTS, EARLIER, WATCH),
+        "capabilities": (MESH, *CAPABILITIES, TEXTS, EARLIER, DEADLOCKS, WATCH),
         "links": ("tcp://10.0.0.2:7100",),
     }
     assert down.items() >= {"event": "node.down", "node": A, "peer": B, "reason": "left"}.items()
@@ -643,6 +643,6 @@ def test_capabilities_of_one_node_only_then_not_agreed_on(cluster: MemoryCluster
     one = cluster.node(A)
     other = cluster.node(B, hidden=True)
     assert cluster.run(one.connect(B))
-    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, TEXTS, EARLIER))))
+    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, TEXTS, EARLIER, DEADLOCKS))))
     assert one.terms(C) is None
     assert HIDDEN in other.capabilities
