@@ -418,7 +418,7 @@ class Bus(GuardedBlock):
             EnqueueError: The store did not confirm the message in time. It is safe to repeat the call with
                 ``id=error.id``.
             KeyReused: A retained message has this id and another value, or was cancelled. Nothing was stored. It is not
-                raised for the id of the message that the caller is handling, or in a step that runs again.
+                raised if a handler's retry passes on ``message.id`` with another value, or in a step that runs again.
         """
         refuse_await("bus.enqueue(topic, value)")
         options = features.checked_options(self._lifetime.scope, topic, headers, delay_s, keep_s, timeout_s)

@@ -8,24 +8,28 @@ from typing import Any, Generic, Self, TypeVar
 
 from zmqcluster.support.frozen import frozen
 
-__all__ = ["HANDLED_MESSAGE", "Message", "ServiceReply"]
+__all__ = ["HANDLED_MESSAGE", "Message", "Results", "ServiceReply"]
 
 T = TypeVar("T")
 
-# In a handler of a stored queue, and in the tasks that it starts.
-HANDLED_MESSAGE: ContextVar[Message[Any] | None] = ContextVar("zmqcluster.handled_message", default=None)
+# By scope and topic, the encoded value that an attempt has enqueued with the id of its message; None if it had several.
+type Results = dict[tuple[str, str], bytes | None]
+
+# In a handler of a stored queue, and in the tasks that it starts: see stored_queues/reused_ids.py.
+HANDLED_MESSAGE: ContextVar[tuple[Message[Any], Results] | None] = ContextVar("zmqcluster.handled", default=None)
+
+NOT_STORED = ("", 1, "")
 
 
 class Stamped:
     """The attributes of a ``Message`` that are no fields, so that they change neither its construction nor equality."""
 
-    __slots__ = ("_headers", "_id", "_tries", "number", "time_s")
+    __slots__ = ("_headers", "_stored", "number", "time_s")
 
     number: int | None
     time_s: float | None
     _headers: dict[str, str]  # unset until it is needed, so a message without headers pays nothing
-    _id: str
-    _tries: int
+    _stored: tuple[str, int, str]  # its id, its tries and the name of its stored queue
 
     def __new__(cls, *_: Any, **__: Any) -> Self:
         message = super().__new__(cls)
@@ -45,26 +49,30 @@ class Stamped:
 
     @property
     def id(self) -> str:
-        return getattr(self, "_id", "")
+        return getattr(self, "_stored", NOT_STORED)[0]
 
     @id.setter
     def id(self, text: str) -> None:
-        self._id = text
+        self._stored = (text, self.tries, self._queue)
 
     @property
     def tries(self) -> int:
-        return getattr(self, "_tries", 1)
+        return getattr(self, "_stored", NOT_STORED)[1]
 
     @tries.setter
     def tries(self, count: int) -> None:
-        self._tries = count
+        self._stored = (self.id, count, self._queue)
+
+    @property
+    def _queue(self) -> str:
+        return getattr(self, "_stored", NOT_STORED)[2]
 
     def _set_stamps(self, number: int | None, time_s: float | None, headers: dict[str, str], *stored: Any) -> None:
-        """Restore the attributes of a stored or sent message. ``stored`` is its id and its tries."""
+        """Restore the attributes of a stored or sent message. ``stored`` is its id, its tries and its queue."""
         self.number = number
         self.time_s = time_s
         self._headers = headers
-        self._id, self._tries = stored
+        self._stored = stored
 
 
 # They write to the slots, even if a subclass has its own attribute of that name.

@@ -60,7 +60,7 @@ from zmqcluster.native.error_copies import REFUSAL_LABELS, CallWithdrawn, NoRoom
 from zmqcluster.network.node_identity import NAME_THE_NODE
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
-from zmqcluster.otp.server.handler_call_format import packed_gap, packed_message
+from zmqcluster.otp.server.handler_call_format import packed_gap, packed_message, packed_stored_message
 from zmqcluster.otp.server.handler_calls import STORED_KEY, CallNotSent, MethodTarget, TimedCall
 from zmqcluster.otp.server.message_crashes import USE_RAISES
 from zmqcluster.otp.server.timed_calls import StartedCall, withdraw_call
@@ -244,7 +244,7 @@ class ServerMethod:
         if self._durable is not None and call.once_key is None and not call.read_only:
             call = call.once(_idempotency_key(scope, queue, message))
         send: Callable[..., Any] = self._send
-        arguments = (packed_message(message, None if timed is None else timed.ticket),)
+        arguments = (packed_stored_message(message, None if timed is None else timed.ticket),)
         sent = None
         try:
             if timed is None:

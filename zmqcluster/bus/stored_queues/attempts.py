@@ -30,12 +30,12 @@ from typing import Any, NamedTuple
 
 from zmqcluster.bus.handlers.runner import HandlerRunner, finished
 from zmqcluster.bus.handlers.server_method import ServerMethod
-from zmqcluster.bus.message import HANDLED_MESSAGE, Message
+from zmqcluster.bus.message import HANDLED_MESSAGE, Message, Results
 from zmqcluster.bus.stored_queues.options import ConsumerOptions
 from zmqcluster.core import current_tracer
 from zmqcluster.native.codec import ENUM_HEADER
 from zmqcluster.otp.server.handler_calls import TimedCall
-from zmqcluster.stores.queues.records import FetchedMessage
+from zmqcluster.stores.queues.records import ORIGIN_HEADER, FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 
 __all__ = ["CURRENT_ATTEMPT", "ConsumerHandler", "HandlerAttempt"]
@@ -71,7 +71,7 @@ class HandlerAttempt:
     """
 
     __slots__ = (
-        *("_fetched", "_handler", "_task", "_thread_id", "_timed"),
+        *("_fetched", "_handled", "_handler", "_task", "_thread_id", "_timed"),
         *("began_s", "is_cancelled", "is_ending", "is_in_thread", "lease"),
     )
 
@@ -115,10 +115,17 @@ class HandlerAttempt:
     def _call(self) -> object:
         options = self._handler.options
         lease, publisher, stored_headers, encoded = self._fetched
-        headers = json.loads(stored_headers) if stored_headers else {}
-        message = Message(lease.topic, options.decoder.decode(encoded, headers.pop(ENUM_HEADER, None)), publisher)
-        message._set_stamps(None, lease.time_ms / 1000, headers, lease.id, lease.failed_count + 1)
-        HANDLED_MESSAGE.set(message)
+        headers = {}
+        enum_values = None
+        if stored_headers:
+            headers = json.loads(stored_headers)
+            enum_values = headers.pop(ENUM_HEADER, None)
+            headers.pop(ORIGIN_HEADER, None)
+        message = Message(lease.topic, options.decoder.decode(encoded, enum_values), publisher)
+        queue = options.definition.name
+        message._set_stamps(None, lease.time_ms / 1000, headers, lease.id, lease.failed_count + 1, queue)
+        self._handled: tuple[Message[Any], Results] = (message, {})
+        HANDLED_MESSAGE.set(self._handled)
         function: Callable[..., object] = options.function
         tracer = current_tracer()
         if self._handler.method is not None and (timeout_s := self._handler.timeout_s) < inf:
@@ -128,7 +135,7 @@ class HandlerAttempt:
             function = partial(function, timed=self._timed)
         if tracer is None:
             return function(message)
-        span = tracer.start_process(lease.topic, options.definition.topics, message.headers, options.definition.name)
+        span = tracer.start_process(lease.topic, options.definition.topics, message.headers, queue)
         return span.call(function, message)
 
     def _as_current(self, context: Context) -> Context:
@@ -153,9 +160,14 @@ class HandlerAttempt:
     def on_returned(self, result: object, error: BaseException | None) -> None:
         if result is not None and inspect.isawaitable(result):
             self.is_in_thread = False
-            self._on_handler_loop(self._create_task, lambda: result)
+            self._on_handler_loop(self._create_task, partial(self._go_on_with, result))
         else:
             self._handler.on_ended(self, _error_of_result(result) if error is None else error)
+
+    def _go_on_with(self, awaitable: object) -> object:
+        """The task does not have the context of the thread."""
+        HANDLED_MESSAGE.set(self._handled)
+        return awaitable
 
     # --- a task
 

@@ -125,7 +125,7 @@ def _first_id(attachment: BusAttachment, chunk: PendingMessages) -> str:
     may_be_stored = chunk.open_commits_count > 0
     if chunk.is_stored:
         if chunk.dropped and chunk.refuses_reuse:
-            raise_for_reused_id(chunk)
+            raise_for_reused_id(attachment.scope, chunk)
         return chunk.messages[0].id
     if isinstance(chunk.error, ConfigError | UsageError) and not may_be_stored:
         raise type(chunk.error)(f"{chunk.error}. The message was not stored")

@@ -16,6 +16,7 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.chunk import store_in_task, store_in_thread
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id
+from zmqcluster.bus.stored_queues.reused_ids import note_results
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, current_tracer, split_enum_values
 from zmqcluster.errors import ConfigError, FrameTooLarge
@@ -151,7 +152,8 @@ def enqueue_in_thread(lifetime: Lifetime, options: EnqueueOptions, value: object
     message = (new_id() if message_id is None else checked_id(message_id), checked_value(value))
     span, options = options.start_span()
     with span:
-        return store_in_thread(lifetime, options.chunk([message], refuses_reuse=message_id is not None))
+        chunk = options.chunk([message]) if message_id is None else _chunk_with_id(lifetime, options, message)
+        return store_in_thread(lifetime, chunk)
 
 
 def enqueue_in_task(
@@ -159,10 +161,17 @@ def enqueue_in_task(
 ) -> Coroutine[Any, Any, str]:
     """``enqueue_in_thread`` on any loop. It raises for a bad argument before its result is awaited."""
     message = (new_id() if message_id is None else checked_id(message_id), checked_value(value))
-    if current_tracer() is None:
-        return store_in_task(lifetime, options.chunk([message], refuses_reuse=message_id is not None))
-    span, options = options.start_span()
-    return _store_in_span(lifetime, options.chunk([message], refuses_reuse=message_id is not None), span)
+    span = None
+    if current_tracer() is not None:
+        span, options = options.start_span()
+    chunk = options.chunk([message]) if message_id is None else _chunk_with_id(lifetime, options, message)
+    return store_in_task(lifetime, chunk) if span is None else _store_in_span(lifetime, chunk, span)
+
+
+def _chunk_with_id(lifetime: Lifetime, options: EnqueueOptions, message: tuple[str, bytes]) -> PendingMessages:
+    chunk = options.chunk([message], refuses_reuse=True)
+    note_results(lifetime.scope, chunk)
+    return chunk
 
 
 async def _store_in_span(lifetime: Lifetime, chunk: PendingMessages, span: AbstractContextManager[Any]) -> str:

@@ -17,7 +17,7 @@ from zmqcluster.bus.stored_queues.enqueue import EnqueueOptions, checked_value
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.iterables import check_same_order, checked_iterable
 from zmqcluster.bus.stored_queues.message_ids import checked_ids, new_ids
-from zmqcluster.bus.stored_queues.reused_ids import error_of_many, reused_ids
+from zmqcluster.bus.stored_queues.reused_ids import error_of_many, note_results, reused_ids
 from zmqcluster.errors import ConfigError, EnqueueError
 
 __all__ = ["EnqueueManyCall"]
@@ -97,12 +97,15 @@ class EnqueueManyCall:
         given_ids = iter(self._checked_ids)
         for values in _chunks(self._values) if self._held_chunks is None else self._held_chunks:
             ids = new_ids(len(values)) if self._ids is None else list(islice(given_ids, len(values)))
-            yield ids, self._options.chunk(zip(ids, values, strict=True))
+            chunk = self._options.chunk(zip(ids, values, strict=True))
+            if self._ids is not None:
+                note_results(self._lifetime.scope, chunk)
+            yield ids, chunk
 
     def _on_committed(self, ids: list[str], chunk: PendingMessages) -> None:
         self._confirmed_ids += ids
         if self._ids is not None:
-            self._reused += reused_ids(chunk)
+            self._reused += reused_ids(self._lifetime.scope, chunk)
 
     @contextmanager
     def _reported_errors(self) -> Iterator[None]:

@@ -145,7 +145,7 @@ class GroupCommit:
                     key = (message.id, message.topic)
                     if key in new:
                         new.remove(key)
-                        earlier[key] = EarlierMessage(0, False, message.value)  # for its repeats in this commit
+                        earlier[key] = EarlierMessage(0, False, message.value, message.headers)  # for its repeats here
                         copies.append(copy)
                         continue
                     found = earlier[key]

@@ -1,21 +1,29 @@
 """Decides whether a message that the store has dropped, because its id was in use, is a duplicate or an error.
 
-    the caller may be running again           a duplicate, because a rerun may compute another value
-    the earlier message was cancelled         KeyReused
-    the values are equal                      a duplicate
-    otherwise                                 KeyReused
+    the caller is a step that runs again          a duplicate, because a rerun may compute another value
+    the attempt has several results for a topic   KeyReused
+    the earlier result has the same origin        a duplicate, which a retry has computed
+    the earlier message was cancelled             KeyReused
+    the values are equal                          a duplicate
+    otherwise                                     KeyReused
+
+A *result* is a message that a handler enqueues with the id of the message that it handles. Its *origin* stands for that
+message and its queue, and is stored with the result. The number of an attempt cannot replace the origin: after a stop,
+the next attempt is the first again, and the retry of a refused attempt has to be refused too.
 
 It runs in the caller of ``enqueue``, whose context says what it is handling, and which may run the code of its classes.
 """
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from contextvars import copy_context
 from datetime import UTC, datetime
+from hashlib import blake2b
 from typing import Any
 
-from zmqcluster.bus.message import HANDLED_MESSAGE
+from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import split_enum_values
@@ -24,13 +32,16 @@ from zmqcluster.native.shapes.model_shape import UNSET
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.queues.appending import EarlierMessage
-from zmqcluster.stores.queues.records import NewMessage
+from zmqcluster.stores.queues.records import ORIGIN_HEADER, NewMessage
 from zmqcluster.values.plain import Encoded, SentMember, SentObject, bare_name, opened, plain
 
-__all__ = ["error_of_many", "has_equal_value", "raise_for_reused_id", "reused_ids"]
+__all__ = ["error_of_many", "has_equal_value", "note_results", "raise_for_reused_id", "reused_ids"]
 
 OTHER_VALUE = "has another value"
 CANCELLED = "was cancelled, purged or dropped"
+OTHER_RESULT = (
+    "may hold another of the handler's results for this topic, which need an id each, as in f'{message.id}/{number}'"
+)
 OF_ONE = (
     "enqueue has not stored the message {id!r} of the topic {topic!r}, because an earlier message with that id "
     "{problem}. An id stays in use while its message is retained, so give this message a new id"
@@ -42,9 +53,25 @@ OF_MANY = (
 )
 
 
-def raise_for_reused_id(chunk: PendingMessages) -> None:
+def note_results(scope: str, chunk: PendingMessages) -> None:
+    """Before a chunk with the caller's ids is stored: remember its results, and give them their origin."""
+    if (attempt := HANDLED_MESSAGE.get()) is None:
+        return
+    handled, results = attempt
+    for position, message in enumerate(chunk.messages):
+        if message.id != handled.id:
+            continue
+        first = results.setdefault((scope, message.topic), message.value)
+        if first is not None and first != message.value and not has_equal_value(first, message.value):
+            results[scope, message.topic] = None
+        if (origin := _origin_of(handled)) is not None:
+            headers = json.loads(message.headers or "{}") | {ORIGIN_HEADER: origin}
+            chunk.messages[position] = message._replace(headers=json.dumps(headers))
+
+
+def raise_for_reused_id(scope: str, chunk: PendingMessages) -> None:
     """``chunk`` is that of one ``enqueue``."""
-    for message_id, problem in reused_ids(chunk):
+    for message_id, problem in reused_ids(scope, chunk):
         explanation = OF_ONE.format(id=message_id, topic=chunk.topic, problem=problem)
         raise KeyReused(message_id, None).with_details(ids=(message_id,), explanation=explanation)
 
@@ -55,32 +82,49 @@ def error_of_many(topic: str, reused: list[tuple[str, str]], total_count: int) -
     return KeyReused(first_id, None).with_details(ids=tuple(each for each, _ in reused), explanation=explanation)
 
 
-def reused_ids(chunk: PendingMessages) -> list[tuple[str, str]]:
+def reused_ids(scope: str, chunk: PendingMessages) -> list[tuple[str, str]]:
     """Return the id of each dropped message that is no duplicate, and what is wrong with the earlier message."""
     if not chunk.dropped or _is_in_repeated_step():
         return []
-    reused = []
-    for message, earlier in chunk.dropped:
-        if _follows_handled_message(message, earlier):
-            continue
-        if earlier.is_cancelled:
-            reused.append((message.id, CANCELLED))
-        elif earlier.value is None or not has_equal_value(earlier.value, message.value):
-            reused.append((message.id, OTHER_VALUE))
-    return reused
+    problems = [(message.id, _problem_of(scope, message, earlier)) for message, earlier in chunk.dropped]
+    return [(message_id, problem) for message_id, problem in problems if problem is not None]
+
+
+def _problem_of(scope: str, message: NewMessage, earlier: EarlierMessage) -> str | None:
+    if (attempt := HANDLED_MESSAGE.get()) is not None and attempt[0].id == message.id:
+        handled, results = attempt
+        if results.get((scope, message.topic)) is None:
+            return OTHER_RESULT
+        if _may_be_result_of(handled, earlier):
+            return None
+    if earlier.is_cancelled:
+        return CANCELLED
+    if earlier.value is None or not has_equal_value(earlier.value, message.value):
+        return OTHER_VALUE
+    return None
 
 
 def _is_in_repeated_step() -> bool:
     return any(isinstance(each, NamedWork) and each.runs_again for each in copy_context().values())
 
 
-def _follows_handled_message(message: NewMessage, earlier: EarlierMessage) -> bool:
-    """Return whether a handler passes on the id of its message, so that an earlier attempt may have done the same."""
-    handled = HANDLED_MESSAGE.get()
-    if handled is None or handled.id != message.id:
-        return False
-    is_handled_message_itself = handled.topic == message.topic and handled.time_s == earlier.time_ms / 1000
-    return not is_handled_message_itself
+def _origin_of(handled: Message[Any]) -> str | None:
+    """The result is a stored format. It is None in a server whose consumer runs 0.10, and names no queue."""
+    if not handled._queue:
+        return None
+    return blake2b(f"{handled._queue}\0{handled.topic}\0{_time_ms(handled)}".encode(), digest_size=8).hexdigest()
+
+
+def _may_be_result_of(handled: Message[Any], earlier: EarlierMessage) -> bool:
+    """Release 0.10 stored no origin. Without one, it is only known that a result is newer than its message."""
+    origin, stored = _origin_of(handled), json.loads(earlier.headers or "{}").get(ORIGIN_HEADER)
+    if origin is None or stored is None:
+        return earlier.time_ms > _time_ms(handled)
+    return bool(stored == origin)
+
+
+def _time_ms(handled: Message[Any]) -> int:
+    return round((handled.time_s or 0) * 1000)
 
 
 def has_equal_value(stored: bytes, given: bytes) -> bool:

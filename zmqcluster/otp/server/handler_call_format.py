@@ -12,7 +12,16 @@ from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.core import HANDLER_PREFIX, Call, Gap
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
 
-__all__ = ["HandlerCall", "Ticket", "handler_call_of", "note_handled", "packed_gap", "packed_message", "unpacked"]
+__all__ = [
+    "HandlerCall",
+    "Ticket",
+    "handler_call_of",
+    "note_handled",
+    "packed_gap",
+    "packed_message",
+    "packed_stored_message",
+    "unpacked",
+]
 
 type Ticket = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
 
@@ -45,8 +54,8 @@ def handler_call_of(call: object) -> HandlerCall | None:
     return HandlerCall(name.removeprefix(HANDLER_PREFIX), message, ticket) if isinstance(message, Message) else None
 
 
-def packed_message(message: Message[Any], ticket: Ticket | None = None) -> tuple[Any, ...]:
-    packed = (
+def packed_message(message: Message[Any]) -> tuple[Any, ...]:
+    return (
         "message",
         message.topic,
         message.value,
@@ -58,7 +67,10 @@ def packed_message(message: Message[Any], ticket: Ticket | None = None) -> tuple
         message.id,
         message.tries,
     )
-    return packed if ticket is None else (*packed, ticket)
+
+
+def packed_stored_message(message: Message[Any], ticket: Ticket | None) -> tuple[Any, ...]:
+    return (*packed_message(message), ticket, message._queue)
 
 
 def packed_gap(gap: Lagged) -> tuple[Any, ...]:
@@ -68,10 +80,10 @@ def packed_gap(gap: Lagged) -> tuple[Any, ...]:
 def unpacked(argument: Any) -> tuple[Any, Ticket | None]:
     """Return the first argument of a hidden call as the method takes it, and the ticket of the call."""
     match argument:
-        case ("message", topic, value, publisher, retained, number, time_s, headers, message_id, tries, *timed):
+        case ("message", topic, value, publisher, retained, number, time_s, headers, message_id, tries, *stored):
             message = Message(topic, value, publisher, retained)
-            message._set_stamps(number, time_s, headers, message_id, tries)
-            return message, timed[0] if timed else None
+            message._set_stamps(number, time_s, headers, message_id, tries, stored[1] if len(stored) > 1 else "")
+            return message, stored[0] if stored else None
         case ("gap", scope, topic, count, cause, publisher, *_):
             return lagged_of("pubsub", scope, topic, Gap(count, cause, publisher)), None
     return argument, None
@@ -80,4 +92,4 @@ def unpacked(argument: Any) -> tuple[Any, Ticket | None]:
 def note_handled(argument: object) -> None:
     """Tell ``enqueue`` which stored message an async method handles. Call it in the coroutine, which has a context."""
     if isinstance(argument, Message) and argument.id:
-        HANDLED_MESSAGE.set(argument)
+        HANDLED_MESSAGE.set((argument, {}))

@@ -45,7 +45,7 @@ IS_CANCELLED = """EXISTS (
     WHERE id = m.id AND topic = m.topic AND scope = :tombstone_scope AND time_ms = m.time_ms LIMIT 1 OFFSET 0
 )"""
 SQLITE_EARLIER = f"""
-SELECT time_ms, {IS_CANCELLED}, CASE WHEN length(value) <= :size_max THEN value END
+SELECT time_ms, {IS_CANCELLED}, CASE WHEN length(value) <= :size_max THEN value END, headers
 FROM zmqcluster_messages m WHERE id = :id AND topic = :topic AND scope = :scope
 """
 
@@ -93,7 +93,7 @@ FROM new
 """
 # A transaction of its own, which takes no lock, and sees the messages that were committed during the append.
 POSTGRES_EARLIER = f"""
-SELECT position - 1, time_ms, {IS_CANCELLED}, CASE WHEN length(value) <= size_max THEN value END
+SELECT position - 1, time_ms, {IS_CANCELLED}, CASE WHEN length(value) <= size_max THEN value END, headers
 FROM unnest(:ids, :topics, :sizes_max) WITH ORDINALITY AS given(id, topic, size_max, position)
 CROSS JOIN LATERAL (
     SELECT * FROM zmqcluster_messages WHERE id = given.id AND topic = given.topic AND scope = :scope OFFSET 0
@@ -122,6 +122,7 @@ class EarlierMessage(NamedTuple):
     time_ms: int
     is_cancelled: bool
     value: bytes | None
+    headers: str
 
 
 class Appended(NamedTuple):
@@ -181,8 +182,8 @@ class MessageBatch(NamedTuple):
         scopes = {"scope": self.scope, "tombstone_scope": cancelled_scope(self.scope)}
         for (message_id, topic), size_max in self._sizes_to_read(new).items():
             wanted = scopes | {"id": message_id, "topic": topic, "size_max": size_max}
-            [(time_ms, is_cancelled, value)] = connection.execute(SQLITE_EARLIER, wanted)
-            earlier[message_id, topic] = EarlierMessage(time_ms, bool(is_cancelled), value)
+            [(time_ms, is_cancelled, value, headers)] = connection.execute(SQLITE_EARLIER, wanted)
+            earlier[message_id, topic] = EarlierMessage(time_ms, bool(is_cancelled), value, headers)
         return earlier
 
     def _sizes_to_read(self, new: Container[tuple[str, str]]) -> dict[tuple[str, str], int]:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 __all__ = [
     "ACKNOWLEDGED",
     "FAILED",
+    "ORIGIN_HEADER",
     "PAUSED",
     "RELEASED",
     "RUNNING",
@@ -39,6 +40,9 @@ WAITING = "waiting"
 # These are only outcomes of an attempt.
 ACKNOWLEDGED = "acknowledged"
 RELEASED = "released"  # the task is paused and due, and the attempt does not count
+
+# Among the stored headers of a result that has the id of the handled message: see bus/stored_queues/reused_ids.py.
+ORIGIN_HEADER = "zc.origin"
 
 
 def queue_id(scope: str, name: str) -> int:

@@ -25,7 +25,7 @@ from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.queues import cancelling, listing, repairs, summary
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.progress import QueueCounts
-from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition
+from zmqcluster.stores.queues.records import FAILED, ORIGIN_HEADER, PAUSED, RUNNING, WAITING, QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.stores.queues.summary import QueuedTask
 from zmqcluster.stores.store import Store
@@ -232,6 +232,7 @@ async def _show(database: QueueDatabase, options: Options) -> None:
             raise UsageError(f"the message {task.id!r} has just been handled")
         headers, encoded = content
         headers.pop(ENUM_HEADER, None)
+        headers.pop(ORIGIN_HEADER, None)
         try:
             value = shown(masked(readable_value(encoded)))
         except DecodeError as error:

@@ -29,6 +29,10 @@ class Summaries(zc.GenServer):
         await fail_once_after_result(message)
 
     @zc.call(raises=zc.KeyReused)
+    async def label(self, message):
+        await enqueue_result(message.id)
+
+    @zc.call(raises=zc.KeyReused)
     async def correct(self, message_id):
         await enqueue_result(message_id)
 
@@ -97,6 +101,87 @@ def test_handler_is_refused_for_its_own_message_and_for_other_ids(world, topic, 
     consume(world, handler, retries=1)
     assert world.store.tasks() == {"m": "failed"}
     assert "KeyReused" in world.store.tasks("error")["m"]
+
+
+@pytest.mark.parametrize("is_many", [False, True])
+def test_second_result_with_the_id_is_refused_in_every_attempt(world, is_many):
+    """The retry has the results in another order, so its second result equals the stored one."""
+    bus = world.buses["b"]
+
+    async def split(message):
+        lines = ["tea", "milk"] if message.tries == 1 else ["milk", "tea"]
+        if is_many:
+            await bus.enqueue_many("results", lines, ids=[message.id] * 2)
+        else:
+            for line in lines:
+                await bus.enqueue("results", line, id=message.id)
+
+    consume(world, split, retries=3)
+    assert world.store.tasks() == {"m": "failed"}
+    assert "KeyReused" in world.store.tasks("error")["m"]
+    assert "{message.id}/" in world.store.tasks("error")["m"]
+
+
+def test_handler_may_repeat_a_result_and_have_one_for_each_topic(world):
+    async def handler(message):
+        value = next(numbers)
+        for topic, each in [("results", value), ("results", float(value)), ("labels", next(numbers))]:
+            await world.buses["b"].enqueue(topic, each, {"tenant": "a"}, id=message.id)
+        if message.tries == 1:
+            raise KeyError
+
+    world.consume("c", topic=["results", "labels"], queue="sink")
+    consume(world, handler)
+    assert (world.store.ids(), world.store.tasks()) == (["m"] * 3, {})
+    assert [each.message.headers for each in world.tries] == [{"tenant": "a"}] * 2
+
+
+@pytest.mark.parametrize("server_class", [None, Summaries, DurableSummaries])
+def test_result_of_another_queue_is_no_duplicate(world, server_class):
+    async def handler(message):
+        await enqueue_result(message.id)
+
+    if server_class is not None:
+        handler = world.run("c", lambda: server_class.start(name="main")).label
+    world.run("b", world.buses["b"].consume, "t", handler, queue="first")
+    world.enqueue("m")
+    world.pass_s(1)
+    consume(world, handler, retries=2)
+    assert (world.store.tasks(queue="first"), world.store.tasks()) == ({}, {"m": "failed"})
+    assert "KeyReused" in world.store.tasks("error")["m"]
+
+
+def test_result_of_another_message_with_the_id_is_no_duplicate(world):
+    world.consume("b", lambda message: enqueue_result(message.id), topic=["t", "u"], retries=2)
+    world.enqueue("m", topic="t")
+    world.enqueue("m", topic="u")
+    world.pass_s(10)
+    assert world.store.tasks() == {"m": "failed"}
+
+
+@pytest.mark.parametrize(("order", "tasks"), [(["results", "t"], {"m": "failed"}), (["t", "results"], {})])
+def test_message_of_unknown_origin_may_be_a_result_only_if_it_is_newer(world, order, tasks):
+    """Release 0.10 did not store the origin of a result."""
+    for topic in order:
+        world.enqueue("m", topic=topic)
+    consume(world, lambda message: enqueue_result(message.id), retries=1)
+    assert world.store.tasks() == tasks
+
+
+def test_attempt_after_a_stop_may_have_another_result(world):
+    """That attempt has the number 1 again."""
+
+    async def hang_after_result(message):
+        await enqueue_result(message.id)
+        await zc.forever()
+
+    world.consume("c", hang_after_result)
+    world.enqueue("m")
+    world.pass_s(1)
+    world.run("c", world.buses["c"].close)
+    world.consume("b", lambda message: enqueue_result(message.id))
+    world.pass_s(10)
+    assert (world.begun(), world.store.tasks()) == ([("c", "m", 1), ("b", "m", 1)], {})
 
 
 def test_step_is_refused_only_in_its_first_run(world):
