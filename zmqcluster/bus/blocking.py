@@ -412,7 +412,8 @@ class Bus(GuardedBlock):
         Returns:
             The id of the message.
         Raises:
-            ConfigError: An argument is invalid, or the bus has no store. Nothing was stored.
+            ConfigError: An argument is invalid, or the bus has no store. Or no queue matches the topic, and a
+                connected program consumes from another store. Nothing was stored.
             EncodeError: The value cannot be encoded. Nothing was stored.
             FrameTooLarge: The encoded value is too large. Nothing was stored.
             EnqueueError: The store did not confirm the message in time. It is safe to repeat the call with

@@ -159,10 +159,12 @@ def test_child_that_is_forked_during_the_first_import_can_enqueue(queues):
     assert len(queues.ids()) == 2
 
 
-def test_member_warns_once_of_another_store(queues):
+def test_producer_of_another_store_fails_and_the_member_warns_once(queues):
     member = queues.start(MEMBER)
     for _ in range(2):
-        output(queues.start("os.environ['ZMQCLUSTER_STORE'] += '2'; zc.Bus('f').enqueue('work', 1)"))
+        producer = queues.start("os.environ['ZMQCLUSTER_STORE'] += '2'; zc.Bus('f').enqueue('work', 1)")
+        assert "consumes from another store" in producer.communicate()[1]
+        assert producer.returncode == 1
     member.terminate()
     printed, logged = member.communicate()
     assert printed == ""

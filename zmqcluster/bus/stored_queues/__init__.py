@@ -14,6 +14,7 @@ Correctness depends on the store alone. Without a wake-up, a consumer finds its 
     shared_timer.py one timer for the tasks that wait for a commit
     appender.py     commits the messages of concurrent callers together
     group_commit.py one attempt to commit the messages of concurrent callers
+    store_check.py  refuses a message without a queue while a peer consumes from another store
     announcer.py    wakes consumers after a commit, and publishes the copies for subscribers
     options.py      checks the arguments of ``consume``, and creates the stored queue
     consumer.py     runs one consumer's transactions and attempts, and stops it

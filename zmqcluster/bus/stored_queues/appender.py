@@ -6,7 +6,8 @@ It finds the queues of each topic in a copy of the scope's definitions. The stor
 A commit is retried until its callers give up. The ids keep a retry from storing a message twice.
 
 The thread works only while there is such a copy. Otherwise the node's loop takes over: it backs off after a failure,
-opens the store, and reads the definitions. With the test kit's store there is no thread, and the loop also commits.
+opens the store, and reads the definitions. It also checks a message without a queue: see store_check.py.
+With the test kit's store there is no thread, and the loop also commits.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.announcer import Announcer
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit, PendingMessages, QueueMatcher
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
+from zmqcluster.bus.stored_queues.store_check import StoreCheck
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.backoff import retry_pause_s
 from zmqcluster.runtime.fairness import wait_until
@@ -54,6 +56,7 @@ class Appender:
         self._portal = attachment.portal
         self._scope = attachment.scope
         self._announcer = Announcer(attachment, queues)
+        self._check = StoreCheck(attachment, queues)
         self._publisher = self._queues.node.scheduler.node
         self._calls: set[PendingMessages] = set()  # whose callers wait
         self._waiting: deque[PendingMessages] = deque()  # for a commit
@@ -132,8 +135,7 @@ class Appender:
             elif self.has_thread or self._start_thread():
                 self._signal_thread()
                 return
-            else:
-                commit = self._next_commit(self._matcher)
+            elif (commit := self._next_commit(self._matcher)) is not None:
                 try:
                     appended = await self._database.run(commit, SHORT_LOCK_S)
                 except Exception as error:
@@ -159,7 +161,12 @@ class Appender:
         except Exception as error:
             self._refuse(self._take_all(), error)
         else:
-            self._matcher = QueueMatcher(definitions.values(), version)
+            matcher = QueueMatcher(definitions.values(), version)
+            if refused := await self._check.run(list(self._waiting.copy()), matcher):
+                self._put_back([each for each in self._take_all() if each not in refused])
+                for pending, refusal in refused.items():
+                    self._refuse([pending], refusal)
+            self._matcher = matcher
 
     def _start_thread(self) -> bool:
         if self._database.can_block:
@@ -178,7 +185,8 @@ class Appender:
         while not self._must_thread_end:
             self._wait_for_signal()
             while self._waiting and (matcher := self._matcher) is not None:
-                self._commit_in_thread(self._next_commit(matcher))
+                if (commit := self._next_commit(matcher)) is not None:
+                    self._commit_in_thread(commit)
             if self._waiting and self._matcher is None:
                 self._portal.call_soon(self._start_task)
 
@@ -199,13 +207,20 @@ class Appender:
 
     # --- in the thread or on the loop, whichever has the work. To drop the matcher hands it over, so that comes last.
 
-    def _next_commit(self, matcher: QueueMatcher) -> GroupCommit:
+    def _next_commit(self, matcher: QueueMatcher) -> GroupCommit | None:
+        """Return None, and drop the matcher, if the first call has to be checked."""
         calls = []
         count = size_bytes = 0
         while self._waiting and count < self._count_max and size_bytes < BATCH_BYTES_MAX:
-            calls.append(pending := self._waiting.popleft())
+            pending = self._waiting[0]
+            if not matcher.recent.get(pending.topic) and self._check.is_due(pending, matcher):
+                break
+            calls.append(self._waiting.popleft())
             count += len(pending.messages)
             size_bytes += pending.size_bytes
+        if not calls:
+            self._matcher = None
+            return None
         wake_early = self._announcer.wake_early if self.has_thread else None
         return GroupCommit(self._scope, self._publisher, matcher, calls, wake_early)
 

@@ -34,6 +34,7 @@ class PendingMessages:
     refuses_reuse: bool = False  # it raises KeyReused itself. A generated id can only meet its own retry
     wake: Callable[[], None] = lambda: None
     is_async: bool = False
+    is_store_checked: bool = False  # see store_check.py
     is_stored: bool = False
     is_finished: bool = False  # the caller may return: it is stored and announced, or it has an error
     is_withdrawn: bool = False
@@ -47,7 +48,7 @@ class QueueMatcher:
 
     def __init__(self, queues: Iterable[QueueDefinition], version: int = 0) -> None:
         self.version = version
-        self._recent: dict[str, list[int]] = {}  # results of ``matching``
+        self.recent: dict[str, list[int]] = {}  # results of ``matching``
         self._patterns = PatternIndex()
         self._queues: dict[str, list[int]] = {}  # by topic or pattern
         for queue in queues:
@@ -56,11 +57,11 @@ class QueueMatcher:
                 self._queues.setdefault(pattern, []).append(queue.id)
 
     def matching(self, topic: str) -> list[int]:
-        if (found := self._recent.get(topic)) is None:
-            if len(self._recent) >= RECENT_TOPICS_MAX:
-                self._recent.clear()
+        if (found := self.recent.get(topic)) is None:
+            if len(self.recent) >= RECENT_TOPICS_MAX:
+                self.recent.clear()
             found = sorted({queue for pattern in self._patterns.matching(topic) for queue in self._queues[pattern]})
-            self._recent[topic] = found
+            self.recent[topic] = found
         return found
 
 

@@ -32,7 +32,7 @@ from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive
 from zmqcluster.stores.queues.records import QueueDefinition
-from zmqcluster.stores.queues.store import QueueStore
+from zmqcluster.stores.queues.store import QueueStore, is_open_in_program
 
 __all__ = ["Wakeups"]
 
@@ -76,9 +76,14 @@ class ConsumerSearch:
 
 
 class Wakeups:
-    """Those of one node. All of it runs on that node's loop."""
+    """Those of one node. All of it runs on that node's loop.
+
+    Attributes:
+        of_other_stores: The peers that consume from another store, each with that store's identity and its scopes.
+    """
 
     def __init__(self, node: Node, store: QueueStore) -> None:
+        self.of_other_stores: dict[str, tuple[str, list[str]]] = {}
         self._node = node
         self._scheduler = node.scheduler
         self._store = store
@@ -132,6 +137,13 @@ class Wakeups:
     def has_other_consumer(self, queue: int) -> bool:
         """In any thread: return whether a consumer of this node shares its queue, here or with a peer."""
         return len(self._consumers.get(queue, ())) > 1 or any(queue in each for each in self._peers.copy().values())
+
+    def consumer_of_other_store(self, scope: str) -> str | None:
+        """In any thread: return such a peer. A program that has opened both stores, as to move its work, has none."""
+        for peer, (store, scopes) in self.of_other_stores.copy().items():
+            if scope in scopes and not is_open_in_program(store):
+                return peer
+        return None
 
     # --- waking
 
@@ -249,7 +261,7 @@ class Wakeups:
                 case ("members", str(peer), str(store), list(scopes), list(queues), bool(is_first)):
                     if is_first:
                         self._announce([peer], is_first=False)
-                    self._compare_store(peer, store, scopes)
+                    self._compare_store(peer, store, scopes, has_consumers=bool(queues))
                     self._on_consumers(peer, frozenset(queues) if store == self._store.identity else frozenset())
 
     def _announce(self, peers: Iterable[str], *, is_first: bool) -> None:
@@ -262,6 +274,7 @@ class Wakeups:
         if isinstance(event, NodeUp):
             self._announce([event.node], is_first=True)
             return
+        self.of_other_stores.pop(event.node, None)
         if self._peers.pop(event.node, None) is not None:
             for consumer in [each for consumers in self._consumers.values() for each in consumers]:
                 consumer.on_peer_down()
@@ -276,9 +289,13 @@ class Wakeups:
         if not (before - queues).isdisjoint(self._consumers):
             refill_pools(self._scheduler)
 
-    def _compare_store(self, peer: str, store: str, scopes: list[str]) -> None:
+    def _compare_store(self, peer: str, store: str, scopes: list[str], *, has_consumers: bool) -> None:
         if store == self._store.identity:
             return
+        if has_consumers and self._store.identity and self._node.state(peer) != "down":
+            self.of_other_stores[peer] = (store, scopes)
+        else:
+            self.of_other_stores.pop(peer, None)
         for scope in sorted(self._scopes.intersection(scopes) - self._warned_scopes):
             self._warned_scopes.add(scope)
             log.warning(OTHER_STORE, scope, peer, self._store)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from weakref import WeakSet
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.memory import MemoryStore
@@ -15,7 +16,7 @@ from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Store
 from zmqcluster.support.own_command import own_command
 
-__all__ = ["QueueStore"]
+__all__ = ["QueueStore", "is_open_in_program"]
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -24,6 +25,13 @@ NEEDED = (
     "zc.Bus('docs', store='docs.db'), or set ZMQCLUSTER_STORE"
 )
 CREATED = "%s did not exist, so it is a new, empty store"
+
+_open_stores: WeakSet[QueueStore] = WeakSet()
+
+
+def is_open_in_program(identity: str) -> bool:
+    """In any thread: return whether any node of this program uses the queues of that store."""
+    return any(each.identity == identity for each in _open_stores.copy())
 
 
 class QueueStore:
@@ -68,9 +76,11 @@ class QueueStore:
                 self.identity = "memory"
             else:
                 self.identity = await _prepare(self._store.duplicate(), may_migrate)
+            _open_stores.add(self)
             return bool(self.identity)
 
     async def close(self) -> None:
+        _open_stores.discard(self)
         await self.unsynced.close()
         await self.synced.close()
 

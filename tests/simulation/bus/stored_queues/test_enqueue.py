@@ -149,11 +149,47 @@ def test_advice_for_a_bad_topic_leads_to_a_stored_queue(world, topic, advice):
         world.enqueue("m", topic=topic)
 
 
-def test_producer_warns_once_of_a_member_with_another_store(world, caplog, monkeypatch):
+@pytest.fixture
+def own_stores(monkeypatch):
+    """Each node takes its store for another one than those of its peers."""
+
     async def open_own_store(store):
         store.identity = zc.node().name
 
     monkeypatch.setattr("zmqcluster.stores.queues.store.QueueStore.open", open_own_store)
+
+
+def test_first_message_without_a_queue_is_refused_beside_a_consumer_of_another_store(world, own_stores):
+    world.consume("b", topic="matched")
+    with pytest.raises(zc.ConfigError, match=r"no queue.*'t'.* b consumes from another store.*was not stored"):
+        world.enqueue("m")
+    with pytest.raises(zc.ConfigError, match="another store"):
+        world.run("a", world.buses["a"].enqueue_many, "t", [1, 2])
+    world.enqueue("n", topic="matched")
+    assert world.store.ids() == ["n"]
+
+
+def test_messages_are_refused_only_while_such_a_consumer_runs(world, own_stores):
+    world.enqueue("of a producer", name="c")
+    world.enqueue("before")
+    consumer = world.consume("b", topic="matched")
+    world.enqueue("n", topic="matched")
+    world.pass_s(1)
+    with pytest.raises(zc.ConfigError, match="another store"):
+        world.enqueue("m")
+    world.run("b", consumer.stop)
+    world.pass_s(1)
+    world.enqueue("after")
+    assert world.store.ids() == ["of a producer", "before", "n", "after"]
+
+
+def test_silent_peer_does_not_fail_a_message_without_a_queue(world):
+    world.cut("b")
+    world.enqueue("m", timeout_s=0.1)
+    assert world.store.ids() == ["m"]
+
+
+def test_producer_warns_once_of_a_member_with_another_store(world, caplog, own_stores):
     world.consume("b")
     world.enqueue("m", "n")
     world.consume("b", queue="second")
