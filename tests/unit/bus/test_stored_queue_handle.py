@@ -95,8 +95,29 @@ def test_join_of_a_batch_ignores_other_messages(bus: zc.Bus, store: str, caplog:
     assert "does not know" not in caplog.text
     with zc.Bus("other", store=store) as other:
         other.enqueue("t", 0, id="foreign")
-    assert queue.join(0, ids=["1", "foreign"]) == (0, 0, 0, 0)
-    assert "does not know 1 of the ids of join(), such as 'foreign'" in caplog.text
+    with pytest.raises(zc.ConfigError, match=r"for 1 of its ids.*has never had.*'foreign'"):
+        queue.join(0, ids=["1", "foreign"])
+
+
+def test_join_accepts_an_unknown_id_once_a_message_of_its_scope_has_expired(bus: zc.Bus, store: str) -> None:
+    def expire() -> None:
+        execute(store, "UPDATE zmqcluster_messages SET expires_ms = 0")
+        consumer = bus.consume(">", print, queue="q")
+        await_value(lambda: execute(store, "SELECT count(*) FROM zmqcluster_messages"), [(0,)])
+        consumer.stop()
+
+    with zc.Bus("other", store=store) as other:
+        other.consume("t", print, queue="q")
+        other.stored_queue("q").join(WITHIN_S, ids=[other.enqueue("t", 0)])
+    expire()
+    with pytest.raises(zc.ConfigError, match="has never had"):
+        bus.stored_queue("q").join(ids=["a"])
+    enqueue(bus, "a")
+    assert drained(bus) == "a"
+    expire()
+    assert bus.stored_queue("q").join(ids=["a"]) == (0, 0, 0, 0)
+    enqueue(bus, "b")
+    assert drained(bus) == "b"
 
 
 def test_join_raises_for_a_message_that_no_queue_has_matched(store: str) -> None:

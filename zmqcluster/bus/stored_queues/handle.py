@@ -89,13 +89,13 @@ class StoredQueue(StoredQueueHandle):
                 A store that does not answer can extend the wait by two seconds. With ``ids``, a count of the messages
                 is always completed, which takes several seconds for a million ids.
             ids: The ids of the messages to wait for, such as the result of ``enqueue_many``. By default it waits for
-                the whole queue. An id without a retained message counts as finished, and a warning is logged.
+                the whole queue. An id whose message may have expired counts as finished, and a warning is logged.
         Returns:
             The final counts of the queue, or of the messages with these ids. ``failed`` is the number of dead letters.
         Raises:
             TimeoutError: The messages have not finished in time. The error says what is left. Consumers continue.
-            ConfigError: ``ids`` is a single string, or contains something that is not an id. Or this queue has not
-                matched one of the messages, as after a typo in its topic, or with the ids of another queue.
+            ConfigError: ``ids`` is a single string, or contains something that is not an id. Or this queue has never
+                had one of the messages, as after a typo in its id or topic, or with the ids of another queue.
             UsageError: The caller is a handler of this queue, which could wait for itself.
         """
         refuse_await("queue.join()")

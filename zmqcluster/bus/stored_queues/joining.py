@@ -23,6 +23,7 @@ from zmqcluster.stores.queues.batches import PageProgress, examine_page
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.progress import QueueCounts
 from zmqcluster.stores.queues.records import QueueDefinition
+from zmqcluster.stores.queues.retention import knows_all_ids
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 
 __all__ = ["Operation", "QueueJoin", "poll_pause_s"]
@@ -41,6 +42,10 @@ OUTAGE = "Bus(%r): join() of the stored queue %r cannot read its store, and keep
 UNKNOWN = (
     "Bus(%r): the stored queue %r does not know %s of the ids of join(), such as %r, so they count as finished. "
     "They were never enqueued, or their messages are no longer retained"
+)
+NEVER_HAD = (
+    "join() cannot wait for {:,} of its ids, because the stored queue {!r} has never had messages with them, such as "
+    "{!r}. Pass the ids that enqueue has returned, and give all programs the same store"
 )
 UNMATCHED = (
     "join() cannot wait for {:,} of its ids, because its queue has not matched their messages. For example, {!r} has "
@@ -134,6 +139,8 @@ class QueueJoin:
         if unmatched and checks_ids:
             raise ConfigError(await self._read(partial(self._unmatched_text, unmatched)))
         if unknown_ids and checks_ids:
+            if await self._read(knows_all_ids):
+                raise ConfigError(NEVER_HAD.format(len(unknown_ids), self._queue.name, unknown_ids[0]))
             log.warning(UNKNOWN, self._queue.scope, self._queue.name, f"{len(unknown_ids):,}", unknown_ids[0])
         return QueueCounts._make(counts[state] for state in QueueCounts._fields)
 

@@ -66,9 +66,10 @@ class QueueRestore:
 
     def _put_queues(self, queues: Sequence[BackupQueue]) -> None:
         for queue in queues:
-            row = queue._replace(
-                backfilled=self._renumbered(queue.backfilled), backfill_end=self._renumbered(queue.backfill_end)
-            )
+            end = self._renumbered(queue.backfill_end)
+            is_marked = queue.backfilled > queue.backfill_end  # see queues/retention.py
+            backfilled = end + 1 if is_marked else self._renumbered(queue.backfilled)
+            row = queue._replace(backfilled=backfilled, backfill_end=end)
             self._connection.execute(PUT_QUEUE, (*row, self._version))
 
     def _renumbered(self, old_number: int) -> int:

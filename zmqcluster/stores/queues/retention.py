@@ -6,13 +6,17 @@
 
 Only messages with the status "matched" are examined, so the cost does not grow with an old backlog. Whoever deletes a
 task must therefore, in a later statement of that transaction, change an "expired" message back to "matched".
+
+A deleted message leaves no trace, so each queue of its scope notes that the store no longer knows all its ids. The mark
+is a ``backfilled`` that exceeds ``backfill_end``. A queue whose backfill has not ended has handled no message yet.
 """
 
 from __future__ import annotations
 
-from zmqcluster.stores.queues.database import MAINTENANCE, NOW_MS, QueueDatabase, Sql, within_step
+from zmqcluster.stores.queues.database import MAINTENANCE, NOW_MS, QueueDatabase, Sql, TextList, within_step
+from zmqcluster.stores.queues.records import QueueDefinition
 
-__all__ = ["HAS_DUE", "delete_step"]
+__all__ = ["HAS_DUE", "delete_step", "knows_all_ids"]
 
 STEP_ROWS = 500
 
@@ -24,8 +28,8 @@ HAS_DUE = Sql(
 )
 NEXT_STEP = f"expires_ms >= :from_ms ORDER BY expires_ms LIMIT {STEP_ROWS}"  # see FROM_CURSOR for why it has a start
 NEXT_DUE = Sql(
-    sqlite=f"SELECT number, expires_ms, length(value) {SQLITE_DUE} AND {NEXT_STEP}",
-    postgres=f"SELECT number, expires_ms, length(value) {POSTGRES_DUE} AND {NEXT_STEP}",
+    sqlite=f"SELECT number, expires_ms, scope, length(value) {SQLITE_DUE} AND {NEXT_STEP}",
+    postgres=f"SELECT number, expires_ms, scope, length(value) {POSTGRES_DUE} AND {NEXT_STEP}",
 )
 # The deletion can be done later, so it never keeps the other users of its connection waiting for long.
 BRIEF_WAIT = Sql(sqlite="", postgres="SELECT set_config('lock_timeout', '500ms', true)")
@@ -45,6 +49,9 @@ SET_EXPIRED = Sql(
         AND EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE +number = zmqcluster_messages.number FOR KEY SHARE SKIP LOCKED)
     """,
 )
+MARK = "UPDATE zmqcluster_queues SET backfilled = backfill_end + 1 WHERE backfilled = backfill_end AND scope IN"
+MARK_QUEUES = Sql(sqlite=f"{MARK} (SELECT value FROM json_each(:scopes))", postgres=f"{MARK} (SELECT unnest(:scopes))")
+IS_MARKED = "SELECT 1 FROM zmqcluster_queues WHERE id = :queue AND backfilled > backfill_end"
 DELETE = Sql(
     sqlite=f"""
     DELETE FROM zmqcluster_messages
@@ -63,6 +70,13 @@ async def delete_step(database: QueueDatabase, from_ms: int = 0) -> int | None:
     numbers = [number for number, *_ in within_step(due)]
     if numbers:
         chosen = {"numbers": numbers}
-        await database.write((BRIEF_WAIT, {}), MAINTENANCE, (SET_EXPIRED, chosen), (DELETE, chosen))
+        mark = (MARK_QUEUES, {"scopes": TextList(sorted({scope for _, _, scope, _ in due}))})
+        await database.write((BRIEF_WAIT, {}), MAINTENANCE, (SET_EXPIRED, chosen), (DELETE, chosen), mark)
     has_more = len(numbers) < len(due) or len(due) == STEP_ROWS
     return due[0][1] if has_more else None
+
+
+async def knows_all_ids(database: QueueDatabase, queue: QueueDefinition) -> bool:
+    """Return True if the store still has each message that the queue has ever had."""
+    [rows] = await database.read((IS_MARKED, {"queue": queue.id}))
+    return not rows

@@ -43,12 +43,33 @@ def test_dead_letter_that_is_retried_during_the_join_is_awaited_again(world):
     assert world.handled()[-1] == "bad"
 
 
-def test_unknown_ids_count_as_finished(world, caplog):
+@pytest.mark.parametrize("known", [[], ["known"]])
+def test_ids_that_the_queue_has_never_had_raise(world, known):
     world.consume("b")
+    world.enqueue(*known)
+    with pytest.raises(zc.ConfigError, match=r"for 2 of its ids.*has never had.*such as 'mistyped'"):
+        join(world, ids=[*known, "mistyped", "unknown"])
+
+
+def test_unknown_ids_count_as_finished_once_a_message_has_expired(world, caplog):
+    world.consume("b")
+    world.enqueue("expired", keep_s=1, timeout_s=1)
+    world.pass_s(30)
+    assert world.store.ids() == []
     world.enqueue("known")
     assert join(world, ids=["known", "expired", "unknown"]) == (0, 0, 0, 0)
+    assert world.handled() == ["expired", "known"]
     [warning] = [each for each in caplog.messages if "join()" in each]
     assert "does not know 2 of the ids of join(), such as 'expired'" in warning
+
+
+def test_id_that_expired_before_the_queue_was_created_raises(world):
+    world.consume("b", queue="older")
+    world.enqueue("expired", keep_s=1, timeout_s=1)
+    world.pass_s(30)
+    world.consume("b")
+    with pytest.raises(zc.ConfigError, match="has never had"):
+        join(world, ids=["expired"])
 
 
 def test_message_of_another_queue_raises(world):
@@ -100,8 +121,11 @@ def test_timeout_says_what_is_left_at_that_time(world, ids, waiting_count):
 
 def test_count_that_outlasts_the_timeout_is_completed(world):
     world.consume("b")
-    assert join(world, 0, ids=map(str, range(2_000))) == (0, 0, 0, 0)
-    assert world.now_s() > 2 * joining.ANSWER_S
+    ids = world.run("a", world.buses["a"].enqueue_many, "t", range(2_000))
+    join(world)
+    began_s = world.now_s()
+    assert join(world, 0, ids=ids) == (0, 0, 0, 0)
+    assert world.now_s() - began_s > joining.ANSWER_S
 
 
 def test_long_wait_polls_only_one_page(world):
