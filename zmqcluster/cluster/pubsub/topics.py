@@ -210,6 +210,9 @@ class Topics(ScopeRoutes):
 
     def remove_sink(self, sink: Sink) -> None:
         self._sinks.remove(sink)
+        for wanted in sink.filters:
+            for topic in self._cached_candidates(wanted):
+                self.cache[topic].remove_sink(sink)
         self._on_sink_changed(sink)
 
     def _on_sink_changed(self, sink: Sink) -> None:
@@ -240,6 +243,9 @@ class Topics(ScopeRoutes):
         return route
 
     def clear_cache(self) -> None:
+        with_sinks = [route for route in self.cache.values() if route.sinks]
+        if with_sinks and not self._scheduler.loop.is_closed():
+            self._scheduler.loop.call_soon(_release_sinks, with_sinks)  # a broadcast may be under way on one of them
         super().clear_cache()
         self._uncached_s = self._latest_s()
         self._cached_topics = LazyTopicIndex()
@@ -384,6 +390,14 @@ class Topics(ScopeRoutes):
         if self.driver is None:
             return -inf
         return self.driver.publishing.latest_s.get(self.scope, -inf)
+
+
+def _release_sinks(routes: list[Route]) -> None:
+    """A connection may still hold routes that have left the cache, where the end of a subscription cannot find them."""
+    for route in routes:
+        route.invalidate()
+        for sink in route.sinks:
+            route.remove_sink(sink)
 
 
 def _report_to_sinks(sinks: Iterable[Sink], gap: Gap, spared: Container[object]) -> None:

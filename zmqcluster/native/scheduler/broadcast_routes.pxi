@@ -59,6 +59,13 @@ cdef class Route:
         self.receivers = None
         self.links_version = STALE_LINKS
 
+    def remove_sink(self, ended):
+        """Do not keep a subscription that has ended, with its messages, until the next broadcast to the key.
+
+        The other sinks stay, even if they are stale, because a broadcast on this route may be under way.
+        """
+        self.sinks = tuple([sink for sink in self.sinks if sink is not ended])
+
 
 cdef class Routes:
     """Broadcasts in one scope. A subclass finds the routes.
