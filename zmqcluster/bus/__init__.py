@@ -12,6 +12,7 @@
     publisher.py      the caller of ``publish``; headers.py checks and encodes a message's headers
     waiting_calls.py  the calls of ``publish`` that have to wait for a subscription
     peer_wait.py      waits until the relevant peers have answered a question, and returns the silent peers
+    queue_groups.py   the queue groups that a Bus remembers after their consumers have gone
     retained.py       the retained values of a publisher
     payloads.py       decodes a value without a type; values.py decodes a value with a type
 

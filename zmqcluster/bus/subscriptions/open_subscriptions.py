@@ -19,6 +19,7 @@ import asyncio
 from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
 from typing import Any
 
+from zmqcluster.bus.queue_groups import RememberedGroups
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumer, Consumers
@@ -28,7 +29,6 @@ from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 
 __all__ = ["OpenSubscriptions", "start_on_node"]
 
@@ -46,7 +46,7 @@ class OpenSubscriptions:
         self._receivers: dict[Backlog, TopicReceiver | QueueReceiver] = {}
         self._consumers: dict[Backlog, Consumers] = {}  # the threads and tasks that read each queue
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
-        self._joined: dict[str, set[tuple[str, bool]]] = {}  # by queue, the topics and patterns of all members so far
+        self._joined = RememberedGroups()
         self._on_subscribed: Callable[[], None] = lambda: None
 
     def call_at_subscription(self, on_subscribed: Callable[[], None]) -> None:
@@ -62,9 +62,8 @@ class OpenSubscriptions:
         return bool(self._receivers)
 
     def has_been_member(self, queue: str, topic: str) -> bool:
-        """Return whether the Bus has ever been a consumer of ``topic`` in that queue group."""
-        filters = self._joined.get(queue, ())
-        return any(matches(text, topic) if is_pattern else text == topic for text, is_pattern in filters)
+        """Return whether the Bus has been a consumer of ``topic`` in that queue group."""
+        return self._joined.has_had(queue, topic)
 
     async def subscribe(self, backlog: Backlog, consumers: Consumers | None = None) -> None:
         """Return when every later broadcast of a connected node reaches ``backlog``, or its queue."""
@@ -81,7 +80,7 @@ class OpenSubscriptions:
         else:
             receiver = QueueReceiver(self._topics, backlog, backlog.queue)
             if not is_of_tool:
-                self._joined.setdefault(backlog.queue, set()).add((backlog.topic, backlog.is_pattern))
+                self._joined.add(self._topics, backlog.queue, backlog.topic, is_pattern=backlog.is_pattern)
         if consumers is not None:
             self._consumers[backlog] = consumers
         self._receivers[backlog] = receiver

@@ -76,6 +76,10 @@ class Returns:
         """Return a consumer that has lost messages since the last call, if any."""
         return self._lost.pop((scope, queue), None)
 
+    def has_unfinished(self, scope: str, queue: str) -> bool:
+        """Return whether messages are kept for a group, or were lost and have not been reported by a close."""
+        return (scope, queue) in self._kept or (scope, queue) in self._lost
+
     def kept_count(self, scope: str, queue: str) -> int:
         return len(self._kept.get((scope, queue), ()))
 
