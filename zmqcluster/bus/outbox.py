@@ -8,6 +8,7 @@ from collections.abc import Callable, Sized
 from concurrent.futures import Future
 from weakref import WeakSet
 
+from zmqcluster.bus.queue_groups import RememberedGroups
 from zmqcluster.core import BaseOutbox, Scheduler
 from zmqcluster.errors import NoConnectionError
 from zmqcluster.network.discovery.meetings import MEETINGS, TICK_MS, is_meeting
@@ -33,7 +34,7 @@ class Outbox(BaseOutbox):
     """Its attributes are what waiting_calls.py remembers of one Bus, on the node's loop.
 
     Attributes:
-        required_queues: the queue groups that have had a message with ``wait=True``, each with its topics and patterns.
+        required_queues: the queue groups that have had a message with ``wait=True``.
         unsubscribed_s: by topic, since when the closing Bus has waited for a subscriber.
         closing_errors: those with which such waits have ended.
         has_deadlocked: whether a call has raised for a deadlock. Its consumers may then never finish their messages.
@@ -41,7 +42,7 @@ class Outbox(BaseOutbox):
 
     def __init__(self) -> None:
         super().__init__(OUTBOX_MAX, OUTBOX_BYTES_MAX, RESERVE_MAX, RESERVE_BYTES_MAX)
-        self.required_queues: dict[str, set[tuple[str, bool]]] = {}
+        self.required_queues = RememberedGroups()
         self.unsubscribed_s: dict[str, float] = {}
         self.closing_errors: WeakSet[NoConnectionError] = WeakSet()
         self.has_deadlocked = False

@@ -44,7 +44,6 @@ from zmqcluster.runtime.broadcasts.addressing import Stall, addressing_of
 from zmqcluster.runtime.broadcasts.back_pressure.publisher import ASK_S, Allowance, CreditWindow, Obstacle
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import is_overfull
 from zmqcluster.runtime.broadcasts.protocol.notices import DeadlockProbe, Stalled
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.runtime.broadcasts.protocol.wait_cycles import (
     REPEAT_S,
     AwaitedRoom,
@@ -564,14 +563,16 @@ class WaitingLines:
     def _open_to_callers(self, line: Line, gate: Gate) -> None:
         """A message has passed the gate, so its queue groups stay required."""
         outbox = line.attachment.outbox
+        topics = line.attachment.endpoint.topics
         outbox.unsubscribed_s.pop(line.topic, None)
         if outbox.gates.get(line.gate_key) is gate:
             return
         for group in gate.groups:
             for window in group:
                 notice = window.member.notice
-                outbox.required_queues.setdefault(notice.queue, set()).add((notice.topic, notice.is_pattern))
-        if len(outbox.gates) >= GATES_MAX:
+                outbox.required_queues.add(topics, notice.queue, notice.topic, is_pattern=notice.is_pattern)
+        is_stale = next(iter(outbox.gates.values()), gate).version != gate.version  # they hold ended windows
+        if is_stale or len(outbox.gates) >= GATES_MAX:
             outbox.gates.clear()
         self._windows.outboxes[outbox] = None
         outbox.gates[line.gate_key] = gate
@@ -778,11 +779,8 @@ def _pass_outcome(waiting: Future[None], queued: Future[None]) -> None:
 def _required_queues(line: Line) -> list[str]:
     if line.queue is not None:
         return [line.queue]
-    return [
-        queue
-        for queue, filters in line.attachment.outbox.required_queues.items()
-        if any(matches(text, line.topic) if is_pattern else text == line.topic for text, is_pattern in filters)
-    ]
+    required = line.attachment.outbox.required_queues
+    return [queue for queue in required if required.has_had(queue, line.topic)]
 
 
 class Pace[K: Hashable]:
