@@ -1,4 +1,4 @@
-"""A program that subscribes for each job, with a new topic and queue group, keeps nothing of the jobs that have ended."""
+"""A program that subscribes for each job, with a new topic and queue group, keeps nothing of the ended jobs."""
 
 import gc
 import sys

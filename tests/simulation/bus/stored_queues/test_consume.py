@@ -111,6 +111,7 @@ def test_idle_member_asks_once_in_five_seconds(world, ordered):
     for name in "bc":
         world.consume(name, fails(), ordered=ordered, retries=0)
     world.enqueue("1", "bad", "2")
+    world.enqueue("0", topic="other")  # for the first message without a queue, the producer reads the queues again
     world.pass_s(1)
     world.store.requests.clear()
     world.enqueue(*"345", topic="other")
