@@ -318,6 +318,8 @@ class Addressing(BaseAddressing):
             if self.links.get(link.node) is not link:  # a booked message has found the connection broken
                 return
         has_lost_work = notice.state == LEFT and self.table.is_owed_work(link.node, notice.subscription)
+        if has_lost_work and (member := self.table.member(link.node, notice.subscription)).protected_count:
+            self.start_returns().on_member_lost(member)
         since_s = inf if notice.age_ms is None else link.up_s - notice.age_ms / 1000
         self._update_member(link.node, notice, since_s)
         if has_lost_work:  # it could not hand that over, or this node was blocked and has assigned it too late

@@ -27,7 +27,10 @@ __all__ = ["Returns"]
 log = logging.getLogger("zmqcluster.bus")
 
 TOO_LATE = "%d messages of the queue group %r are lost: their consumer has left after the Bus that published them"
-LOST = "up to %d messages with wait=True are lost: their consumer %s in the queue group %r was killed or cut off"
+LOST = (
+    "up to %d messages with wait=True are lost: their consumer %s in the queue group %r was killed or cut off, or was "
+    "interrupted during a message"
+)
 
 
 class Returns:
@@ -65,7 +68,7 @@ class Returns:
             self._pass_on(scope, queue, self._kept.pop((scope, queue)), None)
 
     def on_member_lost(self, member: QueueTableMember) -> None:
-        """Its session has ended while it had unfinished messages."""
+        """It has left, or its session has ended, while it had unfinished messages."""
         notice = member.notice
         if self._has_bus(notice.scope):
             self._lost[notice.scope, notice.queue] = program_name(member.node)
