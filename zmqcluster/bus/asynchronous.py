@@ -46,7 +46,6 @@ from zmqcluster.errors import UsageError
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.forks import fork_lock
-from zmqcluster.support.up_channel import is_under_up
 
 if TYPE_CHECKING:
     from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue
@@ -114,8 +113,7 @@ class AsyncBus:
         self._lifetime.begin_async_block()
         try:
             attachment = await self._lifetime.async_attachment()
-            if is_under_up():
-                attachment.close_at_sigterm(asyncio.current_task())
+            attachment.on_block_begun(asyncio.current_task())
         except BaseException:
             self._lifetime.end_block()
             raise
@@ -603,7 +601,7 @@ class AsyncBus:
         require_asyncio()
         waiter = TaskWaiter()
         try:
-            call_at_signal(waiter.wake_soon)
+            call_at_signal(waiter.wake_soon, self._lifetime.shutdown_s())
             attachment = await self._lifetime.async_attachment(only_sends=False)
             try:
                 attachment.portal.call_at_end(waiter.wake)

@@ -17,7 +17,7 @@ from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
+from zmqcluster.bus.lifecycle.signals import call_at_signal, closing_block, exit_if_terminated, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
@@ -26,7 +26,6 @@ from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
-from zmqcluster.support.up_channel import is_under_up
 
 __all__ = ["Bus", "Service"]
 
@@ -59,6 +58,9 @@ class Bus(GuardedBlock):
     The bus starts when it is first used, and starts again in a forked child. Leaving its block calls ``close``. Without
     a block, the bus closes when the program exits, and logs a failure to close instead of raising it.
 
+    In the main thread, SIGTERM leaves the block and ends the program, unless the program has its own handler for that
+    signal. A loop over a subscription first finishes its current message.
+
     Example::
 
         with zc.Bus("factory") as bus, bus.subscribe("sensor.*") as readings:
@@ -67,7 +69,8 @@ class Bus(GuardedBlock):
 
     Args:
         scope: The namespace for topics and services. A ``PubSub`` with the same scope shares its topics.
-        shutdown_s: Maximum time that ``close`` may take, in seconds. The default, None, means 60 seconds.
+        shutdown_s: Maximum time that ``close`` may take, in seconds. The default, None, means 60 seconds. After SIGTERM
+            it counts from the signal, and the process is killed if it is still running two seconds later.
         history_bytes: Memory for recently published messages, in bytes. They are replayed to subscribers that missed
             them during a network outage or a pause. Defaults to 8 MiB. Each message counts as its topic and value plus
             130 bytes. Buses with the same scope on one node share one history, with the largest size.
@@ -101,9 +104,7 @@ class Bus(GuardedBlock):
     def __enter__(self) -> Self:
         self._lifetime.begin_block()
         try:
-            attachment = self._lifetime.attachment()
-            if is_under_up():
-                attachment.close_at_sigterm()
+            self._lifetime.attachment().on_block_begun()
         except BaseException:
             self._lifetime.end_block()
             raise
@@ -153,8 +154,11 @@ class Bus(GuardedBlock):
     def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
         if attachment is not None and not attachment.waits_for_caller():
             attachment.portal.check_may_block()
-            attachment.wait_until_closed()
-            self._lifetime.finish_close(attachment, may_raise=may_raise)
+            with closing_block(attachment):
+                attachment.wait_until_closed()
+                self._lifetime.finish_close(attachment, may_raise=may_raise)
+            if may_raise:
+                exit_if_terminated()
 
     @with_keyword_options
     def publish(
@@ -763,6 +767,7 @@ class Bus(GuardedBlock):
         """Block until the bus is closed, so that its handlers and services keep running.
 
         In the main thread, ``wait`` also returns at Ctrl-C or SIGTERM, unless the program ignores that signal.
+        After SIGTERM, the rest of the bus's ``with`` block must end within ``shutdown_s``.
 
         Raises:
             NoConnectionError: The node on which the bus runs has stopped.
@@ -772,7 +777,7 @@ class Bus(GuardedBlock):
             return
         waiter = ThreadWaiter()
         try:
-            call_at_signal(waiter.wake)
+            call_at_signal(waiter.wake, self._lifetime.shutdown_s())
             attachment = self._lifetime.attachment()
             try:
                 attachment.portal.call_at_end(waiter.wake)

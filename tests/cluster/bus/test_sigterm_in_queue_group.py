@@ -1,10 +1,13 @@
 """SIGTERM loses no messages of a queue group, and still ends the program."""
 
+import os
 import signal
+from random import Random
 
 import pytest
 
 from tests.support.bus.scripts import output
+from tests.support.releases import NEW, OLD, needs_release
 
 pytestmark = pytest.mark.cluster
 
@@ -105,11 +108,11 @@ def test_handler_is_installed_only_in_place_of_the_default_action(start):
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         consume()
     """
-    assert output(start(source)).split() == ["SIG_DFL", "SIG_DFL", "SIG_DFL", "handler", "SIG_DFL", "own", "SIG_IGN"]
+    assert output(start(source)).split() == ["handler", "SIG_DFL", "SIG_DFL", "handler", "SIG_DFL", "own", "SIG_IGN"]
 
 
-def test_wait_returns_at_sigterm_and_leaves_the_next_one_to_the_block(start):
-    """The wait begins before the block, and ends inside it."""
+def test_wait_returns_at_sigterm_and_a_second_one_ends_the_process(start):
+    """The wait begins before the block, and ends inside it. A later wait returns at once."""
     program = start("""
         async def main():
             async with zc.AsyncBus("f") as bus:
@@ -118,14 +121,13 @@ def test_wait_returns_at_sigterm_and_leaves_the_next_one_to_the_block(start):
                 async with bus.subscribe("orders", queue="packers"):
                     signal.raise_signal(signal.SIGTERM)
                     await waiting
-                    asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGTERM)
                     await bus.wait()
                     print("waited")
                     signal.raise_signal(signal.SIGTERM)
                     await asyncio.sleep(40)
         asyncio.run(main())
     """)
-    assert (program.communicate()[0], program.returncode) == ("waited\n", 143)
+    assert (program.communicate()[0], program.returncode) == ("waited\n", -signal.SIGTERM)
 
 
 def test_second_sigterm_ends_a_blocked_event_loop(start):
@@ -286,7 +288,7 @@ def test_a_publisher_stays_for_the_tasks_that_a_consumer_returns(start):
     assert publisher.wait() == 143
 
 
-def test_the_default_action_returns_after_wait_and_after_the_close(start):
+def test_without_a_block_the_default_action_returns_after_wait_and_after_the_close(start):
     source = """
         def show():
             print(getattr(signal.getsignal(signal.SIGTERM), "name", "handler"))
@@ -295,17 +297,18 @@ def test_the_default_action_returns_after_wait_and_after_the_close(start):
                 time.sleep(0.01)
             os.kill(os.getpid(), signal.SIGINT)
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        with zc.Bus("f") as bus:
-            bus.on("orders", print)
-            show()
-            bus.on("orders", print, queue="packers")
-            show()
+        bus = zc.Bus("f")
+        bus.on("orders", print)
         show()
-        with zc.Bus("f") as bus:
-            bus.on("orders", print, queue="packers")
-            threading.Thread(target=interrupt_wait).start()
-            bus.wait()
-            show()
+        bus.on("orders", print, queue="packers")
+        show()
+        bus.close()
+        show()
+        bus = zc.Bus("f")
+        bus.on("orders", print, queue="packers")
+        threading.Thread(target=interrupt_wait).start()
+        bus.wait()
+        show()
     """
     assert output(start(source)).split() == ["SIG_DFL", "handler", "SIG_DFL", "SIG_DFL"]
 
@@ -357,3 +360,104 @@ def test_child_that_is_terminated_during_its_fork_ends(start, use):
         {use}
     """
     assert output(start(source)) == str(-signal.SIGTERM)
+
+
+# --- SIGTERM at any moment. For other moments, set ``SIGTERM_SEEDS="1 2 3"``.
+
+SEEDS = [int(seed) for seed in os.environ.get("SIGTERM_SEEDS", "1").split()]
+TASKS_COUNT = 60
+WORK = """
+    def work(task):
+        time.sleep(0.005)
+        os.write(1, b"%d " % task.value)
+    async def awork(task):
+        await asyncio.sleep(0.005)
+        os.write(1, b"%d " % task.value)
+    async def in_block(read):
+        async with zc.AsyncBus("f") as bus:
+            await read(bus)
+    async def loop(bus):
+        async with bus.subscribe("tasks", queue="workers") as tasks:
+            async for task in tasks:
+                await awork(task)
+    async def handle(bus):
+        await bus.on("tasks", awork, queue="workers")
+        await bus.wait()
+    print("ready")
+"""
+JOIN = 'with zc.Bus("f") as bus, bus.subscribe("tasks", queue="workers") as tasks:'
+READERS = {
+    "loop": f"{JOIN} [work(task) for task in tasks]",
+    "get": f"{JOIN} [work(tasks.get()) for _ in range({TASKS_COUNT + 1})]",
+    "handler": 'with zc.Bus("f") as bus: bus.on("tasks", work, queue="workers"); threading.Event().wait()',
+    "async loop": "asyncio.run(in_block(loop))",
+    "async loops": "asyncio.run(in_block(lambda bus: asyncio.gather(loop(bus), loop(bus))))",
+    "async handler": "asyncio.run(in_block(handle))",
+}
+VENTILATOR = """
+    with zc.Bus("f") as bus:
+        bus.subscribers("tasks", min_count=2, timeout_s=20)
+        threading.Timer({delay_s}, os.kill, ({pid}, signal.SIGTERM)).start()
+        for number in range({count}):
+            bus.publish("tasks", number, wait=True, queue="workers")
+"""
+
+
+def run_batch(start, reader, seed, python=NEW):
+    """Terminate one of two workers. Return the tasks that they have finished, and the log of the ventilator."""
+    stopped = start(f"{WORK}    {READERS[reader]}")
+    staying = start(f"{WORK}    {READERS['loop']}")
+    delay_s = Random(f"{reader} {seed}").uniform(0, 0.15)
+    ventilator = start(VENTILATOR.format(delay_s=delay_s, pid=stopped.pid, count=TASKS_COUNT), python=python)
+    report = ventilator.communicate()[1]
+    staying.terminate()
+    finished = []
+    for worker in (stopped, staying):
+        printed, logged = worker.communicate()
+        assert worker.returncode in (0, 143) and "Traceback" not in logged, logged
+        finished += map(int, printed.split())
+    assert (ventilator.returncode != 0) == ("NoConnectionError" in report), report
+    return sorted(finished), report
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("reader", READERS)
+def test_at_any_moment_each_task_is_finished_or_reported_to_its_publisher(start, reader, seed):
+    """Only the work on a message from ``get`` is interrupted."""
+    finished, report = run_batch(start, reader, seed)
+    if reader == "get" and "NoConnectionError" in report:
+        assert "up to 1 messages with wait=True are lost" in report
+        assert len(set(finished)) == len(finished) >= TASKS_COUNT - 1
+    else:
+        assert finished == list(range(TASKS_COUNT)) and "NoConnectionError" not in report, report
+
+
+@needs_release
+def test_a_loop_finishes_the_task_of_a_publisher_of_the_last_release(start):
+    finished, report = run_batch(start, "loop", SEEDS[0], python=OLD)
+    assert finished == list(range(TASKS_COUNT)) and "NoConnectionError" not in report, report
+
+
+INTERRUPTIONS = {
+    "get": "tasks.get(); signal.raise_signal(signal.SIGTERM)",
+    "deadline": "[(signal.raise_signal(signal.SIGTERM), time.sleep(40)) for _ in tasks]",
+    "exception": "[1 / 0 for _ in tasks]",
+}
+
+
+@pytest.mark.parametrize("cause", INTERRUPTIONS)
+def test_a_publisher_learns_of_an_interrupted_task(start, cause):
+    """The group has another consumer, so the gap alone would leave the publisher unaware."""
+    start(f"""
+        with zc.Bus("f") as bus, bus.subscribe("other", queue="workers"):
+            print("ready")
+            bus.wait()
+    """)
+    start(f"""
+        with zc.Bus("f", shutdown_s=2) as bus, bus.subscribe("tasks", queue="workers") as tasks:
+            print("ready")
+            {INTERRUPTIONS[cause]}
+    """)
+    publisher = start('with zc.Bus("f") as bus: bus.publish("tasks", 1, wait=True, queue="workers")')
+    logged = publisher.communicate()[1]
+    assert "up to 1 messages with wait=True are lost" in logged and "NoConnectionError" in logged, logged

@@ -1,6 +1,7 @@
 """The life of a Bus. Each time that it starts, it gets a new *attachment* to a node.
 
-    lifetime.py      when a Bus starts and closes; signals.py ends ``bus.wait()`` and the blocks of queue groups
+    lifetime.py      when a Bus starts and closes
+    signals.py       ends ``bus.wait()`` and ``with`` blocks; busy_loops.py lets their loops finish a message first
     attachment.py    one Bus on its node, from the start to the end; closing.py has the steps of a close
     node_choice.py   chooses the node of a Bus; callers.py finds a caller's node, and whether the caller is a server
     supervised.py    an AsyncBus as the child of a supervisor

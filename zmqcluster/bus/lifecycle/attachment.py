@@ -7,7 +7,7 @@
 
 It starts when node_choice.py assigns it a node, and is open when it has its ``Endpoint`` there. An attachment
 that has ended is never opened again: its Bus gets a new one.
-One deadline, ``shutdown_s`` from the call of ``close``, bounds all of the close.
+One deadline, ``shutdown_s`` from the call of ``close`` or from SIGTERM, bounds all of the close.
 """
 
 from __future__ import annotations
@@ -27,7 +27,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.callers import is_server_calling
 from zmqcluster.bus.lifecycle.closing import finish_work, send_outbox, stop_stages
-from zmqcluster.bus.lifecycle.signals import forget_block, is_terminating, leave_at_sigterm, was_ctrl_c
+from zmqcluster.bus.lifecycle.signals import (
+    forget_block,
+    is_block,
+    is_terminating,
+    leave_at_sigterm,
+    time_after_sigterm_s,
+    was_ctrl_c,
+)
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end, current_scheduler
@@ -128,6 +135,7 @@ class BusAttachment:
         self.request_route: RequestRoute | None = None
         self.failure: Exception | None = None
         self._is_told_to_stop = False  # by a signal
+        self._has_block = False  # a ``with`` block, which SIGTERM ends even if the node has gone
         self._was_block_interrupted = False  # by Ctrl-C or a cancellation
         self._has_had_ctrl_c = False
         self._assigning_thread: int | None = None  # the thread that is giving it a node
@@ -266,12 +274,17 @@ class BusAttachment:
     # --- the close
 
     def leave_at_sigterm(self, block: object, task: asyncio.Task[Any] | None = None) -> None:
-        """See signals.py. A server cannot end its program."""
-        if not self.portal.is_virtual and not is_server_calling():
-            leave_at_sigterm(block, task)
+        """See signals.py. A server cannot end its program, and the close lets a handler or a service finish."""
+        if not (self.portal.is_virtual or is_block(block) or is_server_calling() or self.waits_for_caller()):
+            leave_at_sigterm(block, self.shutdown_s, task)
+
+    def on_block_begun(self, task: asyncio.Task[Any] | None = None) -> None:
+        """The caller has entered a ``with`` block of its Bus."""
+        self._has_block = True
+        self.leave_at_sigterm(self, task)
 
     def close_at_sigterm(self, task: asyncio.Task[Any] | None = None) -> None:
-        """Make the rest of its life a block of signals.py. After an earlier signal, SIGTERM kills."""
+        """For a Bus without a ``with`` block: make the rest of its life one. After an earlier signal, SIGTERM kills."""
         if self.state is AttachmentState.OPEN and not self._is_told_to_stop:
             self.leave_at_sigterm(self, task)
 
@@ -279,10 +292,12 @@ class BusAttachment:
         """``bus.wait()`` has returned, so a signal has arrived, unless the Bus has ended."""
         self._is_told_to_stop = True
         self._has_had_ctrl_c = was_ctrl_c()
-        forget_block(self)
+        if not self._has_block:
+            forget_block(self)
 
     def on_block_ended(self, error_type: object) -> None:
         """Its last block ends, with an exception of this type or with None."""
+        self.closed.add_done_callback(lambda _: forget_block(self))  # a process that is killed does not wait for that
         if isinstance(error_type, type) and not issubclass(error_type, Exception | SystemExit):
             self._was_block_interrupted = not is_terminating()  # SIGTERM cancels a task, but allows for ``shutdown_s``
             self._has_had_ctrl_c = self._has_had_ctrl_c or issubclass(error_type, KeyboardInterrupt)
@@ -370,7 +385,7 @@ class BusAttachment:
         if self.state is AttachmentState.OPEN:
             self.state = AttachmentState.CLOSING
         waited_s = 0.0 if self.portal.is_virtual else time.monotonic() - asked_s
-        deadline = ShutdownTime(max(0.0, self.shutdown_s - waited_s))
+        deadline = ShutdownTime(max(0.0, min(self.shutdown_s - waited_s, time_after_sigterm_s())))
         deadline.begin()
         self._closing = asyncio.create_task(self._close(closer, deadline, waits_for_peers))
         self._closing.add_done_callback(partial(self._on_closed, deadline))
@@ -486,7 +501,8 @@ class BusAttachment:
         if was_open:
             self.endpoint.subscriptions.close_backlogs(self.failure)
         self.portal.end(error)
-        forget_block(self)
+        if not self._has_block:
+            forget_block(self)
         settle(self.opened, error=error)
         if self._job_reporter is not None:
             self._job_reporter.end()

@@ -29,7 +29,7 @@ from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.callers import is_server_calling, simulated_node
 from zmqcluster.bus.lifecycle.node_choice import NodeChoice
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.bus.lifecycle.signals import forget_block
+from zmqcluster.bus.lifecycle.signals import cancel_if_terminated, closing_block
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.program.host.host_thread import check_not_finalizing
@@ -265,12 +265,15 @@ class Lifetime(BusUsage):
             self._warn_of_lost_state(ended)
         return new
 
+    def shutdown_s(self) -> float:
+        """Return the argument of the Bus, or else the setting."""
+        if self._shutdown_s is not None:
+            return self._shutdown_s
+        _, settings = complete({})
+        return settings.shutdown_s
+
     def _new_attachment(self, *, is_listed: bool) -> BusAttachment:
-        shutdown_s = self._shutdown_s
-        if shutdown_s is None:
-            _, settings = complete({})
-            shutdown_s = settings.shutdown_s
-        return BusAttachment(self.scope, shutdown_s, self._history_bytes, self._name, is_tool=not is_listed)
+        return BusAttachment(self.scope, self.shutdown_s(), self._history_bytes, self._name, is_tool=not is_listed)
 
     def _warn_of_lost_state(self, ended: BusAttachment | None) -> None:
         if ended is not None and ended.was_opened and ended.endpoint.has_state and ended.failure is not None:
@@ -379,16 +382,18 @@ class Lifetime(BusUsage):
     async def until_closed(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
         """Wait for the result of ``end_block`` or ``begin_close``, and finish the close."""
         if attachment is not None and not attachment.waits_for_caller():
-            with shield_if_cancelled():
-                await attachment.until_closed()
-            self.finish_close(attachment, may_raise=may_raise)
+            with closing_block(attachment):
+                with shield_if_cancelled():
+                    await attachment.until_closed()
+                self.finish_close(attachment, may_raise=may_raise)
+            if may_raise:
+                await cancel_if_terminated()
 
     def finish_close(self, attachment: BusAttachment, *, may_raise: bool) -> None:
         usage = self._usage()
         with self._lock:
             if usage.current is attachment:
                 usage.current = None
-        forget_block(attachment)  # the node's thread could not restore the signal's action
         HOST.wait_if_idle(attachment.shutdown_s)
         unreached = attachment.closed.result()
         if unreached and may_raise:

@@ -1,14 +1,18 @@
 """The signals that a Bus handles. Only the main thread can install a handler.
 
-    during ``bus.wait()``                        Ctrl-C and SIGTERM end the wait, and the program goes on
-    else, in a *block*                           SIGTERM leaves the block, and the program exits with status 143
+    during ``bus.wait()``      Ctrl-C and SIGTERM end the wait, and the program goes on
+    else, in a *block*         the loops finish their messages, SIGTERM leaves the blocks, and the exit status is 143
 
-A block is the time in which a program has the messages of a queue group in its memory: the ``with`` block of a
-subscription, or the life of a Bus from its first handler or waiting ``publish`` for such a group. Under ``up``, which
-turns the user's Ctrl-C into SIGTERM, the ``with`` block of any Bus or subscription is a block too.
+A block is the ``with`` block of a Bus or a subscription. A Bus without one begins a block with its first handler or
+waiting ``publish`` for a queue group, because it then has the messages of that group in its memory.
 
-Without the second rule, SIGTERM would end the process at once, and those messages would be lost. That rule replaces
-only the default action of SIGTERM, never a handler of the program. A second SIGTERM has the default action again.
+The handler replaces only the default action of SIGTERM, never a handler of the program. The signal starts one deadline,
+which is the greatest ``shutdown_s`` of the blocks and waits:
+
+    SIGTERM ──DRAIN_SHARE of it──> busy loops are interrupted ──> the close gives up ──KILL_DELAY_S──> SIGKILL
+
+support/system/sigterm_watchdog.pyx keeps that time, and ends the process at a second SIGTERM. If the signal has ended
+a wait, the deadline ends with the last block. busy_loops.py knows when the loops have finished.
 
 SIGTERM raises ``SystemExit`` in blocking code, and cancels a task that has begun a block. Cancelling a task does not
 end a program, so the event loop raises ``SystemExit`` when those tasks have ended. Python ignores ``SystemExit`` after
@@ -22,25 +26,67 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
+from math import inf
 from types import FrameType
 from typing import Any
 
+from zmqcluster.bus.lifecycle.busy_loops import BusyLoop, BusyLoops, note_enclosing_loops, runs_in_main_thread
+from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
+from zmqcluster.core import ReadingLoop, ThreadLoop
+from zmqcluster.program.host.child_exit import is_handler_of_child
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.introspection import is_joining_threads, run_pending_exit_functions
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
+from zmqcluster.support.system import sigterm_watchdog
 
-__all__ = ["call_at_signal", "forget_at_signal", "forget_block", "is_terminating", "leave_at_sigterm", "was_ctrl_c"]
+__all__ = [
+    "call_at_signal",
+    "cancel_if_terminated",
+    "closing_block",
+    "exit_if_terminated",
+    "finish_at_sigterm",
+    "forget_at_signal",
+    "forget_block",
+    "is_block",
+    "is_terminating",
+    "leave_at_sigterm",
+    "time_after_sigterm_s",
+    "was_ctrl_c",
+]
 
 TERMINATED = 128 + signal.SIGTERM  # the exit status that a shell reports for the default action
+KILL_DELAY_S = 2.0  # for a close that has used all of its time to say goodbye, and for the rest of the exit
 
-_callbacks: list[Callable[[], None]] = []  # several tasks may wait, and end in any order
-_replaced: dict[int, Any] = {}
-_blocks: dict[object, asyncio.Task[Any] | None] = {}  # the open blocks, each with its task if it is an ``async with``
-_has_had_sigterm = False  # since the outermost block began
+
+class SigtermPhase(Enum):
+    FINISHING = auto()  # the loops finish their messages, and a Bus finishes its close
+    LEAVING = auto()
+    AFTER_WAIT = auto()
+
+
+@dataclass
+class SigtermBlock:
+    shutdown_s: float
+    task: asyncio.Task[Any] | None  # of an ``async with``
+    backlog: Backlog | None = None  # of a subscription, from its first loop on
+
+
+_waits: dict[Callable[[], None], float] = {}  # the callback and ``shutdown_s`` of each; they may end in any order
+_replaced: dict[int, Any] = {}  # the handlers that the waits have replaced by ``_on_signal``
 _last_of_wait: int | None = None  # the signal that has ended the latest wait
+_blocks: dict[object, SigtermBlock] = {}  # by their owners, the innermost last
+_closing: list[object] = []  # the owners for whose close the main thread or one of its tasks waits
+_busy_loops = BusyLoops()
+_default_action: Any = None  # which ``_on_sigterm`` has replaced
+_shutdown_s = inf
+_phase: SigtermPhase | None = None
 
 
 def _is_main_thread() -> bool:
@@ -50,24 +96,27 @@ def _is_main_thread() -> bool:
 # --- bus.wait()
 
 
-def call_at_signal(callback: Callable[[], None]) -> None:
+def call_at_signal(callback: Callable[[], None], shutdown_s: float) -> None:
     """Call ``callback`` at either signal, unless it is ignored."""
     if not _is_main_thread():
         return
-    _callbacks.append(callback)
+    _waits[callback] = shutdown_s
+    _update_handler()
     for number in (signal.SIGINT, signal.SIGTERM):
         handler = signal.getsignal(number)
-        if number not in _replaced and handler != signal.SIG_IGN:
+        if number not in _replaced and handler not in (signal.SIG_IGN, _on_sigterm):
             _replaced[number] = handler
             signal.signal(number, _on_signal)
+    if _phase is not None:
+        _end_waits(signal.SIGTERM)
 
 
 def forget_at_signal(callback: Callable[[], None]) -> None:
     """Idempotent."""
-    if _callbacks == [callback]:
+    if list(_waits) == [callback]:
         _restore()
-    if callback in _callbacks:
-        _callbacks.remove(callback)
+    _waits.pop(callback, None)
+    _update_handler()
 
 
 def was_ctrl_c() -> bool:
@@ -76,18 +125,22 @@ def was_ctrl_c() -> bool:
 
 
 def _on_signal(number: int, frame: FrameType | None) -> None:
-    global _last_of_wait
-    _last_of_wait = number
-    for callback in list(_callbacks):
-        callback()
+    _end_waits(number)
     if _is_of_program(_replaced.get(number)):
         _replaced[number](number, frame)
+
+
+def _end_waits(number: int) -> None:
+    global _last_of_wait
+    _last_of_wait = number
+    for callback in list(_waits):
+        callback()
 
 
 def _is_of_program(handler: object) -> bool:
     """Return whether this is a handler such as a web server's, and none that only raises an exception."""
     owner = getattr(getattr(handler, "func", None), "__self__", None)
-    only_raises = handler in (signal.default_int_handler, _leave_blocks) or isinstance(owner, asyncio.Runner)
+    only_raises = handler is signal.default_int_handler or isinstance(owner, asyncio.Runner)
     return callable(handler) and not only_raises
 
 
@@ -96,52 +149,185 @@ def _restore() -> None:
         if signal.getsignal(number) is _on_signal:
             signal.signal(number, handler or signal.SIG_DFL)
     _replaced.clear()
-    _update_default_action()
 
 
-# --- the blocks of queue groups
+# --- blocks
 
 
-def leave_at_sigterm(block: object, task: asyncio.Task[Any] | None = None) -> None:
+def leave_at_sigterm(owner: object, shutdown_s: float, task: asyncio.Task[Any] | None) -> None:
     """Have SIGTERM leave a block that the caller is entering. A task passes itself. Idempotent."""
-    global _has_had_sigterm
     if _is_main_thread():
-        _has_had_sigterm = _has_had_sigterm and bool(_blocks)
-        _blocks.setdefault(block, task)
-        _update_default_action()
+        _blocks.setdefault(owner, SigtermBlock(shutdown_s, task))
+        _update_handler()
 
 
-def forget_block(block: object) -> None:
-    """Idempotent."""
-    _blocks.pop(block, None)
-    _update_default_action()
+def is_block(owner: object) -> bool:
+    return owner in _blocks
+
+
+def finish_at_sigterm(owner: object, iterator: ReadingLoop, backlog: Backlog) -> None:
+    """The caller begins a loop in the block of ``owner``. Have SIGTERM wait for the current message of that loop."""
+    block = _blocks.get(owner)
+    if block is not None and _is_main_thread():
+        note_enclosing_loops(iterator)
+        block.backlog = backlog
+        if _phase is SigtermPhase.FINISHING:
+            _wait_for(owner, backlog, iterator, current_consumer())
+
+
+def forget_block(owner: object) -> None:
+    """In any thread. Idempotent."""
+    _blocks.pop(owner, None)
+    if _is_main_thread():
+        _busy_loops.on_block_ended(owner)
+        _update_handler()
+
+
+@contextmanager
+def closing_block(owner: object) -> Iterator[None]:
+    """Around the wait for the close of a Bus. SIGTERM lets it finish, as its handlers may use an enclosing block."""
+    try:
+        if _is_main_thread():
+            _closing.append(owner)
+        yield
+    finally:
+        if _is_main_thread() and owner in _closing:
+            _closing.remove(owner)
+        forget_block(owner)
+
+
+def exit_if_terminated() -> None:
+    """A block has ended normally. Raise ``SystemExit`` if SIGTERM was waiting for that."""
+    if _is_due():
+        _leave_blocks(None)
+
+
+async def cancel_if_terminated() -> None:
+    """``exit_if_terminated`` for a task."""
+    if _is_due():
+        _leave_blocks(asyncio.current_task())
+        await asyncio.sleep(0)
 
 
 def is_terminating() -> bool:
-    """Return whether SIGTERM is leaving the blocks."""
-    return _has_had_sigterm
+    """Return whether SIGTERM is ending the blocks."""
+    return _phase in (SigtermPhase.FINISHING, SigtermPhase.LEAVING)
 
 
-def _update_default_action() -> None:
-    """The waits and the blocks of several tasks may end in any order."""
-    unwanted, wanted = (signal.SIG_DFL, _leave_blocks) if _blocks else (_leave_blocks, signal.SIG_DFL)
-    if _is_main_thread() and signal.getsignal(signal.SIGTERM) == unwanted:
-        signal.signal(signal.SIGTERM, wanted)
+def time_after_sigterm_s() -> float:
+    """In any thread: return the seconds until the deadline of SIGTERM, which are infinite before the signal."""
+    elapsed_s = sigterm_watchdog.seconds_since_sigterm()
+    return inf if elapsed_s is None else max(0.0, _shutdown_s - elapsed_s)
 
 
-def _leave_blocks(number: int, frame: FrameType | None) -> None:
-    global _has_had_sigterm
-    if _has_had_sigterm or not _blocks:
-        signal.signal(number, signal.SIG_DFL)
-        signal.raise_signal(number)
+# --- the handler of SIGTERM
+
+
+def _update_handler() -> None:
+    """The waits and the blocks of several tasks may end in any order. Idempotent."""
+    global _default_action, _phase, _shutdown_s
+    if not _is_main_thread():
         return
-    _has_had_sigterm = True
+    limits_s = [*_waits.values(), *(block.shutdown_s for block in list(_blocks.values()))]
+    handler = signal.getsignal(signal.SIGTERM)
+    is_default = (handler == signal.SIG_DFL and sigterm_watchdog.has_default_action()) or is_handler_of_child(handler)
+    if limits_s and (is_default or handler is _on_sigterm):
+        if _phase is None:
+            _shutdown_s = max(limits_s)
+        if is_default or _default_action is None:
+            _default_action = handler if is_default else signal.SIG_DFL
+            signal.signal(signal.SIGTERM, _on_sigterm)
+        _watch()
+    elif not limits_s and _default_action is not None and not is_terminating():
+        if handler is _on_sigterm:
+            signal.signal(signal.SIGTERM, _default_action)
+        is_missed = _phase is None and sigterm_watchdog.seconds_since_sigterm() is not None
+        sigterm_watchdog.unwatch()
+        _default_action = _phase = None
+        if is_missed:  # it has arrived during the change of the handler
+            signal.raise_signal(signal.SIGTERM)
+
+
+def _watch() -> None:
+    sigterm_watchdog.watch(DRAIN_SHARE * _shutdown_s, _shutdown_s + KILL_DELAY_S)
+
+
+def _on_sigterm(number: int, frame: FrameType | None) -> None:
+    """The watchdog calls it a second time, when the time of the loops is over."""
+    global _phase
+    if _default_action is None:  # the program has saved this handler in a block, and restored it afterwards
+        sigterm_watchdog.terminate()
+    if _phase is not None:
+        _busy_loops.clear()
+    else:
+        _phase = SigtermPhase.FINISHING
+        sigterm_watchdog.begin_deadline()
+        _watch()  # a web server that restores this handler does not restore the one in C
+        _begin_to_terminate(frame)
+    if _is_due():
+        _leave_innermost()
+
+
+def _begin_to_terminate(frame: FrameType | None) -> None:
+    global _phase
     if not threading.main_thread().is_alive() or is_joining_threads(frame):
+        _phase = SigtermPhase.LEAVING
         run_pending_exit_functions(frame)  # they may still use the Bus
         HOST.exit_early(_exit_now)
-        return
-    tasks = {task for task in list(_blocks.values()) if task and task.get_loop().is_running()}
-    if not tasks.issuperset(list(_blocks.values())):
+    elif _waits and not is_handler_of_child(_default_action):  # a pool waits for the exit of its child
+        _phase = SigtermPhase.AFTER_WAIT
+        _end_waits(signal.SIGTERM)
+    else:
+        for owner, block in list(_blocks.items()):
+            if block.backlog is not None:
+                for iterator, consumer in list(block.backlog.loops.items()):
+                    _wait_for(owner, block.backlog, iterator, consumer)
+
+
+def _wait_for(owner: object, backlog: Backlog, iterator: object, consumer: Consumer) -> None:
+    if isinstance(iterator, ReadingLoop) and runs_in_main_thread(consumer):
+        loop = BusyLoop(owner, backlog, iterator, consumer)
+        _busy_loops.add(loop)
+        iterator.ask_first(partial(_may_read, loop, is_blocking=isinstance(iterator, ThreadLoop)))
+        if isinstance(consumer, asyncio.Task):
+            consumer.add_done_callback(_on_task_done)
+        loop.wake()
+
+
+def _may_read(loop: BusyLoop, *, is_blocking: bool) -> bool:
+    """A loop asks for a message after SIGTERM. A task that gets none waits until it is cancelled."""
+    if not _is_main_thread() or _busy_loops.on_asking(loop):
+        return True
+    if is_blocking:
+        _leave_blocks(None)
+    if _is_due():
+        _leave_innermost()
+    return False
+
+
+def _on_task_done(task: asyncio.Task[Any]) -> None:
+    _busy_loops.on_consumer_done(task)
+    if _blocks and _is_due():  # without a block, the exception of that task may be about to end the program
+        _leave_innermost()
+
+
+def _is_due() -> bool:
+    return _phase is SigtermPhase.FINISHING and _is_main_thread() and not _busy_loops and not _closing
+
+
+def _leave_innermost() -> None:
+    blocks = list(_blocks.values())
+    _leave_blocks(blocks[-1].task if blocks else None)
+
+
+def _leave_blocks(innermost: asyncio.Task[Any] | None) -> None:
+    """``innermost`` is the task of the innermost block, or None if that block is in blocking code."""
+    global _phase
+    _phase = SigtermPhase.LEAVING
+    _busy_loops.clear()
+    candidates = [innermost, *(block.task for block in list(_blocks.values()))]
+    tasks = {task for task in candidates if task and task.get_loop().is_running()}
+    if innermost not in tasks:
         raise SystemExit(TERMINATED)
     for task in tasks:
         task.add_done_callback(partial(_exit_after_last, tasks))
@@ -155,22 +341,28 @@ def _exit_after_last(tasks: set[asyncio.Task[Any]], task: asyncio.Task[Any]) -> 
 
 
 def _exit_now() -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a stream may block
     for stream in (sys.stdout, sys.stderr):
         with suppress(Exception):  # it is None or closed, or the signal has interrupted a write
             stream.flush()
     os._exit(TERMINATED)
 
 
+# --- forks
+
+
 def _handled_signals() -> set[signal.Signals]:
-    return {each for each in (signal.SIGINT, signal.SIGTERM) if signal.getsignal(each) in (_on_signal, _leave_blocks)}
+    return {each for each in (signal.SIGINT, signal.SIGTERM) if signal.getsignal(each) in (_on_signal, _on_sigterm)}
 
 
 def _after_fork() -> None:
     """The waits and blocks of the parent never end here, and would keep their handlers installed."""
-    _blocks.clear()
+    global _default_action, _phase
     _restore()
-    _callbacks.clear()
+    if signal.getsignal(signal.SIGTERM) is _on_sigterm:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _default_action = _phase = None
+    for collection in (_waits, _blocks, _closing, _busy_loops):
+        collection.clear()
 
 
 guard_forks(ForkStage.BUS_SIGNALS, lambda: blocked_signals(_handled_signals(), _after_fork))

@@ -19,6 +19,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 
+from zmqcluster.bus.lifecycle.signals import time_after_sigterm_s
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.receiver import Receiver
@@ -188,7 +189,8 @@ class QueueReceiver(Receiver):
         stays_outstanding = False
         if ack_state is AckState.FAILED and self._read.has_unacked:
             self._tell_publishers()
-            stays_outstanding = not self._tell_of_gap()  # its publisher may know a member that this node has not met
+            is_told = self._tell_of_gap()  # otherwise its publisher may know a member that this node has not met
+            stays_outstanding = not is_told or self._read.protected_count > 0  # a publisher that waits must learn of it
             log.warning("a member of the queue %r has ended while it handled a message, which is a gap", self.queue)
             report_abandoned()
         with self.backlog.lock:
@@ -212,7 +214,8 @@ class QueueReceiver(Receiver):
                 self._hand_over()
                 if self._has_late_publisher(marks):
                     await barrier.wait(max(0.0, step_s - CONFIRMATION_S_MAX))
-            reader_s = step_s if self._read.callback is None else limit_s - step_s
+            gets_all_time = self._read.callback is not None or time_after_sigterm_s() < inf
+            reader_s = limit_s - step_s if gets_all_time else step_s
             await wait_until(lambda: self._are_returns_settled() and self._is_done(), reader_s)
             self._take_last()
             await wait_until(self._are_returns_settled, max(step_s, CONFIRMATION_S_MAX))

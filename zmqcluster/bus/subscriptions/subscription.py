@@ -16,7 +16,14 @@ from zmqcluster.bus.awaits import MustAwait, refuse_await, require_await
 from zmqcluster.bus.checks import checked_timeout
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.lifecycle.signals import forget_block, is_terminating
+from zmqcluster.bus.lifecycle.signals import (
+    cancel_if_terminated,
+    exit_if_terminated,
+    finish_at_sigterm,
+    forget_block,
+    is_terminating,
+    time_after_sigterm_s,
+)
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, GeneratorReader
@@ -26,8 +33,9 @@ from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
 from zmqcluster.core import Reader, TaskLoop, TaskReader, ThreadLoop, ThreadReader
 from zmqcluster.errors import UsageError
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.interrupts import GuardedBlock
-from zmqcluster.support.up_channel import is_under_up, report_abandoned
+from zmqcluster.support.up_channel import report_abandoned
 
 __all__ = ["AsyncSubscription", "Subscription"]
 
@@ -96,7 +104,8 @@ class BaseSubscription[R: Reader]:
         reader.end()
         self._has_ended = True
         subscriptions = block.attachment.endpoint.subscriptions
-        ended = block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, ack_state))
+        limit_s = min(block.attachment.shutdown_s, DRAIN_SHARE * time_after_sigterm_s())
+        ended = block.portal.clean_up(partial(subscriptions.unsubscribe, block.backlog, ack_state, limit_s))
         self._reader = self._last_caller = None
         return ended
 
@@ -133,6 +142,9 @@ class Subscription[T](GuardedBlock, BaseSubscription[ThreadReader]):
 
     Inside the block, iterate over the subscription or call ``get``. Iteration ends when the block is left or the bus
     closes, and raises ``NoConnectionError`` if the node on which the bus runs has stopped.
+
+    In the main thread, SIGTERM leaves the block when a ``for`` loop has finished its current message. It interrupts
+    the work on a message from ``get`` at once, unless that work is in the body of such a loop.
     """
 
     _PREFIX = ""
@@ -141,8 +153,7 @@ class Subscription[T](GuardedBlock, BaseSubscription[ThreadReader]):
         attachment = self._lifetime.attachment()
         self._check_unused()
         try:
-            if self._plan.queue is not None or is_under_up():
-                attachment.leave_at_sigterm(self)
+            attachment.leave_at_sigterm(self)
             self._prepare(attachment, ThreadReader).result()
         except BaseException:
             self._reader = None
@@ -151,8 +162,14 @@ class Subscription[T](GuardedBlock, BaseSubscription[ThreadReader]):
         return self
 
     def _begin_exit(self, error_type: object) -> Callable[[], None] | None:
+        def wait(reader: ThreadReader, ended: Future[None]) -> None:
+            reader.block.portal.result(ended)
+            forget_block(self)
+            if error_type is None:
+                exit_if_terminated()
+
         reader = self._reader
-        return None if reader is None else partial(reader.block.portal.result, self._unsubscribe(reader, error_type))
+        return None if reader is None else partial(wait, reader, self._unsubscribe(reader, error_type))
 
     def _after_exit(self) -> None:
         forget_block(self)
@@ -163,7 +180,11 @@ class Subscription[T](GuardedBlock, BaseSubscription[ThreadReader]):
 
     def __iter__(self) -> Iterator[Message[T]]:
         reader = self._iterated_reader()
-        return iter(ThreadLoop(reader) if GENERATOR_THREAD.abandoned is None else GeneratorReader(reader))
+        if GENERATOR_THREAD.abandoned is not None:
+            return iter(GeneratorReader(reader))
+        loop = iter(ThreadLoop(reader))
+        finish_at_sigterm(self, loop, reader.block.backlog)
+        return loop
 
     def __next__(self) -> Message[T]:
         if self._has_ended:
@@ -193,6 +214,9 @@ class AsyncSubscription[T](BaseSubscription[TaskReader]):
 
     Inside the block, use ``async for`` or await ``get``. Iteration ends when the block is left or the bus closes, and
     raises ``NoConnectionError`` if the node on which the bus runs has stopped.
+
+    In the main thread, SIGTERM cancels the task of the block when all ``async for`` loops over subscriptions have
+    finished their current messages.
     """
 
     _PREFIX = "async "
@@ -201,8 +225,7 @@ class AsyncSubscription[T](BaseSubscription[TaskReader]):
         attachment = await self._lifetime.attachment_to_receive()
         self._check_unused()
         try:
-            if self._plan.queue is not None or is_under_up():
-                attachment.leave_at_sigterm(self, asyncio.current_task())
+            attachment.leave_at_sigterm(self, asyncio.current_task())
             await self._prepare(attachment, TaskReader).outcome()
         except BaseException:
             self._reader = None
@@ -220,9 +243,14 @@ class AsyncSubscription[T](BaseSubscription[TaskReader]):
                 await reader.block.portal.outcome(ended)
         finally:
             forget_block(self)
+        if error_type is None:
+            await cancel_if_terminated()
 
     def __aiter__(self) -> AsyncIterator[Message[T]]:
-        return aiter(TaskLoop(self._iterated_reader()))
+        reader = self._iterated_reader()
+        loop = aiter(TaskLoop(reader))
+        finish_at_sigterm(self, loop, reader.block.backlog)
+        return loop
 
     async def __anext__(self) -> Message[T]:
         if self._has_ended:

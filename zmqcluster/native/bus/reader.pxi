@@ -8,6 +8,7 @@ import time as time_module              # the test kit replaces its ``monotonic`
 cdef object END_OF_MESSAGES = object()
 cdef object END_OF_TURN = object()
 cdef object FOREVER = INFINITY
+cdef double END_POLL_S = 0.05
 
 
 cdef class Reader:
@@ -118,12 +119,15 @@ cdef class ThreadReader(Reader):
         item = take_message(self, None)
         if is_message(self, item):
             return item
+        return self.read_after(item, timeout_s, None)
+
+    cdef object read_after(self, object item, timeout_s, ReadingLoop loop):
         cdef double until_s = time_module.monotonic() + timeout_s
         while not is_message(self, item):
             if item is END_OF_MESSAGES:
                 raise StopIteration
             if item is None:
-                item = self.wait(until_s - time_module.monotonic(), timeout_s)
+                item = self.wait(until_s - time_module.monotonic(), timeout_s, loop)
                 continue
             self.block.report(item)
             if timeout_s > 0 and time_module.monotonic() > until_s:
@@ -131,7 +135,7 @@ cdef class ThreadReader(Reader):
             item = take_message(self, None)
         return item
 
-    cdef object wait(self, double left_s, timeout_s):
+    cdef object wait(self, double left_s, timeout_s, ReadingLoop loop):
         cdef Scheduler scheduler = self.outbox.scheduler
         cdef ThreadWaiter waiter
         check = self.check
@@ -143,6 +147,8 @@ cdef class ThreadReader(Reader):
             item = take_message(self, wake)
             if item is not None:
                 return item
+            if loop is not None and loop.may_read is not None:      # a signal handler that sets it later also wakes
+                loop.may_read()
             if not waiter.wait(left_s, check):
                 raise self.block.timeout(timeout_s)
         finally:
@@ -174,7 +180,7 @@ cdef class TaskReader(Reader):
     cdef inline object take_in_turn(self):
         return END_OF_TURN if self.turns.is_over_at(self.turns.now_s()) else take_message(self, None)
 
-    async def _read_after(self, item, timeout_s):
+    async def _read_after(self, item, timeout_s, ReadingLoop loop=None):
         """Go on after ``take_in_turn`` has returned something other than a message."""
         cdef double until_s = INFINITY if timeout_s is FOREVER else self.turns.now_s() + timeout_s
         cdef TaskWaiter waiter
@@ -183,6 +189,8 @@ cdef class TaskReader(Reader):
                 await self.turns.pass_on(catch_up=self.backlog.latest)
                 item = take_message(self, None)
             if item is None:
+                if loop is not None and loop.may_read is not None and not loop.may_read():
+                    await self._wait_for_end()
                 waiter = TaskWaiter.__new__(TaskWaiter)
                 wake = waiter.wake
                 try:
@@ -206,6 +214,17 @@ cdef class TaskReader(Reader):
                     raise self.block.timeout(timeout_s)
             item = self.take_in_turn()
 
+    async def _read_if_allowed(self, ReadingLoop loop):
+        if not loop.may_read():
+            await self._wait_for_end()
+        return await self._read_after(self.take_in_turn(), FOREVER, loop)
+
+    async def _wait_for_end(self):
+        """A loop gets no further message. Its task is usually cancelled before the subscription ends."""
+        while not (self.has_ended or self.backlog.is_closed):
+            await asyncio.sleep(END_POLL_S)
+        raise StopAsyncIteration
+
     cdef object wait_for(self, TaskWaiter waiter, double until_s):
         """Return an awaitable whose result says whether the waiter was woken in time."""
         check = None if waiter.loop is self.outbox.scheduler.loop else self.block.portal.check_of_wait()
@@ -217,10 +236,26 @@ cdef class TaskReader(Reader):
 # A *loop* is the iterator of one ``for`` statement. Python frees it at a ``break`` or an exception, so the backlog knows
 # from a weak reference whether the loop has ended. Its thread or task is the last one that has called ``iter`` on it.
 
-@cython.final
-cdef class ThreadLoop:
-    cdef ThreadReader reader
+cdef class ReadingLoop:
+    """What SIGTERM needs of a loop: see bus/lifecycle/busy_loops.py."""
+    cdef readonly tuple enclosing
+    cdef object may_read
     cdef object __weakref__
+
+    def __cinit__(self, *_):
+        self.enclosing = ()
+
+    def begin_within(self, tuple enclosing not None):
+        self.enclosing = enclosing
+
+    def ask_first(self, may_read):
+        """Call ``may_read`` before each further message or wait. False stops a task, and an exception a thread."""
+        self.may_read = may_read
+
+
+@cython.final
+cdef class ThreadLoop(ReadingLoop):
+    cdef ThreadReader reader
 
     def __cinit__(self, ThreadReader reader not None):
         self.reader = reader
@@ -230,13 +265,15 @@ cdef class ThreadLoop:
         return self
 
     def __next__(self):
-        return self.reader.read(FOREVER)
+        if self.may_read is not None:
+            self.may_read()
+        item = take_message(self.reader, None)
+        return item if is_message(self.reader, item) else self.reader.read_after(item, FOREVER, self)
 
 
 @cython.final
-cdef class TaskLoop:
+cdef class TaskLoop(ReadingLoop):
     cdef TaskReader reader
-    cdef object __weakref__
 
     def __cinit__(self, TaskReader reader not None):
         self.reader = reader
@@ -246,7 +283,9 @@ cdef class TaskLoop:
         return self
 
     def __anext__(self):
-        return quick_coroutine("AsyncSubscription.__anext__", read_waiting_message, self.reader, FOREVER)
+        if self.may_read is not None:
+            return self.reader._read_if_allowed(self)
+        return quick_coroutine("AsyncSubscription.__anext__", read_waiting_message, self.reader, self)
 
 
 cdef object read_waiting_message(QuickCoroutine call):
@@ -266,4 +305,8 @@ cdef object read_in_next_turn(QuickCoroutine call):
 
 
 cdef object read_after(QuickCoroutine call, object item):
-    call.rest = (<TaskReader>call.owner)._read_after(item, call.argument)
+    """The argument of ``call`` is a loop, or else a timeout."""
+    if type(call.argument) is TaskLoop:
+        call.rest = (<TaskReader>call.owner)._read_after(item, FOREVER, call.argument)
+    else:
+        call.rest = (<TaskReader>call.owner)._read_after(item, call.argument)

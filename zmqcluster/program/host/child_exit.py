@@ -36,7 +36,7 @@ from zmqcluster.integrations.django.private_names import is_live_server
 from zmqcluster.support.forks import is_forked, reset_in_child
 from zmqcluster.support.system.threads import Thread
 
-__all__ = ["call_at_child_exit", "deferred_sigterm"]
+__all__ = ["call_at_child_exit", "deferred_sigterm", "is_handler_of_child"]
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -64,6 +64,11 @@ def call_at_child_exit(callback: Callable[[], None]) -> None:
         _handle_sigterm()
     elif is_daemonic:
         _call_in_main_thread(_handle_sigterm)
+
+
+def is_handler_of_child(handler: object) -> bool:
+    """Return whether this handler of SIGTERM is ours, which only stops the node before the default action."""
+    return handler is _on_sigterm
 
 
 @contextmanager

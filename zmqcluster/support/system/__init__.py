@@ -23,6 +23,8 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
     file_identity.pyx
                     ``statx``; without it ``stat``
     fork_count.pyx  ``pthread_atfork``, which a port needs
+    sigterm_watchdog.pyx
+                    ``sigaction``, POSIX threads and C11 atomics, which a port needs
     c_library.pxd   the C functions that compiled code needs. Its clocks must be those of clocks.py
 
 docs/operation/installing.md tells users what a Mac lacks.
