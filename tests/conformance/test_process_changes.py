@@ -52,7 +52,7 @@ class Row(NamedTuple):
 
 
 def rows() -> list[Row]:
-    lines = (ROOT / "docs/reference/process-wide-changes.md").read_text("utf-8").splitlines()
+    lines = (ROOT / "docs/reference/process-wide-changes.md").read_text("utf-8").partition("\n## Forks")[0].splitlines()
     table = [line.strip("| ").split(" | ") for line in lines if line.startswith("| ")]
     answers = {"yes": True, "no": False}
     return [Row(who, each, answers[undone]) for who, what, _, undone in table[1:] for each in what.split(", ")]

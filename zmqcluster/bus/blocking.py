@@ -17,7 +17,7 @@ from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.bus.lifecycle.signals import call_at_signal, closing_block, exit_if_terminated, forget_at_signal
+from zmqcluster.bus.lifecycle.signals import call_at_signal, exit_if_terminated, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
@@ -154,9 +154,8 @@ class Bus(GuardedBlock):
     def _finish(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
         if attachment is not None and not attachment.waits_for_caller():
             attachment.portal.check_may_block()
-            with closing_block(attachment):
-                attachment.wait_until_closed()
-                self._lifetime.finish_close(attachment, may_raise=may_raise)
+            attachment.wait_until_closed()
+            self._lifetime.finish_close(attachment, may_raise=may_raise)
             if may_raise:
                 exit_if_terminated()
 

@@ -10,7 +10,7 @@ PROGRAM = """
 import os, signal, time, zmqcluster as zc
 
 def until_main_thread_waits():
-    while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+    while signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         time.sleep(0.01)
 
 def wait_during(function):
@@ -33,6 +33,7 @@ def fork():
         os._exit(0)
     print(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 
+signal.signal(signal.SIGINT, signal.default_int_handler)
 wait_during(fork)
 """
 

@@ -85,7 +85,7 @@ def test_async_handler_finishes_its_orders_when_its_loop_ends(start, before):
         bus = zc.AsyncBus("f")
         async def pack(order):
             if order.value == 0:
-                while signal.getsignal(signal.SIGTERM) == handler_before_wait:
+                while signal.getsignal(signal.SIGINT) == handler_before_wait:
                     await asyncio.sleep(0.01)
                 signal.raise_signal(signal.SIGTERM)
             await asyncio.sleep(0.01)
@@ -93,11 +93,12 @@ def test_async_handler_finishes_its_orders_when_its_loop_ends(start, before):
         async def main():
             global handler_before_wait
             await bus.on("orders", pack, queue="packers")
-            handler_before_wait = signal.getsignal(signal.SIGTERM)
+            handler_before_wait = signal.getsignal(signal.SIGINT)
             for order in range(10):
                 await bus.publish("orders", order)
             await bus.subscribers("orders")
             await bus.wait()
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         asyncio.run(main())
     """
     assert output(start(source)).split() == list("0123456789")

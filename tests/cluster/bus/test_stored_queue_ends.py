@@ -68,9 +68,10 @@ FUNCTIONS = """
         await asyncio.to_thread(has_begun.wait)
     def signal_the_wait(number):
         def send():
-            while signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            while signal.getsignal(signal.SIGINT) is signal.default_int_handler:
                 time.sleep(0.01)
             os.kill(os.getpid(), number)
+        signal.signal(signal.SIGINT, signal.default_int_handler)
         threading.Thread(target=send).start()
 """
 ENDS = {

@@ -140,7 +140,7 @@ def wait(bus):
     portal = bus._lifetime.current.portal
 
     def signal_then_check():
-        signal.raise_signal(signal.SIGTERM)
+        signal.raise_signal(signal.SIGINT)
         return portal.check
 
     try:
@@ -207,6 +207,7 @@ def check_moments(use, read_state, clean, first, step):
 
 
 def check_open_bus(first, step):
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     with zc.Bus("plant") as bus:
         read_state = partial(state_of_both, bus)
         read_state()

@@ -32,6 +32,7 @@ from zmqcluster.bus.lifecycle.signals import (
     is_block,
     is_terminating,
     leave_at_sigterm,
+    note_closing,
     time_after_sigterm_s,
     was_ctrl_c,
 )
@@ -297,7 +298,7 @@ class BusAttachment:
 
     def on_block_ended(self, error_type: object) -> None:
         """Its last block ends, with an exception of this type or with None."""
-        self.closed.add_done_callback(lambda _: forget_block(self))  # a process that is killed does not wait for that
+        self.closed.add_done_callback(lambda _: forget_block(self))  # the caller may not wait for that
         if isinstance(error_type, type) and not issubclass(error_type, Exception | SystemExit):
             self._was_block_interrupted = not is_terminating()  # SIGTERM cancels a task, but allows for ``shutdown_s``
             self._has_had_ctrl_c = self._has_had_ctrl_c or issubclass(error_type, KeyboardInterrupt)
@@ -444,6 +445,7 @@ class BusAttachment:
 
     def wait_until_closed(self) -> None:
         """Block after ``close``. If the node's loop is blocked, give up at the deadline."""
+        note_closing(self)
         portal = self.portal
         if portal.is_virtual:
             portal.wait_for(self.closed)
@@ -461,6 +463,7 @@ class BusAttachment:
 
     async def until_closed(self) -> None:
         """``wait_until_closed`` on any loop."""
+        note_closing(self)
         portal = self.portal
         if portal.is_virtual or portal.is_on_loop():
             await portal.until_done(self.closed)

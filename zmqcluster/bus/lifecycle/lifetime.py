@@ -29,7 +29,7 @@ from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.lifecycle.callers import is_server_calling, simulated_node
 from zmqcluster.bus.lifecycle.node_choice import NodeChoice
 from zmqcluster.bus.lifecycle.own_node import BusOptions
-from zmqcluster.bus.lifecycle.signals import cancel_if_terminated, closing_block
+from zmqcluster.bus.lifecycle.signals import cancel_if_terminated, forget_block
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.program.host.host_thread import check_not_finalizing
@@ -382,10 +382,9 @@ class Lifetime(BusUsage):
     async def until_closed(self, attachment: BusAttachment | None, *, may_raise: bool) -> None:
         """Wait for the result of ``end_block`` or ``begin_close``, and finish the close."""
         if attachment is not None and not attachment.waits_for_caller():
-            with closing_block(attachment):
-                with shield_if_cancelled():
-                    await attachment.until_closed()
-                self.finish_close(attachment, may_raise=may_raise)
+            with shield_if_cancelled():
+                await attachment.until_closed()
+            self.finish_close(attachment, may_raise=may_raise)
             if may_raise:
                 await cancel_if_terminated()
 
@@ -394,6 +393,7 @@ class Lifetime(BusUsage):
         with self._lock:
             if usage.current is attachment:
                 usage.current = None
+        forget_block(attachment)  # the node's thread could not restore the signal's action
         HOST.wait_if_idle(attachment.shutdown_s)
         unreached = attachment.closed.result()
         if unreached and may_raise:

@@ -26,8 +26,8 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
@@ -49,7 +49,6 @@ from zmqcluster.support.system import sigterm_watchdog
 __all__ = [
     "call_at_signal",
     "cancel_if_terminated",
-    "closing_block",
     "exit_if_terminated",
     "finish_at_sigterm",
     "forget_at_signal",
@@ -57,6 +56,7 @@ __all__ = [
     "is_block",
     "is_terminating",
     "leave_at_sigterm",
+    "note_closing",
     "time_after_sigterm_s",
     "was_ctrl_c",
 ]
@@ -76,13 +76,13 @@ class SigtermBlock:
     shutdown_s: float
     task: asyncio.Task[Any] | None  # of an ``async with``
     backlog: Backlog | None = None  # of a subscription, from its first loop on
+    is_closing: bool = False
 
 
 _waits: dict[Callable[[], None], float] = {}  # the callback and ``shutdown_s`` of each; they may end in any order
 _replaced: dict[int, Any] = {}  # the handlers that the waits have replaced by ``_on_signal``
 _last_of_wait: int | None = None  # the signal that has ended the latest wait
 _blocks: dict[object, SigtermBlock] = {}  # by their owners, the innermost last
-_closing: list[object] = []  # the owners for whose close the main thread or one of its tasks waits
 _busy_loops = BusyLoops()
 _default_action: Any = None  # which ``_on_sigterm`` has replaced
 _shutdown_s = inf
@@ -101,14 +101,18 @@ def call_at_signal(callback: Callable[[], None], shutdown_s: float) -> None:
     if not _is_main_thread():
         return
     _waits[callback] = shutdown_s
+    _replace_handler(signal.SIGINT)
     _update_handler()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        handler = signal.getsignal(number)
-        if number not in _replaced and handler not in (signal.SIG_IGN, _on_sigterm):
-            _replaced[number] = handler
-            signal.signal(number, _on_signal)
+    _replace_handler(signal.SIGTERM)
     if _phase is not None:
         _end_waits(signal.SIGTERM)
+
+
+def _replace_handler(number: int) -> None:
+    handler = signal.getsignal(number)
+    if number not in _replaced and handler not in (signal.SIG_IGN, _on_sigterm):
+        _replaced[number] = handler
+        signal.signal(number, _on_signal)
 
 
 def forget_at_signal(callback: Callable[[], None]) -> None:
@@ -183,17 +187,10 @@ def forget_block(owner: object) -> None:
         _update_handler()
 
 
-@contextmanager
-def closing_block(owner: object) -> Iterator[None]:
-    """Around the wait for the close of a Bus. SIGTERM lets it finish, as its handlers may use an enclosing block."""
-    try:
-        if _is_main_thread():
-            _closing.append(owner)
-        yield
-    finally:
-        if _is_main_thread() and owner in _closing:
-            _closing.remove(owner)
-        forget_block(owner)
+def note_closing(owner: object) -> None:
+    """The caller waits for the close of a Bus. SIGTERM lets it finish, as its handlers may use an enclosing block."""
+    if _is_main_thread() and (block := _blocks.get(owner)) is not None:
+        block.is_closing = True
 
 
 def exit_if_terminated() -> None:
@@ -312,7 +309,9 @@ def _on_task_done(task: asyncio.Task[Any]) -> None:
 
 
 def _is_due() -> bool:
-    return _phase is SigtermPhase.FINISHING and _is_main_thread() and not _busy_loops and not _closing
+    if _phase is not SigtermPhase.FINISHING or _busy_loops or not _is_main_thread():
+        return False
+    return not any(block.is_closing for block in list(_blocks.values()))
 
 
 def _leave_innermost() -> None:
@@ -361,7 +360,7 @@ def _after_fork() -> None:
     if signal.getsignal(signal.SIGTERM) is _on_sigterm:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _default_action = _phase = None
-    for collection in (_waits, _blocks, _closing, _busy_loops):
+    for collection in (_waits, _blocks, _busy_loops):
         collection.clear()
 
 
