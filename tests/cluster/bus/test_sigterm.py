@@ -1,4 +1,4 @@
-"""SIGTERM ends the block of a Bus or a subscription, after each loop has finished its message, and within a deadline."""
+"""SIGTERM ends the block of a Bus or a subscription when each loop has finished its message, within a deadline."""
 
 import signal
 from textwrap import dedent, indent

@@ -448,7 +448,7 @@ INTERRUPTIONS = {
 @pytest.mark.parametrize("cause", INTERRUPTIONS)
 def test_a_publisher_learns_of_an_interrupted_task(start, cause):
     """The group has another consumer, so the gap alone would leave the publisher unaware."""
-    start(f"""
+    start("""
         with zc.Bus("f") as bus, bus.subscribe("other", queue="workers"):
             print("ready")
             bus.wait()
