@@ -8,7 +8,7 @@ So a handler in C precedes that of Python, and wakes a thread that Python does n
        └──> a second SIGTERM has the default action
 
 Both times count from the signal. A handler that the program installs later replaces the handler in C too.
-A forked child has no watchdog. All of this is plain POSIX: macOS has no ``timer_create``, and ``alarm`` is the program's.
+A forked child has no watchdog. It is a thread because macOS has no ``timer_create``, and ``alarm`` is the program's.
 
 Rule: only the main thread calls ``watch`` and ``unwatch``.
 """
