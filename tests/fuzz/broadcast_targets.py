@@ -347,6 +347,16 @@ def _send_inquiry(nodes: Nodes, choices: Choices) -> None:
         _send_notice(nodes, choices, "broadcast.attendance", *question, (("b", choices.of(NUMBERS)),))
 
 
+def _send_stall(nodes: Nodes, choices: Choices) -> None:
+    names = choices.of(((), (A,), (A, B)))
+    if choices.of((True, False)):
+        _send_notice(nodes, choices, "broadcast.stalled", _scope(choices), choices.of(NUMBERS), names)
+    else:
+        search = _seldom_odd(choices, choices.of(NUMBERS), choices.of((A, B)), choices.of(NUMBERS), choices.of(NUMBERS))
+        awaited = (choices.of(NUMBERS), choices.of(NUMBERS), choices.of((True, False)))
+        _send_notice(nodes, choices, "broadcast.deadlock_probe", search, *awaited, names)
+
+
 def _send_addressed(nodes: Nodes, choices: Choices) -> None:
     head = _seldom_odd(choices, _scope(choices), choices.of(FILTER_TEXTS), None, choices.of(NUMBERS))
     _send(nodes, encode(head), choices.of((encode(1), b"", b"\xc1", b"\x92\1")))
@@ -392,4 +402,5 @@ SENDERS = (
     _send_with_headers,
     _send_inquiry,
     _send_client_ended,
+    _send_stall,
 )

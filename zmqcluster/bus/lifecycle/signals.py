@@ -276,8 +276,8 @@ def _begin_to_terminate(frame: FrameType | None) -> None:
         _end_waits(signal.SIGTERM)
     else:
         for owner, block in list(_blocks.items()):
-            if block.backlog is not None:
-                for iterator, consumer in list(block.backlog.loops.items()):
+            if block.backlog is not None and block.backlog.readers is not None:
+                for iterator, consumer in list(block.backlog.readers.loops.items()):
                     _wait_for(owner, block.backlog, iterator, consumer)
 
 
