@@ -87,6 +87,7 @@ import contextlib
 import zmqcluster as zc
 
 with zc.Bus("job") as bus, contextlib.suppress(ValueError), bus.subscribe("tasks", queue="workers") as tasks:
+    bus.publish("tasks", 0)
     for task in tasks:
         raise ValueError
 """
@@ -126,8 +127,9 @@ with open("seen", "w") as file, zc.Bus("job").subscribe("ticks") as ticks:
     for tick in ticks:
         file.write(str(tick.value))
         if tick.value == int(sys.argv[1]):
-            print("ready")
-            time.sleep(600)
+            break
+    print("ready")
+    time.sleep(600)
 """
 NAMED = """
 import os, sys
@@ -431,7 +433,7 @@ def test_bus_without_a_name_is_named_after_its_program(folder):
 
 
 def test_abandoned_messages_fail_a_job_whose_programs_exit_with_0(folder):
-    here = folder("read: python read.py 1\nwork: python gives_up.py")
+    here = folder("work: python gives_up.py")
     (here / "gives_up.py").write_text(GIVES_UP, encoding="utf-8")
     with up(here, "--until", "work") as system:
         assert system.wait() == 1
