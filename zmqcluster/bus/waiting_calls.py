@@ -26,9 +26,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 from copy import copy
 from functools import partial
+from hashlib import blake2s
 from math import inf
 from typing import NamedTuple
-from zlib import crc32
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
 from zmqcluster.bus.outbox import CLOSING_S, STALL_S
@@ -36,7 +36,7 @@ from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
+from zmqcluster.core import Booking, Delivery, Gate, Process, Scheduler, current_scheduler
 from zmqcluster.errors import NoConnectionError, Overloaded, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
@@ -712,10 +712,11 @@ class WaitingLines:
     def _blockage_of(self, subscription: int, number: int, stalled_since_s: float = inf) -> Blockage | None:
         """Return None unless the subscription is blocked by calls that wait for subscriptions.
 
-        One full group is enough to block a line. Each search, by its ``number``, follows another choice of them.
+        One full group is enough to block a line. Each search, by its ``number``, follows another choice.
         """
-        calls = self._calls_of_readers(_backlog_of(subscription))
-        victim = Victim.HANDLER_FAILS if all(call.own_backlogs for call in calls) else Victim.CALL_RAISES
+        backlog = _backlog_of(subscription)
+        calls = self._calls_of_readers(backlog)
+        victim = Victim.CALL_RAISES if backlog is None or backlog.callback is None else Victim.HANDLER_FAILS
         if not calls and (holder := self._addressing.holders.find(subscription)) and holder.may_be_forgotten:
             calls, victim = [next(iter(line.calls)) for line in self._lines.values()], Victim.LETS_GO
         awaited: dict[AwaitedRoom, None] = {}
@@ -723,18 +724,19 @@ class WaitingLines:
             groups = [group for group in line.full_groups() if all(room.subscription for room in group)]
             if not groups or line.blocker is None or line.blocker.moved_s > stalled_since_s:
                 return None
-            group = groups[crc32(f"{number} {self._scheduler.node} {line.topic}".encode()) % len(groups)]
+            group = min(groups, key=partial(_rank_in_search, number))
             self._ask_for(group, at_once=True)
             awaited.update({AwaitedRoom(room.node, room.subscription or 0, line.is_plain): None for room in group})
         return Blockage(victim, tuple(calls), tuple(awaited)) if calls else None
 
     def _calls_of_readers(self, backlog: Backlog | None) -> list[WaitingCall]:
         """Return the calls in which the readers of a backlog wait, or none if any reader may still move."""
+        if backlog is None:
+            return []
         calls = [call for line in self._lines.values() for call in line.calls]
-        if backlog is None or backlog.readers is None:
-            return [call for call in calls if backlog in call.own_backlogs][:1]
+        of_server = [call for call in calls if type(call.caller) is Process and backlog in call.own_backlogs]
         by_caller: dict[object, WaitingCall] = {call.caller: call for call in calls}
-        return list(dict.fromkeys(_calls_of_all(backlog.readers.possible(), by_caller)))
+        return of_server or list(dict.fromkeys(_calls_of_all(backlog.possible_readers(), by_caller)))
 
     def _call_later(self, delay_s: float, function: Callable[..., None], *arguments: object) -> asyncio.TimerHandle:
         return self._loop.call_later(delay_s, function, *arguments, context=self._scheduler.context.copy())
@@ -745,6 +747,11 @@ def _backlog_of(subscription: int) -> Backlog | None:
     creditor = addressing_of(current_scheduler()).credits.creditor(subscription)
     backlog = None if creditor is None else creditor.counted_backlog
     return backlog if isinstance(backlog, Backlog) else None
+
+
+def _rank_in_search(number: int, group: Rooms) -> bytes:
+    """All nodes rank the groups alike, so that one search avoids a subscription that is merely slow on all of them."""
+    return blake2s(repr((number, sorted((room.node, room.subscription) for room in group))).encode()).digest()
 
 
 def _calls_of_all(readers: Iterable[object], by_caller: Mapping[object, WaitingCall]) -> list[WaitingCall]:

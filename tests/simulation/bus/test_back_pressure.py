@@ -393,6 +393,15 @@ def test_a_forgotten_subscription_lets_go_although_its_task_publishes(trio):
     assert Feed(trio, range(COUNT)).count_after(30_000) == COUNT
 
 
+@pytest.mark.parametrize("wait", [None, True], ids=["for room", "for a subscriber"])
+def test_a_subscription_that_was_never_read_lets_go_although_its_program_always_waits(trio, wait):
+    trio.subscribe()
+    if not wait:
+        handle(trio, "c", [], topic="u", work_s=0.5)
+    Feed(trio, range(10_000), name="b", topic="u", wait=wait)
+    assert Feed(trio, range(COUNT)).count_after(12_000) == COUNT
+
+
 def test_a_forgotten_subscription_reports_its_drops_in_batches(trio, monkeypatch):
     reports = []
     monkeypatch.setattr(backlog, "BACKLOG_MAX", 5_120)

@@ -16,6 +16,8 @@ from tests.simulation.bus.test_back_pressure import (  # noqa: F401
     start_task,
     trio,
 )
+from tests.simulation.bus.test_waiting_publishers import take
+from tests.support.bus.bus_world import SCOPE
 
 # ruff: noqa: F811
 
@@ -37,9 +39,9 @@ def start_worker(world, name="b", kind="handler", *, queue=None, wait=None, sour
     return problems
 
 
-async def scatter(bus, wait=None, count=COUNT):
+async def scatter(bus, wait=None, count=COUNT, topic="tasks"):
     for number in range(count):
-        await bus.publish("tasks", number, wait=wait)
+        await bus.publish(topic, number, wait=wait)
         await asyncio.sleep(0.001)
 
 
@@ -109,10 +111,23 @@ def test_a_group_is_part_of_a_cycle_if_all_its_consumers_are(trio, wait):
     error_within_15_s(trio, start_script(trio, scatter, wait=wait, count=2 * COUNT))
 
 
-def test_a_cycle_ends_although_a_hung_viewer_holds_the_same_call(trio):
-    start_reader(trio, "c", "handler", first_call_takes(1_000, []), "tasks", backlog_max=2 * LIMIT + 1)
-    start_worker(trio, wait=True)
-    error_within_15_s(trio, start_script(trio, scatter, wait=True))
+@pytest.mark.parametrize("workers", ["b", "bc", "abc"])
+def test_a_cycle_ends_although_a_hung_viewer_holds_the_same_calls(trio, workers):
+    start_reader(trio, "c", "handler", first_call_takes(1_000, []), "results")
+    for name in workers:
+        start_worker(trio, name, queue="workers")
+    error_within_15_s(trio, start_script(trio, scatter, count=3 * COUNT))
+
+
+@pytest.mark.parametrize("kind", ["handler", "loop"])
+def test_a_reader_may_publish_through_another_bus_and_other_tasks(trio, kind):
+    other = trio.run("b", zc.AsyncBus(SCOPE).__aenter__)
+
+    async def work(task):
+        await asyncio.gather(other.publish("results", task.value), other.publish("audit", task.value))
+
+    start_reader(trio, "b", kind, work, "tasks")
+    error_within_15_s(trio, start_script(trio, scatter))
 
 
 @plain_and_waiting
@@ -205,14 +220,46 @@ def test_no_call_raises_while_one_consumer_of_the_group_is_at_work(trio, wait):
     start_reader(trio, "c", "handler", first_call_takes(30, []), "tasks", queue="workers")
     script = start_script(trio, scatter, wait=wait)
     trio.cluster.run_ms(29_000)
-    assert not script.done()
+    assert script.done() != bool(wait)  # plain results are dropped instead
     trio.cluster.run_ms(6_000)
     assert (script.result(), problems) == (None, [])
+
+
+def test_no_call_raises_for_a_handler_whose_background_task_waits(trio):
+    floods = []
+
+    async def work(_):
+        if not floods:
+            floods.append(asyncio.create_task(scatter(trio.buses["b"], topic="results")))
+            await asyncio.sleep(30)
+
+    start_reader(trio, "b", "handler", work, "tasks")
+    script = start_script(trio, scatter)
+    trio.cluster.run_ms(33_000)
+    assert script.result() is None
+
+
+def test_no_call_raises_for_a_task_that_has_started_another_reader(trio):
+    got = []
+    start_worker(trio, wait=True)
+
+    async def run():
+        async with trio.buses["a"].subscribe("results") as results, asyncio.TaskGroup() as group:
+            await scatter(trio.buses["a"], count=1)
+            await results.get()
+            group.create_task(begins_to_read_late(results, got))
+            await scatter(trio.buses["a"], wait=True)
+
+    start_task(trio, "a", run())
+    trio.cluster.run_ms(35_000)
+    assert got == list(range(COUNT))
 
 
 @pytest.mark.parametrize("names", ["a", "ab", "abc"])
 def test_forgotten_subscriptions_whose_programs_wait_for_each_other_let_go(trio, names):
     readers = [trio.subscribe(name=name) for name in names]
+    trio.publish("first")
+    assert [take(each) for each in readers] == [["first"]] * len(names)
     feeds = [Feed(trio, range(COUNT), name=name) for name in names]
     assert feeds[0].count_after(9_000) < COUNT
     trio.cluster.run_ms(12_000)

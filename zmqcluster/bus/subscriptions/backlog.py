@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import threading
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
-from zmqcluster.bus.subscriptions.consumers import current_consumer
+from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.bus.subscriptions.readers import Readers
 from zmqcluster.core import Delivery, Gap, ReentrantLock
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import HoldingBacklog
@@ -143,6 +145,15 @@ class Backlog(HoldingBacklog):
             with self.lock:
                 self.readers.loops[loop] = current_consumer()
                 self.resume_holding(at_once=True)
+
+    def possible_readers(self) -> list[Consumer]:
+        """Return the threads and tasks of which one must move before the next message is read; none if not known."""
+        if self.readers is not None:
+            return self.readers.possible()
+        running = None if self.callback is None else self.callback.running
+        if running is not None and isinstance(running.runner, asyncio.Task):
+            return [running.runner]
+        return [each for each in threading.enumerate() if running is not None and each.ident == running.runner]
 
     @property
     def is_attended(self) -> bool:

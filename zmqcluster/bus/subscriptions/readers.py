@@ -5,8 +5,8 @@ limit. And a cycle of full subscriptions is certain only if every possible reade
 
     the subscription                 its possible readers
     has loops                        the threads and tasks of those loops
-    has been read before             those that have read it, and are still running
-    has never been read              the owner of its block, and all that have been started during the block
+    has none                         those that have read it and still run, or else the owner of its block;
+                                     and all that the program has started during the block
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ class Readers:
         """In any thread."""
         if looping := list(self.loops.copy().values()):
             return looping
-        return [each for each in self._callers.copy() if _is_running(each)] or [self._owner, *self._started_later()]
+        earlier = [each for each in self._callers.copy() if _is_running(each)] or [self._owner]
+        return [*earlier, *self._started_later()]
 
     def _started_later(self) -> list[Consumer]:
         if isinstance(self._owner, threading.Thread):

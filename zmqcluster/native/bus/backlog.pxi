@@ -12,7 +12,7 @@
 # first. A gap then follows in ``items``, so that ring is empty only if the whole backlog is.
 #
 # While a backlog ``holds`` its publishers, it also spares the *paced* messages, whose publishers can wait. It then
-# tells its sink that it is full: see runtime/broadcasts/back_pressure/subscriber.py. The other messages have the same bounds, by
+# tells its sink that it is full: see runtime/broadcasts/back_pressure. The other messages have the same bounds, by
 # themselves.
 #
 # Invariant: the messages and the gaps add up to what was put, unless it keeps only the latest.

@@ -12,7 +12,7 @@ cdef class BaseMember:
     cdef readonly object address        # of the subscription, among those of its node
     cdef public int64_t outstanding_count
     cdef public int64_t protected_count  # of the outstanding messages, those up to the last protected one
-    cdef public int64_t allowed_count   # it is full when this is used up: see runtime/broadcasts/back_pressure/publisher.py
+    cdef public int64_t allowed_count   # it is full when this is used up: see runtime/broadcasts/back_pressure
     cdef int64_t last_turn
     cdef BroadcastLink link             # see ``link_of``
     cdef int64_t links_version

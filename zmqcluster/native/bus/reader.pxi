@@ -233,8 +233,8 @@ cdef class TaskReader(Reader):
         return waiter.wait(until_s - self.turns.now_s(), check)
 
 
-# A *loop* is the iterator of one ``for`` statement. Python frees it at a ``break`` or an exception, so the backlog knows
-# from a weak reference whether the loop has ended. Its thread or task is the last one that has called ``iter`` on it.
+# A *loop* is the iterator of one ``for`` statement. Python frees it at a ``break`` or an exception, so a weak reference
+# tells whether the loop has ended. Its thread or task is the last one that has called ``iter`` on it.
 
 cdef class ReadingLoop:
     """What SIGTERM needs of a loop: see bus/lifecycle/busy_loops.py."""

@@ -6,10 +6,10 @@
       ^                           │                                                         │
       └──────is half empty────────┴────────half of it has been read, or a loop begins───────┘
 
-A subscription is *forgotten* while it has neither a handler nor a loop, is not read, and no ``publish`` of its node
-waits, except for that subscription itself: see protocol/wait_cycles.py. A timer watches a full subscription, so reading
-a message costs nothing more. The subscription has at most ``_overflow_bytes``, even if publishers keep arriving that do
-not know yet that it is full.
+A subscription is *forgotten* while it has neither a handler nor a loop, and is not read. If it has been read before,
+its reader may be waiting in ``publish``. The waits of its node then do not count, unless they are for that subscription
+itself: see protocol/wait_cycles.py. A timer watches a full subscription, so reading a message costs nothing more. The
+subscription has at most ``_overflow_bytes``, even if publishers keep arriving that do not know yet that it is full.
 
 ``Holders`` announces these states. The peers learn of a subscription before they need to, because this node may be
 blocked by then. An open subscription outside of a queue group is only part of one summary of its scope, so a peer that
@@ -129,7 +129,8 @@ class IdleTime:
     def review(self, now_s: float) -> float:
         """Return that time. Call this several times a second."""
         waited_s = self._waits.total_s(now_s)
-        self._idle_s += min(now_s - self._reviewed_s - (waited_s - self._waited_s), STEP_S_MAX)
+        excused_s = waited_s - self._waited_s if self._read_count else 0.0  # no chain begins at an unread backlog
+        self._idle_s += min(now_s - self._reviewed_s - excused_s, STEP_S_MAX)
         if self._backlog.read_count != self._read_count or self._backlog.is_attended:
             self._read_s, self._idle_s = now_s, 0.0
         self._read_count, self._reviewed_s, self._waited_s = self._backlog.read_count, now_s, waited_s
