@@ -39,6 +39,7 @@ __all__ = [
     "awaited_in",
     "call_before_pools_close",
     "callbacks_of",
+    "cancellers_of",
     "chain_of",
     "check_frames",
     "children_of",
@@ -295,6 +296,25 @@ def tasks_of_group(group: asyncio.TaskGroup) -> set[Any]:
 def is_gathering_callback(callback: object) -> bool:
     """Whether a done callback is that of ``asyncio.gather`` or of a TaskGroup."""
     return getattr(callback, "__qualname__", "") in GATHERING_CALLBACKS
+
+
+def cancellers_of(task: object) -> set[Any]:
+    """Return the futures whose cancellation reaches a task, through ``await``, ``gather`` and TaskGroups."""
+    found: set[Any] = set()
+    callbacks = callbacks_of(task)
+    while callbacks:
+        callback = callbacks.pop()
+        owner = getattr(callback, "__self__", None)
+        if isinstance(owner, asyncio.TaskGroup):
+            above = {_read(owner, "_parent_task")}
+        elif is_gathering_callback(callback):
+            above = set(filter(is_gather, enclosed_by(callback)))
+        else:
+            above = {owner} if getattr(callback, "__name__", "") == "task_wakeup" else set()
+        for each in above - found:
+            found.add(each)
+            callbacks += callbacks_of(each)
+    return found
 
 
 def woken_by(owner: object) -> Iterable[Any]:

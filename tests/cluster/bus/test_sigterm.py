@@ -174,6 +174,41 @@ def test_every_task_finishes_its_message_before_any_is_cancelled(start):
     assert printed == ["0", "20", "10", "end"]
 
 
+@pytest.mark.parametrize("work", ["read()", "through_gather()"])
+def test_the_cleanup_of_a_task_in_a_task_group_is_not_cancelled(start, work):
+    body = f"""
+        async def read():
+            async with bus.subscribe("c") as c:
+                try:
+                    terminate_soon()
+                    async for message in c:
+                        pass
+                finally:
+                    await asyncio.sleep(0.05)
+                    print("flushed")
+        async def through_gather():
+            await asyncio.gather(read())
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task({work})
+    """
+    assert printed_until_exit(start(source_of(body, is_async=True)))[0] == ["flushed", "end"]
+
+
+def test_a_task_of_a_task_group_ends_with_its_block_after_a_break(start):
+    body = """
+        async def read():
+            async with bus.subscribe("c") as c:
+                await bus.publish("c", 20)
+                async for message in c:
+                    terminate()
+                    break
+            print("after its block")
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(read())
+    """
+    assert printed_until_exit(start(source_of(body, is_async=True)))[0] == ["end"]
+
+
 def test_a_handler_with_its_own_subscription_is_not_cancelled(start):
     body = """
         async def handle(message):

@@ -41,7 +41,7 @@ from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import ReadingLoop, ThreadLoop
 from zmqcluster.program.host.child_exit import is_handler_of_child
 from zmqcluster.program.host.node_host import HOST
-from zmqcluster.runtime.introspection import is_joining_threads, run_pending_exit_functions
+from zmqcluster.runtime.introspection import cancellers_of, is_joining_threads, run_pending_exit_functions
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 from zmqcluster.support.system import sigterm_watchdog
@@ -202,7 +202,10 @@ def exit_if_terminated() -> None:
 async def cancel_if_terminated() -> None:
     """``exit_if_terminated`` for a task."""
     if _is_due():
-        _leave_blocks(asyncio.current_task())
+        task = asyncio.current_task()
+        _leave_blocks(task)
+        if task is not None:
+            task.cancel()  # it would run on until its TaskGroup does that
         await asyncio.sleep(0)
 
 
@@ -330,7 +333,9 @@ def _leave_blocks(innermost: asyncio.Task[Any] | None) -> None:
         raise SystemExit(TERMINATED)
     for task in tasks:
         task.add_done_callback(partial(_exit_after_last, tasks))
-        task.get_loop().call_soon_threadsafe(task.cancel)
+        # A TaskGroup cancels its tasks a little later, and a second cancellation would interrupt their cleanup.
+        if tasks.isdisjoint(cancellers_of(task)):
+            task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 def _exit_after_last(tasks: set[asyncio.Task[Any]], task: asyncio.Task[Any]) -> None:
