@@ -60,6 +60,7 @@ __all__ = [
     "is_importing_main",
     "is_joining_threads",
     "is_pool_thread_wanted",
+    "is_sending_result",
     "is_spent",
     "items_of",
     "module_of",
@@ -380,6 +381,17 @@ def is_joining_threads(innermost: FrameType | None) -> bool:
     """Whether the main thread, which has this frame, has ended its program and waits for pools or other threads."""
     shutdown = _read(threading, "_shutdown").__code__
     while innermost is not None and innermost.f_code is not shutdown:
+        innermost = innermost.f_back
+    return innermost is not None
+
+
+def is_sending_result(innermost: FrameType | None) -> bool:
+    """Whether the thread with this frame is a worker of a ``ProcessPoolExecutor`` that sends the outcome of a task."""
+    module = sys.modules.get("concurrent.futures.process")
+    if module is None:
+        return False
+    sending = _read(module, "_sendback_result").__code__
+    while innermost is not None and innermost.f_code is not sending:
         innermost = innermost.f_back
     return innermost is not None
 

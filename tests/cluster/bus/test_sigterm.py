@@ -346,6 +346,22 @@ def test_a_child_inherits_neither_the_signal_nor_the_deadline(start):
     assert printed_until_exit(start(source_of(body, is_async=False)))[0] == ["-15", "20", "143", "end"]
 
 
+def test_a_worker_of_an_executor_exits_and_does_not_end_its_parent(start):
+    source = """
+        import concurrent.futures, multiprocessing
+        def work():
+            try:
+                with zc.Bus("f"):
+                    os.kill(os.getpid(), signal.SIGTERM)
+                    time.sleep(40)
+            finally:
+                print("end")
+        with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+            print(type(pool.submit(work).exception()).__name__)
+    """
+    assert output(start(source)).split() == ["end", "BrokenProcessPool"]
+
+
 def test_the_close_waits_for_the_loop_of_a_queue_group_in_another_thread(start):
     """After any other end of the block, that loop gets only ``DRAIN_S_MAX``."""
     source = """

@@ -41,7 +41,12 @@ from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import ReadingLoop, ThreadLoop
 from zmqcluster.program.host.child_exit import is_handler_of_child
 from zmqcluster.program.host.node_host import HOST
-from zmqcluster.runtime.introspection import cancellers_of, is_joining_threads, run_pending_exit_functions
+from zmqcluster.runtime.introspection import (
+    cancellers_of,
+    is_joining_threads,
+    is_sending_result,
+    run_pending_exit_functions,
+)
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 from zmqcluster.support.system import sigterm_watchdog
@@ -77,6 +82,15 @@ class SigtermBlock:
     task: asyncio.Task[Any] | None  # of an ``async with``
     backlog: Backlog | None = None  # of a subscription, from its first loop on
     is_closing: bool = False
+
+
+class WorkerExit(SystemExit):
+    """A ``ProcessPoolExecutor`` catches ``SystemExit``, and pickles it for the parent. The worker ends then."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if is_sending_result(sys._getframe()):
+            HOST.exit_early(_exit_now)
+        return SystemExit, self.args
 
 
 _waits: dict[Callable[[], None], float] = {}  # the callback and ``shutdown_s`` of each; they may end in any order
@@ -330,7 +344,7 @@ def _leave_blocks(innermost: asyncio.Task[Any] | None) -> None:
     candidates = [innermost, *(block.task for block in list(_blocks.values()))]
     tasks = {task for task in candidates if task and task.get_loop().is_running()}
     if innermost not in tasks:
-        raise SystemExit(TERMINATED)
+        raise _exit_error()
     for task in tasks:
         task.add_done_callback(partial(_exit_after_last, tasks))
         # A TaskGroup cancels its tasks a little later, and a second cancellation would interrupt their cleanup.
@@ -341,7 +355,11 @@ def _leave_blocks(innermost: asyncio.Task[Any] | None) -> None:
 def _exit_after_last(tasks: set[asyncio.Task[Any]], task: asyncio.Task[Any]) -> None:
     tasks.remove(task)
     if not tasks:
-        raise SystemExit(TERMINATED)
+        raise _exit_error()
+
+
+def _exit_error() -> SystemExit:
+    return (WorkerExit if "concurrent.futures.process" in sys.modules else SystemExit)(TERMINATED)
 
 
 def _exit_now() -> None:
