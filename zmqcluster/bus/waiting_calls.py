@@ -40,7 +40,7 @@ from zmqcluster.core import Booking, Delivery, Gate, Process, Scheduler, current
 from zmqcluster.errors import NoConnectionError, Overloaded, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
-from zmqcluster.runtime.broadcasts.addressing import Stall, addressing_of
+from zmqcluster.runtime.broadcasts.addressing import Addressing, Stall, addressing_of
 from zmqcluster.runtime.broadcasts.back_pressure.publisher import ASK_S, Allowance, CreditWindow, Obstacle
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import is_overfull
 from zmqcluster.runtime.broadcasts.protocol.notices import DeadlockProbe, Stalled
@@ -265,8 +265,9 @@ class Line:
         return is_own and backlog is not None and not is_overfull(backlog)
 
     def local_backlog(self, room: Room) -> Backlog | None:
-        is_local = room.node == current_scheduler().node
-        return _backlog_of(room.subscription) if is_local and room.subscription is not None else None
+        addressing = self.attachment.endpoint.topics.addressing
+        is_local = room.node == addressing.holders.node
+        return _backlog_of(addressing, room.subscription) if is_local and room.subscription is not None else None
 
     def full_groups(self) -> list[Rooms]:
         groups: list[Rooms] = []
@@ -697,7 +698,7 @@ class WaitingLines:
                 link.notify(effect.probe, BUS_SENDER)
 
     def _end_deadlock(self, deadlock: ProvenDeadlock) -> None:
-        backlog = _backlog_of(deadlock.subscription)
+        backlog = _backlog_of(self._addressing, deadlock.subscription)
         calls = self._calls_of_readers(backlog)
         if backlog is None or not calls:
             if (holder := self._addressing.holders.find(deadlock.subscription)) is not None:
@@ -714,7 +715,7 @@ class WaitingLines:
 
         One full group is enough to block a line. Each search, by its ``number``, follows another choice.
         """
-        backlog = _backlog_of(subscription)
+        backlog = _backlog_of(self._addressing, subscription)
         calls = self._calls_of_readers(backlog)
         victim = Victim.CALL_RAISES if backlog is None or backlog.callback is None else Victim.HANDLER_FAILS
         if not calls and (holder := self._addressing.holders.find(subscription)) and holder.may_be_forgotten:
@@ -742,9 +743,9 @@ class WaitingLines:
         return self._loop.call_later(delay_s, function, *arguments, context=self._scheduler.context.copy())
 
 
-def _backlog_of(subscription: int) -> Backlog | None:
+def _backlog_of(addressing: Addressing, subscription: int) -> Backlog | None:
     """Return the backlog of a subscription of this node that makes publishers wait."""
-    creditor = addressing_of(current_scheduler()).credits.creditor(subscription)
+    creditor = addressing.credits.creditor(subscription)
     backlog = None if creditor is None else creditor.counted_backlog
     return backlog if isinstance(backlog, Backlog) else None
 

@@ -336,7 +336,7 @@ class Holders:
 
     def __init__(self, node: str, links: Mapping[str, Link], send: Callable[[str, BacklogState | Room], None]) -> None:
         self.waits = WaitTime()
-        self._node = node
+        self.node = node
         self.links = links
         self.send = send
         self._announced: dict[int, tuple[BackPressure, str]] = {}  # by number, each with its state
@@ -354,7 +354,7 @@ class Holders:
         else:
             return
         notices = [BacklogState(holder.scope, holder.number, (), state)] if was_announced else _states(holder, state)
-        for node in [self._node, *self.links]:
+        for node in [self.node, *self.links]:
             for notice in notices:
                 self.send(node, notice)
 
