@@ -108,7 +108,8 @@ def test_close_names_a_subscriber_that_stays_away_for_ten_seconds(world, kind, f
     end_fault = world.begin_fault(fault)
     world.send(1)
     assert world.close() == ["b"]
-    assert 10 <= world.took_s < 12
+    holds = fault == "block" and kind != "latest"  # until ``shutdown_s`` is over
+    assert world.took_s > 20 if holds else 10 <= world.took_s < 12
     end_fault()
     assert world.outcome(reader)  # the message, or a gap
 
@@ -301,7 +302,7 @@ def test_long_close_does_not_begin_to_wait_for_a_late_subscription(world, is_new
     assert [each.read() for each in readers] == [[1], [1]]
 
 
-@pytest.mark.parametrize(("busy_s", "unreached"), [(1, []), (12, ["b"])])
+@pytest.mark.parametrize(("busy_s", "unreached"), [(1, []), (12, []), (70, ["b"])])
 def test_close_waits_for_a_replay_that_is_asked_for_just_before_the_goodbye(world, monkeypatch, busy_s, unreached):
     """The node stops its other parts between the end of the wait and the goodbye."""
     running_job(world, topic="other")

@@ -68,8 +68,7 @@ class BusClose:
         is_stalled = all(acked_bytes.get(node, inf) <= before for node, before in self._acked_bytes.items())
         now_s = self._peers.publishing.now_s()
         step_s = min(now_s - self._reviewed_s, STEP_S_MAX) if self._acked_bytes else 0.0
-        is_held = not self._is_interrupted() and any(map(self._peers.addressing.allowances.has_backlogs_on, waiting))
-        self._stalled_s = self._stalled_s + step_s if is_stalled and self._acked_bytes and not is_held else 0.0
+        self._stalled_s = self._stalled_s + step_s if is_stalled and self._acked_bytes else 0.0
         self._waited_s += step_s
         self._reviewed_s = now_s
         self._acked_bytes = acked_bytes
@@ -78,6 +77,8 @@ class BusClose:
         patience_s = max(PATIENCE_S, self._timing.setup_ms / 1000)
         if self.admits_peers and self._waited_s >= patience_s:  # a new hub gets as long to name the other peers
             self.admits_peers = any(link.up_s > now_s - patience_s for link in self._peers.hubs())
+        if any(map(self._peers.addressing.allowances.has_backlogs_on, waiting)):
+            patience_s = inf
         self.has_given_up = self._stalled_s >= (STALL_S if self._is_interrupted() else patience_s)
         return [] if self.has_given_up else sorted(waiting)
 
