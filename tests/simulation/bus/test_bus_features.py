@@ -21,6 +21,7 @@ from zmqcluster.bus.services.offers import Offers
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.subscriptions import plan
 from zmqcluster.bus.subscriptions.backlog import Backlog
+from zmqcluster.core import TaskLoop
 from zmqcluster.runtime.broadcasts.attendance import Inquiries
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import Credits
 
@@ -36,7 +37,7 @@ def retains_without_headers(bus, topic, value, *, retain, headers, publish=zc.As
 
 
 async def calls_at_once(callback, reader, function, *_):
-    async for message in reader:
+    async for message in TaskLoop(reader):
         await asyncio.wait([asyncio.create_task(callback.await_call(function, message))], timeout=1)
     return False
 
