@@ -241,12 +241,15 @@ class BusCampaign(Campaign):
 
     def on_entered(self, subscription: Subscription, duration_s: float | None) -> None:
         subscription.entered_s = self.now_s()
-        self.subscriptions.append(subscription)
+        if subscription not in self.subscriptions:
+            self.subscriptions.append(subscription)
         if subscription.option == "queue" and duration_s is None:
             self.lasting_members.append(subscription)
 
     def on_message(self, subscription: Subscription, message: zc.Message[Any]) -> float:
         """Return how long its reader works on it."""
+        if subscription.option == "queue" and subscription not in self.subscriptions:
+            self.subscriptions.append(subscription)  # a handler runs before ``on`` returns, which a close may prevent
         stream, number, _ = message.value
         attributes = (message.retained, message.publisher, message.number, message.time_s, message.headers)
         subscription.got.append(Arrival(self.now_s(), self.published[stream][number], *attributes))
