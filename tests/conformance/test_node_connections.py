@@ -643,6 +643,6 @@ def test_capabilities_of_one_node_only_then_not_agreed_on(cluster: MemoryCluster
     one = cluster.node(A)
     other = cluster.node(B, hidden=True)
     assert cluster.run(one.connect(B))
-    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, TEXTS, EARLIER, DEADLOCKS))))
+    assert one.terms(B) == Terms(1, tuple(sorted((*CAPABILITIES, TEXTS, EARLIER))))
     assert one.terms(C) is None
     assert HIDDEN in other.capabilities

@@ -31,12 +31,13 @@ from math import inf
 from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.attachment import CLOSED, BusAttachment
+from zmqcluster.bus.lifecycle.callers import is_server
 from zmqcluster.bus.outbox import CLOSING_S, STALL_S
 from zmqcluster.bus.peer_wait import is_connecting, wait_for_peers
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.cluster.pubsub.topics import Topics
-from zmqcluster.core import Booking, Delivery, Gate, Process, Scheduler, current_scheduler
+from zmqcluster.core import Booking, Delivery, Gate, Scheduler, current_scheduler
 from zmqcluster.errors import NoConnectionError, Overloaded, UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.program.host.futures import SharedFuture, settle
@@ -735,7 +736,7 @@ class WaitingLines:
         if backlog is None:
             return []
         calls = [call for line in self._lines.values() for call in line.calls]
-        of_server = [call for call in calls if type(call.caller) is Process and backlog in call.own_backlogs]
+        of_server = [call for call in calls if backlog in call.own_backlogs and is_server(call.caller)]
         by_caller: dict[object, WaitingCall] = {call.caller: call for call in calls}
         return of_server or list(dict.fromkeys(_calls_of_all(backlog.possible_readers(), by_caller)))
 
