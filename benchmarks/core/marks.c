@@ -27,6 +27,7 @@ typedef struct {
 } Reading;
 
 static Reading last_switch = {.slowness = 1};
+static int64_t wall_ahead_ns; /* of the program's clock, at the last switch */
 static atomic_flag is_locked = ATOMIC_FLAG_INIT; /* a mutex would add 1 % to the count of a message */
 
 static inline void lock(void) {
@@ -87,12 +88,20 @@ void switch_clock(int skipped_s, int slowness) {
     last_switch = read_locked();
     last_switch.program_ns += skipped_s * SECOND_NS;
     last_switch.slowness = slowness;
+    struct timespec wall;
+    ORIGINAL(clock_gettime)(CLOCK_REALTIME, &wall);
+    wall_ahead_ns = to_ns(&wall) - last_switch.program_ns;
     unlock();
 }
 
 /* --- in place of libc's functions */
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
+    /* A publisher tells a burst from single messages by the wall clock, so that must be slow too. */
+    if (clock == CLOCK_REALTIME && last_switch.slowness > 1) {
+        *now = from_ns(read_clocks().program_ns + wall_ahead_ns);
+        return 0;
+    }
     if (clock != CLOCK_MONOTONIC && clock != CLOCK_MONOTONIC_COARSE) return ORIGINAL(clock_gettime)(clock, now);
     *now = from_ns(read_clocks().program_ns);
     return 0;
