@@ -1,4 +1,4 @@
-/* Switches for callgrind and for the monotonic clock. instructions.py preloads this library, and marks.py calls it.
+/* Switches for callgrind and for the clocks. instructions.py preloads this library, and marks.py calls it.
  *
  * While the clock is slow, the timeouts of waits are as much longer. Afterwards it goes on from where it is, so it
  * differs from the kernel's. The waits below are those that CPython, libuv and libzmq use. */
@@ -122,6 +122,12 @@ int epoll_pwait(int epoll, struct epoll_event *events, int count, int timeout_ms
 int sem_clockwait(sem_t *semaphore, clockid_t clock, const struct timespec *deadline) {
     struct timespec until = clock == CLOCK_MONOTONIC ? kernel_deadline(deadline) : *deadline;
     return ORIGINAL(sem_clockwait)(semaphore, clock, &until);
+}
+
+int sem_timedwait(sem_t *semaphore, const struct timespec *deadline) {
+    if (last_switch.slowness == 1) return ORIGINAL(sem_timedwait)(semaphore, deadline);
+    struct timespec until = from_ns(to_ns(deadline) - wall_ahead_ns);
+    return sem_clockwait(semaphore, CLOCK_MONOTONIC, &until);
 }
 
 /* Their condition variables are all set to the monotonic clock. */
