@@ -126,7 +126,8 @@ def figures() -> dict[str, list[float]]:
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "replaced retained values": [of("bus.retained.REPLACED_BYTES_MAX") / MIB],
         "time for a queue group": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
-        "combinations of queue": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
+        "combinations of queue group and topic for": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
+        "combinations of queue group and topic that": [of("bus.queue_groups.ENDED_MAX") * each for each in (1, 2)],
         "messages waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "changes of groups": [
             of("network.protocol.replication.reader_window.SLOW_BYTES") / MIB,

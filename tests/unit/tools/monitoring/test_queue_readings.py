@@ -277,6 +277,7 @@ def test_a_consumer_that_is_slow_to_count_is_not_missing(cluster: Simulation, mo
 
 def test_programs_that_use_no_queue_count_only_if_nobody_else_does(monkeypatch: pytest.MonkeyPatch) -> None:
     async def idle() -> None:
+        await inspect.serve()
         async with zc.AsyncBus("docs"):
             await zc.forever()
 
