@@ -71,7 +71,7 @@ class QueueModel:
         """Return what a producer learns of the message that has an id: its time, whether it is cancelled, its value."""
         key = (scope, topic, message_id)
         [message] = [each for each in self.messages.values() if (each.scope, each.topic, each.id) == key]
-        return message.time_ms, self.has(cancelled_scope(scope), topic, message_id), message.value
+        return message.time_ms, self.has(cancelled_scope(scope), topic, message_id), message.value, ""  # no headers
 
     def _offer(self, queue, number):
         message = self.messages[number]
