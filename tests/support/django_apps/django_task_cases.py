@@ -518,7 +518,8 @@ async def test_queue_retries_and_keeps_the_error_of_each_try(node, sent, failure
 def announce():
     """Enqueue another value in each run, and fail in the first two."""
     runs.append(None)
-    zc.Bus("tasks").enqueue("runs", len(runs), id="the same")
+    with zc.Bus("tasks") as bus:
+        bus.enqueue("runs", len(runs), id="the same")
     if len(runs) <= 2:
         raise ValueError
 
