@@ -189,6 +189,26 @@ async def test_forgets(node):
     assert "task sleep, started in test_forgets at " in printed
 
 
+def test_task_is_a_leak_only_on_a_node_that_is_running(pytester: pytest.Pytester) -> None:
+    printed = ran(
+        pytester,
+        """
+tasks = []
+
+def start_task():
+    tasks.append(asyncio.create_task(asyncio.sleep(1000)))
+
+@pytest.mark.parametrize("end", ["crash", "stop", "node"])
+def test_ends(cluster, end):
+    cluster.run_on("b", start_task)
+    getattr(cluster, end)("b")
+""",
+        passed=3,
+        errors=1,
+    )
+    assert "::test_ends[node]" in printed and "task sleep, started in start_task at " in printed
+
+
 def test_a_timer_that_the_library_starts_in_a_call_of_the_test_is_no_leak(pytester: pytest.Pytester) -> None:
     ran(
         pytester,

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -21,6 +21,7 @@ from typing import Any
 from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.runtime.process import send_after, start_timer
+from zmqcluster.testing.virtual_loop import CELL
 
 __all__ = ["LeakCheck"]
 
@@ -56,10 +57,12 @@ class LeakCheck:
         """Do not report ``pid``: it is not part of the test."""
         self._processes.pop(pid, None)
 
-    def keep(self, schedulers: Container[Scheduler]) -> None:
+    def keep(self, schedulers: Collection[Scheduler]) -> None:
         """Report only what is left on ``schedulers``; the other nodes have stopped or crashed."""
         self._processes = {pid: start for pid, start in self._processes.items() if start[0] in schedulers}
         self._timers = {ref: start for ref, start in self._timers.items() if start[0] in schedulers}
+        cells = {None, *(scheduler.context.get(CELL) for scheduler in schedulers)}
+        self._tasks = {task: site for task, site in self._tasks.items() if task.get_context().get(CELL) in cells}
 
     def _make_task(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task: asyncio.Task[Any] = asyncio.Task(coroutine, loop=loop, **options)
