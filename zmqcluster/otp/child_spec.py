@@ -202,7 +202,10 @@ def child_specs(children: Iterable[Child]) -> Iterator[ChildSpec]:
     seen: set[str] = set()
     for spec in map(child_spec, children):
         if spec.id in seen:
-            raise ConfigError(f"child id {spec.id!r} is used twice: give each child of a supervisor its own id")
+            raise ConfigError(
+                f"child id {spec.id!r} is used twice: give each child of a supervisor its own id, as in "
+                f"zc.ChildSpec({spec.id + ' 2'!r}, {spec.server.__qualname__}, args=(...))"
+            )
         seen.add(spec.id)
         yield spec
 

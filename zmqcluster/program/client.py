@@ -65,8 +65,9 @@ class Client(Background):
             if not _is_part(part):
                 raise ConfigError(
                     f"a client takes Workers, Limit, PubSub, Presence, Groups and registries, not {part!r}: write "
-                    "zc.client(chats, pubsub). To run workers or a supervisor in this process, use zc.running. "
-                    "A Bus needs no client"
+                    "zc.client(chats, pubsub). To call the child of a ClusterSupervisor, give it a name in a registry, "
+                    'and write zc.client(names) and Server.at(names.via("key")). To run workers or a supervisor in '
+                    "this process, use zc.running. A Bus needs no client"
                 )
         self._parts = parts
         super().__init__(shutdown_s=shutdown_s, **node)

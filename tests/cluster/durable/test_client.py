@@ -132,7 +132,7 @@ def test_settings_of_a_node_on_the_same_host_do_not_collide(monkeypatch: pytest.
 
 @pytest.mark.parametrize("part", [zc.Supervisor, zc.ClusterSupervisor("hosts"), [baskets], "baskets"])
 def test_part_that_could_run_workers_is_refused(part: Any) -> None:
-    with pytest.raises(zc.ConfigError, match="a client takes Workers, Limit"):
+    with pytest.raises(zc.ConfigError, match=r"a client takes Workers, Limit.*ClusterSupervisor.*zc.client\(names\)"):
         zc.client(part)
 
 

@@ -79,7 +79,7 @@ def test_child_spec_method_with_a_wrong_result_raises_config_error() -> None:
 
 
 def test_child_specs_with_the_same_id_raise_config_error() -> None:
-    with pytest.raises(ConfigError, match="'Worker' is used twice"):
+    with pytest.raises(ConfigError, match=r"'Worker' is used twice.*zc.ChildSpec\('Worker 2', Worker, "):
         list(child_specs([Worker, (Worker, 1)]))
     assert [spec.id for spec in child_specs([Worker, ChildSpec("other", Worker)])] == ["Worker", "other"]
 
