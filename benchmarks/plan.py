@@ -215,6 +215,10 @@ MEASURES += [  # end to end, without loss
     Measure("gateway.forward", RATE, "messages/s", ("pyzmq",), row_s=15.0),
 ]
 
+MEASURES += [  # in the web server's process
+    Measure("events.token_cpu_us", TIME, "us", ("plain_response",), needs="fastapi", row_s=15.0),
+]
+
 WAITS = ("balancing.wait_mean_ms", "balancing.wait_p99_ms")
 
 MEASURES += [  # for a free server of a service
@@ -562,6 +566,7 @@ GOALS: dict[Pair, float] = {
     **{(f"channels.{name}_cpu_us", "redis"): goal for name, goal in LAYER_GOALS.items()},
     **{(name, "pyzmq"): 1.1 for name in WAITS},
     ("gateway.forward", "pyzmq"): 0.5,
+    ("events.token_cpu_us", "plain_response"): 1.2,
     ("local.timer_lateness_flood_ms", "asyncio_queue"): 25,
     ("local.cast", "asyncio_queue"): 4,
     ("remote.spawn", "beam"): 2,

@@ -104,6 +104,8 @@ MODULES = {
     ("balancing", "pyzmq"): "benchmarks.balancing.balancing_pyzmq",
     ("gateway", OURS): "benchmarks.gateway.gateway_ours",
     ("gateway", "pyzmq"): "benchmarks.gateway.gateway_pyzmq",
+    ("events", OURS): "benchmarks.events.events_ours",
+    ("events", "plain_response"): "benchmarks.events.events_plain",
     ("client", OURS): "benchmarks.links.client_ours",
     ("client", "dial_back"): "benchmarks.links.client_dial_back",
     ("uvloop", OURS): "benchmarks.links.uvloop_ours",

@@ -1,4 +1,4 @@
-"""Iteration from another thread over an async iterable of the node's event loop.
+"""Iteration from another thread or task over an async iterable of the node's event loop.
 
 One task of that loop reads all items, each when it is asked for, so a slow reader keeps the source's back pressure.
 """
@@ -32,6 +32,8 @@ class Iteration[T]:
         self._next = Future()
         if self.ended.done():
             self._answer([])
+        elif asyncio._get_running_loop() is self._loop:
+            self._is_wanted.set()
         else:
             self._loop.call_soon_threadsafe(self._is_wanted.set)
         return self._next

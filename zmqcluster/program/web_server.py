@@ -1,11 +1,13 @@
 """The state of the web server that runs this process, as far as WSGI and ASGI do not report it.
 
-Neither tells a response that the server shuts down, and WSGI reports a closed connection only at a write. This module
-reads both from uvicorn and gunicorn, and changes nothing in them. It is the one place for their private names:
+Neither tells a response that the server shuts down. WSGI reports a closed connection only at a write, and Starlette
+only once the response has begun. This module reads both from uvicorn and gunicorn, and changes nothing in them. It is
+the one place for their private names:
 
-    uvicorn     ``should_exit`` and ``servers`` of the object that handles SIGTERM
-    gunicorn    ``alive`` of the object that handles SIGTERM; the frames of ``Arbiter.setup`` and of a worker's
-                ``handle_request``, with its variables ``respiter`` and ``environ``
+    uvicorn     ``should_exit``, ``servers``, ``config`` and ``server_state.tasks`` of the object that handles SIGTERM;
+                ``scope`` and ``disconnected`` of the object that such a task runs
+    gunicorn    ``alive`` and ``cfg`` of the object that handles SIGTERM; the frames of ``Arbiter.setup`` and of a
+                worker's ``handle_request``, with its variables ``respiter`` and ``environ``
 
 It installs no signal handler, because under ``gunicorn --preload --threads`` no code of ours runs in a main thread.
 """
@@ -20,7 +22,7 @@ import signal
 import sys
 import time
 import traceback
-from functools import cache
+from functools import cache, cached_property
 from types import FrameType
 
 from zmqcluster.support.private_names import changed_in, private_attribute
@@ -28,8 +30,8 @@ from zmqcluster.support.system.descriptors import PEER_HAS_CLOSED
 
 __all__ = [
     "CHECK_S",
-    "GRACE_S",
     "ServerShutdown",
+    "WaitingClient",
     "check_wsgi_response",
     "is_asgi_view",
     "is_gunicorn",
@@ -41,7 +43,7 @@ __all__ = [
 log = logging.getLogger("zmqcluster.node")
 
 CHECK_S = 1.0  # between two heartbeats or checks of an idle response; a closed tab holds its thread for two of them
-GRACE_S = 5.0  # for a response that cannot be resumed; Docker kills a container 10 s after SIGTERM
+GRACE_S_MIN = 5.0  # for a response that cannot be resumed; Docker kills a container 10 s after SIGTERM
 
 
 class ServerShutdown:
@@ -79,6 +81,21 @@ class ServerShutdown:
             self._since_s = time.monotonic()
         return time.monotonic() - self._since_s >= duration_s
 
+    def has_used_grace(self) -> bool:
+        """Return whether a response that cannot be resumed must end now, so that the server need not cut it off.
+
+        An idle response notices both the start of the shutdown and the end of its grace period up to one check late.
+        """
+        return self.has_lasted(GRACE_S_MIN) and self.has_lasted((self._timeout_s() or 0) - 3 * CHECK_S)
+
+    def _timeout_s(self) -> float | None:
+        """Return how long the server waits for its responses, or None if it would wait for ever."""
+        if self._uvicorn is not None:
+            timeout_s: float | None = private_attribute("uvicorn", self._uvicorn, "config").timeout_graceful_shutdown
+        else:
+            timeout_s = private_attribute("gunicorn", self._gunicorn, "cfg").graceful_timeout
+        return timeout_s
+
     def _has_begun(self) -> bool:
         if self._uvicorn is not None:
             # After --limit-max-requests, uvicorn closes its listeners without setting the flag.
@@ -87,6 +104,26 @@ class ServerShutdown:
         if self._gunicorn is not None:
             return not private_attribute("gunicorn", self._gunicorn, "alive")
         return False
+
+
+class WaitingClient:
+    """The client of the ASGI request whose route is running. Use it in that route."""
+
+    def has_left(self) -> bool:
+        """Return whether uvicorn has seen the client close its connection. Raises ConfigError if uvicorn changed."""
+        return self._request is not None and bool(private_attribute("uvicorn", self._request, "disconnected"))
+
+    @cached_property
+    def _request(self) -> object:
+        """A middleware may run the route in a task of its own, so the request is found by its ``scope``."""
+        if (server := _signal_owner("uvicorn.")) is None:
+            return None
+        scopes = {id(frame.f_locals["scope"]) for frame in _frames_of("") if "scope" in frame.f_locals}
+        for task in private_attribute("uvicorn", private_attribute("uvicorn", server, "server_state"), "tasks"):
+            request = inspect.getcoroutinelocals(task.get_coro()).get("self")
+            if hasattr(request, "scope") and id(request.scope) in scopes:
+                return request
+        return None
 
 
 def is_uvicorn() -> bool:
@@ -138,7 +175,7 @@ def check_wsgi_response(shutdown: ServerShutdown) -> None:
     closed.register(connection, PEER_HAS_CLOSED)
     if closed.poll(0):
         raise BrokenPipeError(errno.EPIPE, "the reader of this response has closed its connection")
-    if shutdown.has_lasted(GRACE_S):
+    if shutdown.has_used_grace():
         raise BrokenPipeError(errno.EPIPE, "the web server shuts down")
 
 

@@ -108,7 +108,7 @@ def test_messages_of_a_bus_reach_the_tab(site: Site) -> None:
 
 def test_routes_refuse_resume_free_their_threads_and_shut_down(site: Site) -> None:
     """All servers run at once, because they mostly wait."""
-    for name, command in {**SERVERS, "naive": SERVERS["django_wsgi"]}.items():
+    for name, command in {**SERVERS, "naive": SERVERS["django_wsgi"].replace("600", "9")}.items():
         site.serve(name, command)
     with ThreadPoolExecutor(5) as pool:
         urls = [*map(site.url, SERVERS), site.url("naive", "own")]

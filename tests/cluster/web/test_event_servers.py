@@ -26,9 +26,10 @@ import project
 from chat import chats, cluster
 from django.http import HttpResponse, StreamingHttpResponse
 from django.urls import path
+from zmqcluster.program import web_server
 from zmqcluster.program.event_stream import bodies, response
 
-bodies.CHECK_S, response.GRACE_S, response.AGE_S_MAX = 0.05, 0, 0.5
+bodies.CHECK_S, web_server.GRACE_S_MIN, response.AGE_S_MAX = 0.05, 0, 0.5
 
 async def endless(key):
     try:
@@ -110,7 +111,7 @@ HYPERCORN_SETTING = "--graceful-timeout 1 --worker-class uvloop"
 PATIENT = "--graceful-timeout 600"  # unless a setting follows, so that no default ends a stream
 SERVERS = {
     "uvicorn": Server("uvicorn --port {} applications:asgi", is_visible=True),
-    "gunicorn": Server(f"gunicorn {PATIENT} --threads 4 -b 127.0.0.1:{{}} applications:wsgi", is_visible=True),
+    "gunicorn": Server("gunicorn --graceful-timeout 4 --threads 4 -b 127.0.0.1:{} applications:wsgi", is_visible=True),
     "gunicorn_asgi": Server(f"gunicorn {PATIENT} -k asgi -b 127.0.0.1:{{}} applications:asgi", "--graceful-timeout 1"),
     "daphne": Server("daphne --port {} applications:asgi"),
     "hypercorn": Server(f"hypercorn {PATIENT} -b 127.0.0.1:{{}} applications:asgi", HYPERCORN_SETTING),

@@ -14,7 +14,7 @@ from decimal import Decimal
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 from typing import Any
 
 import flask
@@ -26,6 +26,7 @@ from fastapi import FastAPI
 from fastapi.responses import StreamingResponse
 from fastapi.testclient import TestClient
 from gunicorn.arbiter import Arbiter
+from gunicorn.config import Config
 from gunicorn.workers.sync import SyncWorker
 
 import zmqcluster as zc
@@ -136,18 +137,84 @@ def test_cancelled_response_stops_its_source(background: zc.Background) -> None:
     asyncio.run(close_tab())
 
 
-def test_stream_fails_after_the_grace_of_a_shutdown(background: zc.Background, monkeypatch: pytest.MonkeyPatch) -> None:
-    server = uvicorn.Server(uvicorn.Config("unused:app", log_config=None))
+@pytest.mark.parametrize(
+    ("library", "timeout_s", "grace_s"),
+    [("uvicorn", None, 5), ("uvicorn", 2, 5), ("uvicorn", 60, 57), ("gunicorn", 30, 27)],
+)
+def test_stream_fails_shortly_before_the_timeout_of_a_shutdown(background, monkeypatch, library, timeout_s, grace_s):
+    if library == "uvicorn":
+        server = uvicorn.Server(uvicorn.Config("unused:app", log_config=None, timeout_graceful_shutdown=timeout_s))
+    else:
+        server = object.__new__(SyncWorker)
+        server.alive, server.cfg = True, Config()
+        assert server.cfg.graceful_timeout == timeout_s
     monkeypatch.setattr(signal, "getsignal", lambda _: server.handle_exit)
+    monkeypatch.setattr(web_server, "time", clock := SimpleNamespace(monotonic=lambda: 0.0))
 
     async def read_through_shutdown() -> None:
         chunks = aiter(await background.aevents(quiet, threading.Event()))
         server.handle_exit(signal.SIGTERM, None)
         assert [await anext(chunks), await anext(chunks)] == [b"data: 1\n\n", HEARTBEAT]
-        monkeypatch.setattr(response, "GRACE_S", 0)
+        clock.monotonic = lambda: grace_s - 0.1
+        assert await anext(chunks) == HEARTBEAT
+        clock.monotonic = lambda: grace_s
         assert [chunk async for chunk in chunks] == [b'event: failed\ndata: "Shutdown"\n\n']
 
     asyncio.run(read_through_shutdown())
+
+
+@pytest.mark.parametrize("protocol", ["h11", "auto"])
+@pytest.mark.parametrize("has_middleware", [False, True])
+def test_client_that_leaves_before_the_first_item_stops_its_source_only(monkeypatch, protocol, has_middleware):
+    monkeypatch.setattr(bodies, "CHECK_S", 0.001)
+    monkeypatch.setattr(response, "BEGIN_S_MAX", 600)
+    started, stopped, is_free = asyncio.Queue(), asyncio.Queue(), asyncio.Event()
+    app = FastAPI()
+    if has_middleware:  # which runs the route in another task
+        app.middleware("http")(lambda request, call_next: call_next(request))
+
+    async def answer(name):
+        try:
+            started.put_nowait(name)
+            yield await is_free.wait()
+        finally:
+            stopped.put_nowait(name)
+
+    @app.get("/{name}")
+    async def route(name: str):
+        events = await zc.aevents(answer, name)
+        return StreamingResponse(events, headers=events.headers)
+
+    async def ask(listener, name):
+        reader, writer = await asyncio.open_connection(*listener.getsockname())
+        writer.write(f"GET /{name} HTTP/1.1\r\nHost: test\r\n\r\n".encode())
+        assert await started.get() == name
+        return reader, writer
+
+    async def main(listener):
+        server = uvicorn.Server(uvicorn.Config(app, log_config=None, http=protocol, ws="none"))
+        async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
+            tasks.create_task(server.serve([listener]))
+            (patient, writer), (_, impatient) = await ask(listener, "patient"), await ask(listener, "impatient")
+            impatient.close()
+            assert await stopped.get() == "impatient"
+            is_free.set()
+            assert b"data: true" in await patient.readuntil(END)
+            writer.close()
+            server.should_exit = True
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        asyncio.run(main(listener))
+
+
+async def test_heartbeat_follows_a_second_without_an_item(node):
+    async def slower_and_slower():
+        for pause_s in (0, 0.7, 0.7, 0.7, 2.5):
+            await asyncio.sleep(pause_s)
+            yield 1
+
+    chunks = [chunk async for chunk in await zc.aevents(slower_and_slower)]
+    assert chunks == [*[message(1)] * 4, HEARTBEAT, HEARTBEAT, message(1), END]
 
 
 def test_plain_view_is_refused_under_asgi_only(background: zc.Background) -> None:

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from concurrent import futures
 from contextlib import ExitStack, closing
-from typing import Self
+from typing import Any, Self
 
 from zmqcluster.errors import UsageError
 from zmqcluster.program.event_stream.encoding import HEADERS
 from zmqcluster.program.event_stream.response import Response
-from zmqcluster.program.web_server import CHECK_S
+from zmqcluster.program.web_server import CHECK_S, WaitingClient
 
 __all__ = ["AsyncEvents", "Events"]
 
@@ -62,30 +62,73 @@ class AsyncEvents(_Body):
 
     def __init__(self, response: Response) -> None:
         super().__init__(response)
-        self._loop = asyncio.get_running_loop()
-        self._pending = response.pending
-        self._wrapped = asyncio.wrap_future(self._pending)
+        self._waiter = _Waiter()
 
     async def _begin(self) -> Self:
+        response, client = self._response, WaitingClient()
         with ExitStack() as on_error:
             on_error.callback(self.close)
-            while not self._response.first_chunk:
-                await self._wait()
-                self._response.begin()
+            while not (response.first_chunk or response.is_closed):
+                await self._waiter.wait(response.pending)
+                if response.pending.done() or not client.has_left():
+                    response.begin()
+                else:  # the source may be waiting for a busy service, which should not work for nobody
+                    response.close()
             on_error.pop_all()
         return self
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         with closing(self._response) as response:
-            if asyncio.get_running_loop() is not self._loop:  # Django would collect the endless body in a list
+            if asyncio.get_running_loop() is not self._waiter.loop:  # Django would collect the endless body in a list
                 raise UsageError("aevents needs an ASGI server: under WSGI and runserver, use events in a plain def")
             yield response.first_chunk
             while not response.is_closed:
-                await self._wait()
+                await self._waiter.wait(response.pending)
                 yield response.next_chunk()
 
-    async def _wait(self) -> None:
-        if self._pending is not self._response.pending:  # each wrapper adds a callback, so heartbeats share one
-            self._pending = self._response.pending
-            self._wrapped = asyncio.wrap_future(self._pending)
-        await asyncio.wait([self._wrapped], timeout=CHECK_S)
+
+class _Waiter:
+    """Waits on an event loop for one item after another, each for at most CHECK_S.
+
+    ``asyncio.wait`` would start a timer for each item, which costs more than to send the item. Here they share one.
+    """
+
+    def __init__(self) -> None:
+        self.loop = asyncio.get_running_loop()
+        self._pending: futures.Future[Any] | None = None
+        self._woken = self.loop.create_future()
+        self._until_s = 0.0
+        self._has_timer = False
+
+    def wait(self, pending: futures.Future[Any]) -> asyncio.Future[None]:
+        self._woken = self.loop.create_future()
+        self._until_s = self.loop.time() + CHECK_S
+        if pending is not self._pending:  # heartbeats share one callback
+            self._pending = pending
+            pending.add_done_callback(self._on_done)
+        elif pending.done():
+            self._wake()
+        if not self._has_timer:
+            self._start_timer()
+        return self._woken
+
+    def _on_done(self, _: object) -> None:
+        if asyncio._get_running_loop() is self.loop:
+            self._wake()
+        elif not self.loop.is_closed():
+            self.loop.call_soon_threadsafe(self._wake)
+
+    def _start_timer(self) -> None:
+        self._has_timer = True
+        self.loop.call_at(self._until_s, self._on_timer, self._woken)
+
+    def _on_timer(self, woken: asyncio.Future[None]) -> None:
+        self._has_timer = False
+        if woken is self._woken:
+            self._wake()
+        elif not self._woken.done():
+            self._start_timer()
+
+    def _wake(self) -> None:
+        if not self._woken.done():
+            self._woken.set_result(None)

@@ -56,7 +56,7 @@ def failed(cause: str) -> bytes:
 
 def _json(value: object) -> str:
     try:
-        return json.dumps(value, default=_plain, allow_nan=False)
+        return _ENCODER.encode(value)
     except (TypeError, ValueError) as error:
         raise UsageError(f"an event is sent as JSON: {error}. Convert the items in an async generator") from None
 
@@ -77,3 +77,6 @@ def _plain(value: Any) -> object:
     if has_fields(type(value)):
         return {field.name: getattr(value, field.name) for field in record_fields(type(value))}
     raise TypeError(f"it has no form for {type(value).__name__}")
+
+
+_ENCODER = json.JSONEncoder(default=_plain, allow_nan=False)

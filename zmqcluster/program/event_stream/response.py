@@ -5,10 +5,10 @@ Invariant: the event ``end`` is sent only after the source has ended without an 
 
 A web server that shuts down waits for its responses, so an endless one must end itself:
 
-                                    the shutdown is visible         it is not
-    a followed Log                  at once                         ``resume`` after AGE_S_MAX, always
-    a generator with its positions  ``failed`` after GRACE_S        the same ``resume``
-    any other source                ``failed`` after GRACE_S        at the server's graceful timeout
+                                    the shutdown is visible             it is not
+    a followed Log                  at once                             ``resume`` after AGE_S_MAX, always
+    a generator with its positions  ``failed`` after the grace period   the same ``resume``
+    any other source                ``failed`` after the grace period   at the server's graceful timeout
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from zmqcluster.errors import NoMember, PositionError, UsageError
 from zmqcluster.otp.streams.resumable import ON_FOLLOW, ResumableReader
 from zmqcluster.program.event_stream.encoding import END, HEARTBEAT, RESET, failed, message, position_of, resume
 from zmqcluster.program.iteration import Iteration
-from zmqcluster.program.web_server import GRACE_S, ServerShutdown, is_hypercorn_wsgi
+from zmqcluster.program.web_server import ServerShutdown, is_hypercorn_wsgi
 from zmqcluster.runtime.current_test import current_test
 
 __all__ = ["Response"]
@@ -71,9 +71,11 @@ class Response:
     def next_chunk(self) -> bytes:
         """Return an event or a heartbeat. The text of an error may hold secrets, so the browser gets only its class."""
         if self._shutdown.is_visible():
-            is_log = isinstance(self._iteration.source, ResumableReader)
-            if self._shutdown.has_lasted(0 if is_log else GRACE_S):
-                return self._last(HEARTBEAT if is_log else failed("Shutdown"))
+            if self._shutdown.has_lasted(0):
+                if isinstance(self._iteration.source, ResumableReader):
+                    return self._last(HEARTBEAT)
+                if self._shutdown.has_used_grace():
+                    return self._last(failed("Shutdown"))
         elif self._is_too_old() and (after := self._resume_position()) is not None:
             return self._last(resume(after))
         if self.test_loop is not None and self._reader is not None and self._is_idle_for(TEST_IDLE_S_MAX):

@@ -1,0 +1,1 @@
+"""Tokens of a service that a web server forwards as server-sent events."""
