@@ -46,6 +46,7 @@ functions, one topic per file. Read the files in this order, which is also that 
         mailbox_reader.pxi      lets a plain task read the mailbox of a process
         run_coroutine.pxi       runs a coroutine until it waits
         run_server.pxi          calls the handlers of a server
+        commit_watch.pxi        notices the commits of other programs to a SQLite store
         change_queue.pxi        the durable servers that wait for the next transaction
         use_order.pxi           the durable servers of a kind, the longest idle first
         commit_tracker.pxi      the numbered changes of one durable server, and its held replies
@@ -119,6 +120,7 @@ global; without the GIL, the first two are thread-local and there are no freelis
 The measurements behind the design are in docs/internals/decisions.
 """
 cimport cython
+from cpython.buffer cimport PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.contextvars cimport get_value
 from cpython.list cimport PyList_GET_SIZE
@@ -263,6 +265,7 @@ include "native/process/eviction.pxi"
 include "native/process/mailbox_reader.pxi"
 include "native/process/run_coroutine.pxi"
 include "native/process/run_server.pxi"
+include "native/process/commit_watch.pxi"
 include "native/process/change_queue.pxi"
 include "native/process/use_order.pxi"
 include "native/process/commit_tracker.pxi"

@@ -24,6 +24,7 @@ Our stores declare what else they can do by optional attributes, so that nobody 
     mail_kinds                   lists the kinds that have letters: tools/monitoring/open_work/survey.py
     kinds                        lists the kinds that have or had a state: tools/commands/limits.py
     has_last_commit              an empty check detects a restore: last_commit.py
+    show_commits                 a node without peers sees the commits of others without a check: staleness.py
     unconfirmed_s                after how long an instance may have missed its tombstone: store_requests.py
     is_in_cluster                it is the memory of the nodes, which no other cluster or later release can open
     load_each, check_reachable   a single state may be unreachable

@@ -146,6 +146,9 @@ class Committer(ChangeQueue):
         self.set_alone(True)
         self._staleness = None if node().links is None else Staleness(self, node())
         self._logged = RateLimit()
+        show_commits = getattr(store, "show_commits", None)
+        if show_commits is not None and not current_scheduler().virtual:
+            show_commits(self.start_watch(), self.is_running_now)
 
     def is_cut_off_since(self, since_s: float) -> bool:
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""

@@ -12,7 +12,8 @@ revision check. The first reply of each server after that period waits too. The 
 native/process/commit_tracker.pxi.
 
 A node without peers cannot know whether another program runs the same servers on its store, as under ``uvicorn
---workers 2``. Each of its replies therefore waits for a revision check too, but only while the store answers.
+--workers 2``. Each of its replies therefore waits for a revision check too, but only while the store answers. On
+SQLite the check is left out if no other program has committed since the last one: native/process/commit_watch.pxi.
 """
 
 from __future__ import annotations

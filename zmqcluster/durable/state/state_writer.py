@@ -332,7 +332,11 @@ class AwakeServers(UseOrder):
     def add(self, state: SavedState) -> None:
         self.append(state)
         name = state.store_key.name
-        self._pids[hash(name) % PARTS][name] = state.pid
+        part = self._pids[hash(name) % PARTS]
+        if name in part and (twin := self.find(name)) is not None:
+            twin.on_twin()
+            state.on_twin()
+        part[name] = state.pid
         self.classes[state.fields] = None
         if self._on_added is not None:
             self._on_added()

@@ -1,6 +1,9 @@
 # The queue of durable servers that wait for the next transaction. Its subclass, in durable/commit/committer.py, talks
 # to the store. See durable_server.pxi for the whole path of a commit.
 
+cdef double SAME_FILES_S = 0.002        # how often reads from memory make sure that the store's files are not replaced
+
+
 cdef class ChangeQueue:
     """Durable servers with a change that is in no transaction yet, in the order of their first such change."""
     cdef list queue
@@ -10,6 +13,9 @@ cdef class ChangeQueue:
     cdef public double trusted_from_s   # a server that the store has not confirmed since may be stale
     cdef public double awake_until_s    # if the clock is past it, the node was paused: ``on_pause`` is called
     cdef bint is_alone                  # the node has no peers: see CommitTracker.check_for_reply
+    cdef CommitWatch watch              # None if the store has no means to show the commits of other programs
+    cdef double news_s                  # when the watch last had news
+    cdef double same_files_until_s
     cdef public bint is_late            # the open request to the store has taken long, or is being retried
     cdef readonly Py_ssize_t held_bytes  # of all servers
     cdef readonly dict backlogs         # PeerConnection -> ReplyBacklog
@@ -31,8 +37,32 @@ cdef class ChangeQueue:
         self.trusted_from_s = until_s
 
     def set_alone(self, bint is_alone):
-        """Say whether the node has no peers. Each reply then waits for the store, unless that is late."""
+        """Say whether the node has no peers. Each reply then waits for the store, unless that is late or watched."""
         self.is_alone = is_alone
+
+    def start_watch(self):
+        """Return a watch for the store to attach. While that has no news, replies need no revision check."""
+        self.watch = CommitWatch()
+        return self.watch
+
+    def is_running_now(self):
+        """Whether the caller is the process that commits the changes of this queue."""
+        return is_in_process() and running_process().pid() == self.pid
+
+    cdef inline bint has_no_news_since(self, double since_s) except -1:
+        """Whether the watch shows that no other program has committed since a request that began at ``since_s``."""
+        if self.watch is None:
+            return False
+        if self.watch.take_news():
+            self.news_s = self.now_s()
+            return False
+        if since_s <= self.news_s:
+            return False
+        if self.clock_s > self.same_files_until_s:
+            if not self.watch.has_same_files():
+                return False
+            self.same_files_until_s = self.clock_s + SAME_FILES_S
+        return True
 
     def expect_tick_by(self, double due_s):
         """Count the node as paused if the clock passes ``due_s`` before the next call."""

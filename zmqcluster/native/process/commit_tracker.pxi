@@ -57,6 +57,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag is_in_once       # a ``once`` call is running: nothing is settled until it has its reply
     cdef readonly Flag only_checks      # it is queued for a revision check, not for a change
     cdef Flag may_skip_check            # it waits only for checks of ``check_if_due`` or ``check_for_reply``
+    cdef Flag has_twin                  # this node has had another instance, whose commits are no news to its watch
     cdef Flag is_change_sent            # ``sent_number`` is a change, not a revision check
     cdef public Flag is_stored          # it has loaded or committed a state
     cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
@@ -140,6 +141,10 @@ cdef class CommitTracker(UseEntry):
         """The attributes may be half changed, so the last settled state stays."""
         self.has_crashed = 1
 
+    def on_twin(self):
+        """Another instance of the server runs on this node."""
+        self.has_twin = 1
+
     cdef inline int mark_used(self) except -1:
         self.used_s = self.writer.read_clock()
         self.is_sealed = 0
@@ -210,8 +215,10 @@ cdef class CommitTracker(UseEntry):
         return 0
 
     cdef int check_for_reply(self) except -1:
-        """On a node without peers, another program may run this server on the same store, and nothing would tell."""
+        """Another program may run this server on the same store, and only the store would tell."""
         cdef bint may_skip = self.may_skip_check or self.change_number == self.saved_number
+        if not self.has_twin and self.writer.has_no_news_since(self.confirmed_s):
+            return 0
         if self.has_served and not (self.writer.is_late or self.has_crashed):   # the answer to its start shows nothing
             self.check_revision()
             self.may_skip_check = may_skip

@@ -12,13 +12,14 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from contextvars import Context
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from zmqcluster.core import CommitWatch
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.file import IDLE_S, SqliteFile, explain_error, explained_errors, is_busy
 from zmqcluster.stores.sqlite.forks import StoreThreadLocks
@@ -132,9 +133,16 @@ class SqliteExecutor:
         """For a function of ``call``: return the connection for a query."""
         return self._opened().reader()
 
-    def transaction(self) -> AbstractContextManager[sqlite3.Connection]:
-        """For a function of ``call``: see ``SqliteFile.transaction``."""
-        return self._opened().transaction()
+    def attach(self, watch: CommitWatch) -> None:
+        """For a function of ``call``: see ``SqliteFile.attach``."""
+        self._opened().attach(watch)
+
+    def transaction(
+        self, unaffected: Sequence[CommitWatch] | None = None
+    ) -> AbstractContextManager[sqlite3.Connection]:
+        """For a function of ``call``: see ``SqliteFile.transaction``. Without ``unaffected``, it saves no state."""
+        file = self._opened()
+        return file.transaction(file.watches() if unaffected is None else unaffected)
 
     @property
     def _was_usable(self) -> bool:

@@ -6,6 +6,9 @@
     state.db-lock   see lock.py
 
 Before each request the files on disk are compared with the open ones. One thread at a time uses a connection.
+
+A node without peers has a *watch* on the index, which shows it the commits of other programs without a request: see
+native/process/commit_watch.pxi.
 """
 
 from __future__ import annotations
@@ -15,11 +18,12 @@ import os
 import sqlite3
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakSet
 
+from zmqcluster.core import CommitWatch
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.inherited import check_index, may_come_from_index
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
@@ -66,6 +70,7 @@ NETWORK_FILE_SYSTEMS = {
 
 _connected: WeakSet[SqliteFile] = WeakSet()
 _inherited: list[SqliteFile] = []
+_watches: dict[CommitWatch, FileId | None] = {}  # those that are attached, each with the log of its file
 
 
 def disconnect_all() -> None:
@@ -80,6 +85,7 @@ def keep_inherited() -> None:
     """In a forked child: never close the parent's connections, because that would release the parent's pins."""
     _inherited.extend(_connected)
     _connected.clear()
+    _watches.clear()
 
 
 def is_busy(error: BaseException) -> bool:
@@ -139,6 +145,7 @@ class SqliteFile:
         self._is_open = False
         self._is_suspended = False  # by a fork, until the next request
         self._long_reader: LongReader | None = None
+        self._watch: CommitWatch | None = None
         self._file_id: FileId | None = None
         self._log_id: FileId | None = None
         self._noted_salt = 0
@@ -189,20 +196,45 @@ class SqliteFile:
             self._long_reader = LongReader(self._path)
         return self._long_reader
 
+    def attach(self, watch: CommitWatch) -> None:
+        """Show the commits to ``watch`` until this connection is closed. Call it after ``reader``.
+
+        The watch stays detached unless the pin is lasting, because it would read from a truncated file otherwise.
+        """
+        if watch is not self._watch and self._pin.is_lasting:
+            self._detach()
+            with suppress(OSError):  # the file system maps no files, so each reply asks the store
+                watch.attach(self._pin.map_index(), self._has_same_files)
+                self._watch = watch
+                _watches[watch] = self._log_id
+
+    def watches(self) -> Sequence[CommitWatch]:
+        """Return the watches that all connections of this process have on this store."""
+        return [watch for watch, log_id in _watches.copy().items() if log_id == self._log_id] if _watches else ()
+
     @contextmanager
-    def transaction(self) -> Iterator[sqlite3.Connection]:
-        """Commit what the block writes. After an OSError it may still have been committed."""
+    def transaction(self, unaffected: Sequence[CommitWatch] = ()) -> Iterator[sqlite3.Connection]:
+        """Commit what the block writes. After an OSError it may still have been committed.
+
+        Args:
+            unaffected: the watches of the nodes whose servers this commit cannot make stale.
+        """
         with self._lock:
             if not self._is_as_before():
                 self._examine()
             try:
                 with self._database:
                     self._database.execute("BEGIN IMMEDIATE")
+                    for watch in unaffected:
+                        watch.begin_commit()
                     yield self._database
             except sqlite3.OperationalError as error:
                 if not is_busy(error):
                     self._try_checkpoint()  # the log may fill the disk: the retry begins a new one
                 raise
+            finally:
+                for watch in unaffected:
+                    watch.end_commit()
             if not self._pin.is_lasting and not self._has_log():
                 raise OSError(f"{self._log_path} was deleted during a commit")
             index = self._pin.index()
@@ -229,6 +261,7 @@ class SqliteFile:
 
     def close(self) -> None:
         self._close_long_reader()
+        self._detach()
         try:
             with suppress(OSError, ConfigError, sqlite3.DatabaseError):  # then the log stays, for the next connection
                 self._lock.take()
@@ -244,6 +277,19 @@ class SqliteFile:
         reader, self._long_reader = self._long_reader, None
         if reader is not None:
             reader.close()
+
+    def _detach(self) -> None:
+        watch, self._watch = self._watch, None
+        if watch is not None:
+            watch.detach()
+            _watches.pop(watch, None)
+
+    def _has_same_files(self) -> bool:
+        """Whether the files are exactly as the last request has found them. Any thread may call it."""
+        try:
+            return _status(self._name) == self._status and file_id(self._log_name) == self._log_id
+        except OSError:  # the next request reports it
+            return False
 
     def _is_as_before(self) -> bool:
         """Whether the files are those that are open. Without the lock, a checkpoint may make this false."""
@@ -321,6 +367,7 @@ class SqliteFile:
         if self._is_open:
             self._is_open = False
             _connected.discard(self)
+            self._detach()
             self._database.close()
             self._pin.close()
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import errno
 import fcntl
+import mmap
 import os
 import struct
 from pathlib import Path
@@ -72,6 +73,13 @@ class Pin:
 
     def index(self) -> LogIndex:
         return _index_in(self._index)
+
+    def map_index(self) -> mmap.mmap:
+        """Map the header of the index. Unmap it before ``release``: the next process to connect may truncate the file.
+
+        The mapping has no descriptor of its own, whose close would release SQLite's locks.
+        """
+        return mmap.mmap(self._index, INDEX_HEADER.size, access=mmap.ACCESS_READ, trackfd=False)
 
     def synced_status(self) -> os.stat_result:
         """Return the status of the database, which it still has after a power failure."""

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from zmqcluster.core import CommitWatch
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, Page, RowRange, Stage, StoredRow
@@ -54,6 +55,8 @@ class SqliteStore(SqlStore):
         self.path = Path(path).absolute()
         self._executor = SqliteExecutor(self.path, "zmqcluster-sqlite", only_reads=lambda: self.only_reads)
         self._last_commit = LastCommit()
+        self._watch: CommitWatch | None = None
+        self._is_watcher: Callable[[], bool] = lambda: False
 
     def __repr__(self) -> str:
         return f"SqliteStore({str(self.path)!r})"
@@ -70,6 +73,14 @@ class SqliteStore(SqlStore):
         """Let each later request fail after it has waited this long for another process's lock."""
         self._executor.limit_lock_waits(lock_s)
 
+    def show_commits(self, watch: CommitWatch, is_watcher: Callable[[], bool]) -> None:
+        """From the next ``check`` on, give ``watch`` the news of each commit that may have changed a state.
+
+        Args:
+            is_watcher: whether the caller of ``save`` is the node that has the watch, and so knows of these changes.
+        """
+        self._watch, self._is_watcher = watch, is_watcher
+
     @property
     def has_last_commit(self) -> bool:
         """Whether ``check`` has a row by which to detect a restored backup."""
@@ -84,7 +95,8 @@ class SqliteStore(SqlStore):
         return await self._executor.query(sqlite_batches.load, keys)
 
     async def save(self, changes: list[Change]) -> list[bool]:
-        return await self._executor.run(self._save, changes)
+        unaffected = [self._watch] if self._watch is not None and self._is_watcher() else []
+        return await self._executor.run(self._save, changes, unaffected)
 
     async def check(self, changes: list[Change]) -> list[bool]:
         return await self._executor.run(self._check, changes)
@@ -230,14 +242,14 @@ class SqliteStore(SqlStore):
     def _keep_temporary_files(self, place: str) -> None:
         self._executor.reader().execute(f"PRAGMA temp_store={place}")
 
-    def _save(self, changes: list[Change]) -> list[bool]:
+    def _save(self, changes: list[Change], unaffected: list[CommitWatch]) -> list[bool]:
         try:
-            return self._commit(changes, checks_first=False)
+            return self._commit(changes, unaffected, checks_first=False)
         except row_writes.RowConflict:
-            return self._commit(changes, checks_first=True)
+            return self._commit(changes, unaffected, checks_first=True)
 
-    def _commit(self, changes: list[Change], *, checks_first: bool) -> list[bool]:
-        with self._executor.transaction() as database:
+    def _commit(self, changes: list[Change], unaffected: list[CommitWatch], *, checks_first: bool) -> list[bool]:
+        with self._executor.transaction(unaffected) as database:
             self._verify(database, changes)
             tombstones = expired_tombstones(changes)
             accepted = row_writes.save(database, changes, has_tombstones=bool(tombstones), checks_first=checks_first)
@@ -255,6 +267,8 @@ class SqliteStore(SqlStore):
 
     def _check(self, changes: list[Change]) -> list[bool]:
         database = self._executor.reader()
+        if self._watch is not None:
+            self._executor.attach(self._watch)
         self._verify(database, changes)
         return state_writes.check(database, changes)
 
