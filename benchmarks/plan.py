@@ -187,6 +187,8 @@ HANDLER_GOALS = {  # a receiver's CPU time, over that of a loop over a subscript
     "handlers.on_async": 1.4,
     "handlers.on_method": 2.0,
     "handlers.serve_method": 1.0,
+    "handlers.proxy": 1.1,  # that of both programs, over ``request``
+    "handlers.proxy_keyword": 1.1,
 }
 
 MEASURES += [Measure(name, TIME, "x", ("goal",), row_s=15.0) for name in HANDLER_GOALS]

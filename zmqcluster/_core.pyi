@@ -21,7 +21,6 @@ from typing import (
     overload,
 )
 
-from zmqcluster.errors import DecodeError
 from zmqcluster.ids import Destination
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.ids import Pid, Ref
@@ -454,6 +453,27 @@ class BaseRequester:
     @abstractmethod
     def missing_await(self) -> Exception: ...
 
+class BaseProxy:
+    lifetime: Any
+    name: str
+    decoder: BaseDecoder
+    def __init__(
+        self,
+        requester: BaseRequester,
+        lifetime: object,
+        name: str,
+        timeout_s: float | None,
+        decoder: BaseDecoder,
+        raises: tuple[type[Exception], ...],
+    ) -> None: ...
+    def request(self, arguments: tuple[object, ...], keywords: dict[str, object]) -> Any: ...
+    def prepare(self, arguments: tuple[object, ...], keywords: dict[str, object]) -> Coroutine[Any, Any, Any]: ...
+    def new_request(self, arguments: tuple[object, ...], keywords: dict[str, object]) -> PendingRequest: ...
+    @abstractmethod
+    def decoders_for(self, positional_count: int, keywords: tuple[str, ...]) -> list[BaseDecoder]: ...
+    @abstractmethod
+    def check(self, decoder: BaseDecoder, place: int | str, value: object, payload: bytes) -> None: ...
+
 @final
 class RequestRoute:
     poll: BusyPoll | None
@@ -468,8 +488,16 @@ class PendingRequest:
     number: int
     started_s: float
     handed_back_count: int
+    decoder: BaseDecoder
+    raises: tuple[type[Exception], ...]
+    may_have_run: bool
     def __init__(
-        self, name: str, arguments: tuple[bytes | Pid, ...], timeout_s: float | None, span: BusSpan | None = None
+        self,
+        name: str,
+        arguments: tuple[bytes | Pid, ...],
+        timeout_s: float | None,
+        span: BusSpan | None = None,
+        raises: tuple[type[Exception], ...] = (),
     ) -> None: ...
     def call_when_settled(self, wake: Callable[[], object]) -> None: ...
     def abandon(self, error: Exception) -> None: ...
@@ -491,6 +519,7 @@ class Balancer:
     name: str
     waiting: dict[PendingRequest, None]
     line: Any
+    in_line_count: int
     def __init__(self, scheduler: Scheduler, caller: object, name: str) -> None: ...
     def set_instances(self, pids: list[Pid], turn: int, candidates: dict[Any, Any]) -> None: ...
     def wake(self) -> None: ...
@@ -507,6 +536,7 @@ class QueuedRequest:
     is_abandoned: bool
     span: Span | None
     arguments: tuple[bytes, ...]
+    keywords: tuple[str, ...] | None
     deadline_s: float
     began_s: float
     busy_since_s: float
@@ -556,10 +586,8 @@ class EncodedFunction[V]:
         self,
         name: str,
         function: Callable[..., Any],
-        decoders: list[BaseDecoder],
-        further_decoder: BaseDecoder,
-        failure: Callable[[BaseException, tuple[bytes, ...]], V],
-        misfit: Callable[[int, DecodeError], Exception],
+        parameters: object,
+        failure: Callable[[BaseException, QueuedRequest], V],
         takes_request: bool,
     ) -> None: ...
     def call(self, request: QueuedRequest) -> bytes | V | Awaitable[Any]: ...
@@ -1016,7 +1044,7 @@ class BoundCall[**P, R]:
     def once(self, key: str) -> BoundCall[P, R]: ...
     def _with(self, dest: object, name: str, timeout_s: float | None, once_key: str | None) -> BoundCall[P, R]: ...
     def _send(self, arguments: tuple[Any, ...], keywords: dict[str, Any] | None) -> Call: ...
-    def _send_for_bus(self, arguments: tuple[Any, ...]) -> Call: ...
+    def _send_for_bus(self, arguments: tuple[Any, ...], keywords: dict[str, Any] | None = None) -> Call: ...
     def _send_directly(self, arguments: tuple[Any, ...]) -> Call: ...
     @property
     def on_commit(self) -> _OnCommit[P]: ...
@@ -1600,6 +1628,7 @@ class BaseBacklog:
 class BaseDecoder:
     expects_unknown: bool
     makes_views: bool
+    reads_results: bool
     for_sender: Callable[[Scheduler, str], BaseDecoder] | None
     def __init__(self, exact: Container[type] | None, record: type | None, fields: dict[str, Any]) -> None: ...
     def decode(self, payload: Payload, enum_values: str | None = None) -> Any: ...

@@ -449,17 +449,29 @@ class Overloaded(CallTimeout):
     """{0.whom} is overloaded: {0.cause}; {0.queue_length} messages wait. {0.call} did not run.
 
     It is raised at once, instead of the timeout that would follow (load shedding). Retry later, with a backoff.
-    ``cause`` says why the queue is too slow, such as "it waits for its store".
+    ``cause`` says why the queue is too slow, such as "it waits for its store". A request to a service also raises this
+    error if its timeout has passed while it was still waiting in the caller's program.
     """
 
     FIELDS = (*CallTimeout.FIELDS, "queue_length", "cause")
     queue_length: int
     cause: str
+    is_unsent: bool = False  # it is the request to a service, and has timed out in its caller's program
 
     def __init__(self, *fields: Any) -> None:
         super().__init__(*fields)
         self.args = fields  # an OSError keeps two, and takes the third for the name of a file
         self.filename = None
+
+    @classmethod
+    def _of_unsent(cls, service: str, timeout_s: float | None, queue_length: int, cause: str) -> Self:
+        return cls(f"the service {service!r}", timeout_s, queue_length, cause).with_details(is_unsent=True)
+
+    def __str__(self) -> str:
+        if not self.is_unsent:
+            return super().__str__()
+        text = f"the request to {self.server} did not run: it was not sent within timeout_s={self.timeout_s}"
+        return f"{text}, because {self.cause}.{self.why}"
 
     @property
     def whom(self) -> str:
@@ -990,6 +1002,9 @@ class Refusal(Exception):
     an error of this package, a builtin, or a class that some method declares with ``@call(raises=...)``. Copies of the
     last two are also instances of ``CallRefused``. For any other class the caller gets a ``CallRefused`` that also
     inherits from the nearest such base class.
+
+    The function of a service can raise it too. The service then logs nothing, and the caller's copy is also a
+    ``RemoteError``. That caller declares its own classes with ``raises=`` of ``Bus.proxy``.
     """
 
     is_declared = False  # True if it wraps a plain ``raise`` in a method with ``raises=``

@@ -1,6 +1,7 @@
 """The rows ``handlers.*``: a receiver's CPU time for a message, relative to that of a simpler way to receive it.
 
 This process is the receiver. Its peer sends a load when asked for one. benchmarks/README.md describes the rows.
+In the rows of ``proxy``, this process calls a service of its peer, and the CPU time is that of both.
 """
 
 from __future__ import annotations
@@ -11,15 +12,17 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
 import zmqcluster as zc
 from benchmarks.harness.contender import CALLERS_COUNT, Figures, scaled, serve_async
 from benchmarks.harness.peer import running_peer
+from benchmarks.messages.loads import BATCH, Tick
 
 SCOPE = "handlers"
+TICK = BATCH[0]
 MESSAGES_COUNT = scaled(50_000)
 BURST_SIZE = 500
 PAUSE_S = 0.01
@@ -85,10 +88,34 @@ async def ratio(bus: zc.AsyncBus, way: str, baseline: str) -> Figures:
     return {f"handlers.{way}": await cpu_s(bus, way) / await cpu_s(bus, baseline)}
 
 
+async def echo(value: Tick) -> Tick:
+    return value
+
+
+async def cpu_of_calls_s(bus: zc.AsyncBus, call: Callable[[], Awaitable[Tick]]) -> float:
+    async def call_in_turn() -> None:
+        for _ in range(MESSAGES_COUNT // CALLERS_COUNT):
+            await call()
+
+    assert await call() == TICK
+    before_s: float = await bus.request("cpu") + time.process_time()
+    await asyncio.gather(*[call_in_turn() for _ in range(CALLERS_COUNT)])
+    after_s: float = await bus.request("cpu") + time.process_time()
+    return after_s - before_s
+
+
+async def proxy_ratio(bus: zc.AsyncBus, row: str) -> Figures:
+    proxy = bus.proxy("echo", echo, timeout_s=LOAD_S_MAX)
+    calls = {"handlers.proxy": lambda: proxy(TICK), "handlers.proxy_keyword": lambda: proxy(value=TICK)}
+    plain_s = await cpu_of_calls_s(bus, lambda: bus.request("echo", TICK, timeout_s=LOAD_S_MAX))
+    return {row: await cpu_of_calls_s(bus, calls[row]) / plain_s}
+
+
 async def receive() -> None:
     baselines = {"on": "loop", "on_async": "loop", "on_method": "loop", "serve_method": "serve_async"}
     async with zc.AsyncBus(SCOPE) as bus:
         rows = {f"handlers.{way}": partial(ratio, bus, way, baseline) for way, baseline in baselines.items()}
+        rows |= {row: partial(proxy_ratio, bus, row) for row in ("handlers.proxy", "handlers.proxy_keyword")}
         await asyncio.ensure_future(serve_async(rows))  # in a plain task, as the code of most programs is
 
 
@@ -110,6 +137,8 @@ async def send() -> None:
     async with zc.AsyncBus(SCOPE) as bus:
         await bus.serve("publish", publish)
         await bus.serve("ask", ask)
+        await bus.serve("echo", echo)
+        await bus.serve("cpu", time.process_time)
         await asyncio.to_thread(sys.stdin.read)
 
 

@@ -15,7 +15,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 
 from zmqcluster.bus.awaits import Done, MustAwait, require_asyncio, require_await
-from zmqcluster.bus.blocking import Bus
+from zmqcluster.bus.blocking import AsyncContract, Bus, ServerStream, StreamContract
 from zmqcluster.bus.checks import WantedSubscribers, checked_service, checked_subscribers, checked_topic
 from zmqcluster.bus.endpoint import HISTORY_BYTES
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls
@@ -31,6 +31,7 @@ from zmqcluster.bus.lifecycle.signals import call_at_signal, forget_at_signal
 from zmqcluster.bus.message import Message, ServiceReply
 from zmqcluster.bus.portal import Portal, PortalCall, call_for_handle
 from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
+from zmqcluster.bus.services.proxy import new_proxy
 from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
@@ -43,6 +44,7 @@ from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter
 from zmqcluster.errors import UsageError
+from zmqcluster.native.declared_errors import Raises
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.forks import fork_lock
@@ -460,7 +462,13 @@ class AsyncBus:
 
     @inspect.markcoroutinefunction
     def serve(
-        self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
+        self,
+        name: str,
+        function: Callable[..., object],
+        *,
+        concurrency: int = 1,
+        cancellable: bool = False,
+        raises: Raises = (),
     ) -> Coroutine[Any, Any, AsyncService]:
         """Start a service instance, which answers requests in the background.
 
@@ -476,7 +484,7 @@ class AsyncBus:
         """
         require_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
-        start = prepare_service(self.scope, name, HandlerBinding("serve", function), concurrency, cancellable)
+        start = prepare_service(self.scope, name, HandlerBinding("serve", function), concurrency, cancellable, raises)
         return MustAwait(self._serve(function, start), "bus.serve(name, function)")
 
     async def _serve(
@@ -511,6 +519,42 @@ class AsyncBus:
         See ``Bus.request``.
         """
         return REQUESTER.prepare(self._lifetime, name, arguments, timeout_s)
+
+    @overload
+    def proxy[**P, T](  # type: ignore[overload-overlap]
+        self, name: str, function: ServerStream[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, AsyncServiceStream[T]]: ...
+    @overload
+    def proxy[**P, T](  # type: ignore[overload-overlap]
+        self, name: str, function: StreamContract[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, AsyncServiceStream[T]]: ...
+    @overload
+    def proxy[**P, T](
+        self, name: str, function: AsyncContract[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    @overload
+    def proxy[**P, T](
+        self, name: str, function: Callable[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def proxy(
+        self, name: str, function: object, *, timeout_s: float | None = REQUEST_TIMEOUT_S, raises: Raises = ()
+    ) -> Callable[..., Any]:
+        """Return a callable that calls a service with the signature of ``function``, which is its *contract*.
+
+        ``proxy`` itself is not awaited. Await each call, and use a stream with ``async with``.
+
+        Example::
+
+            async def price(item: str, *, count: int = 1) -> int:
+                return {"bolt": 12}[item] * count
+
+            await bus.serve("price", price, raises=KeyError)
+            remote_price = bus.proxy("price", price, timeout_s=2, raises=KeyError)
+            assert await remote_price("bolt", count=3) == 36
+
+        See ``Bus.proxy``.
+        """
+        return new_proxy(self._lifetime, name, function, timeout_s, raises, is_async=True)
 
     @inspect.markcoroutinefunction
     def request_all(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from copy import copy
 from functools import partial
@@ -24,10 +24,20 @@ from zmqcluster.bus.publisher import BusPublisher, with_keyword_options
 from zmqcluster.bus.subscriptions.consumers import current_consumer
 from zmqcluster.core import ThreadWaiter
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.native.declared_errors import Raises
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
-__all__ = ["Bus", "Service"]
+if TYPE_CHECKING:
+    from zmqcluster.core import CallMethod
+    from zmqcluster.otp.streams.method import StreamMethod
+
+__all__ = ["AsyncContract", "Bus", "ServerStream", "Service", "StreamContract"]
+
+type Items[T] = Iterator[T] | AsyncIterable[T]
+type ServerStream[**P, T] = StreamMethod[P, T]
+type StreamContract[**P, T] = Callable[P, Items[T] | Awaitable[Items[T]]]
+type AsyncContract[**P, T] = CallMethod[P, T] | Callable[P, Awaitable[T]]
 
 
 class Service:
@@ -592,7 +602,13 @@ class Bus(GuardedBlock):
         return features.StoredQueue(self._lifetime, name)
 
     def serve(
-        self, name: str, function: Callable[..., object], *, concurrency: int = 1, cancellable: bool = False
+        self,
+        name: str,
+        function: Callable[..., object],
+        *,
+        concurrency: int = 1,
+        cancellable: bool = False,
+        raises: Raises = (),
     ) -> Service:
         """Start a service instance, which answers requests in the background.
 
@@ -609,12 +625,14 @@ class Bus(GuardedBlock):
 
         Args:
             name: The name of the service: at most 256 characters, without wildcards.
-            function: Called with the arguments of each ``request``; its result is the reply. A generator function
+            function: Called with the arguments of each request; its result is the reply. A generator function
                 answers ``stream`` instead. It can be a server's ``@call`` or ``@stream`` method, of ``self`` or of a
                 handle. A service instance with a method of ``self`` ends when that server exits.
             concurrency: Maximum number of requests that this instance handles at the same time. Defaults to 1.
             cancellable: If True, cancel the function, which must be async, when its caller cancels, times out or is
                 disconnected. By default a request that has started runs to completion.
+            raises: The exception class, or tuple of classes, with which the function refuses a request. Such an
+                exception is not logged, and reaches a caller whose ``proxy`` declares it too.
         Returns:
             The service instance. It runs until you call its ``stop`` method or the bus closes.
         Raises:
@@ -623,7 +641,7 @@ class Bus(GuardedBlock):
         refuse_await("bus.serve(name, function)")
         name = checked_service(name, function, concurrency, cancellable)
         binding = features.HandlerBinding("serve", function)
-        start = features.prepare_service(self.scope, name, binding, concurrency, cancellable)
+        start = features.prepare_service(self.scope, name, binding, concurrency, cancellable, raises)
         attachment = self._lifetime.attachment()
         return call_for_handle(attachment.portal, partial(start, attachment, None), Service).result()
 
@@ -644,7 +662,8 @@ class Bus(GuardedBlock):
             The result of the service's function.
         Raises:
             NoMember: No instance appeared within ``timeout_s``. The function did not run.
-            Overloaded: Too many requests are already waiting. The function did not run.
+            Overloaded: Too many requests are already waiting, or all instances were busy until ``timeout_s``. The
+                function did not run.
             RemoteError: The function raised an exception, the arguments do not fit it, or its result cannot be encoded.
             CallTimeout: No reply arrived in time. The function may have run, or may still be running.
             ClusterError: Another subclass is raised if the instance stopped or was disconnected before it replied. The
@@ -657,6 +676,60 @@ class Bus(GuardedBlock):
     def _first_requester(self) -> features.Requester:
         self._requester = features.REQUESTER
         return self._requester
+
+    @overload
+    def proxy[**P, T](
+        self, name: str, function: ServerStream[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, features.ServiceStream[T]]: ...
+    @overload
+    def proxy[**P, T](
+        self, name: str, function: StreamContract[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, features.ServiceStream[T]]: ...
+    @overload
+    def proxy[**P, T](
+        self, name: str, function: AsyncContract[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, T]: ...
+    @overload
+    def proxy[**P, T](
+        self, name: str, function: Callable[P, T], *, timeout_s: float | None = ..., raises: Raises = ...
+    ) -> Callable[P, T]: ...
+    def proxy(
+        self, name: str, function: object, *, timeout_s: float | None = REQUEST_TIMEOUT_S, raises: Raises = ()
+    ) -> Callable[..., Any]:
+        """Return a callable that calls a service with the signature of ``function``, which is its *contract*.
+
+        The proxy accepts keyword arguments, and checks all arguments against the contract before it sends them. An
+        argument that you leave out takes the service's default. The result is decoded by the return annotation.
+
+        If the contract returns an ``Iterator``, a ``Generator`` or one of their async forms, a call returns a stream,
+        as ``stream`` does. It makes no difference whether the contract or the service is async.
+
+        A call raises the errors of ``request``. It raises ``TypeError`` if its arguments do not fit the contract, and
+        ``DecodeError`` if the result does not fit.
+
+        Example::
+
+            def price(item: str, *, count: int = 1) -> int:
+                return {"bolt": 12}[item] * count
+
+            bus.serve("price", price, raises=KeyError)
+            remote_price = bus.proxy("price", price, timeout_s=2, raises=KeyError)
+            assert remote_price("bolt", count=3) == 36
+
+        Args:
+            name: The name that was passed to ``serve``.
+            function: The contract: the service's function, a server's method, or any function with the same signature.
+                The proxy never calls it.
+            timeout_s: Maximum time to wait in each call, in seconds, as for ``request`` and ``stream``. Defaults to 5.
+                None means no limit.
+            raises: The exception class, or tuple of classes, that a call raises as itself if the service declares it
+                too. Any other exception of the service arrives as a ``RemoteError``.
+        Returns:
+            The proxy. Creating it sends nothing and does not start the bus, so a module can create it at import.
+        Raises:
+            ConfigError: An argument is invalid, or the return annotation is no type that can be sent.
+        """
+        return features.new_proxy(self._lifetime, name, function, timeout_s, raises, is_async=False)
 
     def request_all(
         self, name: str, *arguments: object, min_count: int = 1, timeout_s: float | None = REQUEST_TIMEOUT_S

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from zmqcluster.bus.handlers.handler import Handler as Handler
     from zmqcluster.bus.handlers.program_watch import prepare_watch as prepare_watch
     from zmqcluster.bus.handlers.start_handler import prepare_handler as prepare_handler
+    from zmqcluster.bus.services.proxy import new_proxy as new_proxy
     from zmqcluster.bus.services.request_all import RequestToAll as RequestToAll
     from zmqcluster.bus.services.requester import REQUESTER as REQUESTER
     from zmqcluster.bus.services.requester import Requester as Requester
@@ -44,6 +45,7 @@ NAMES_OF_MODULES = {
     "bus.handlers.handler": "Handler",
     "bus.handlers.start_handler": "prepare_handler",
     "bus.handlers.program_watch": "prepare_watch",
+    "bus.services.proxy": "new_proxy",
     "bus.services.request_all": "RequestToAll",
     "bus.services.requester": "REQUESTER Requester",
     "bus.services.servers": "Server",

@@ -44,7 +44,7 @@ class Decoder(PlainDecoder):
             super().__init__(exact=None, record=None, fields={})
             return
         hint = kind if isinstance(kind, Hint) else Hint(kind)
-        check_message_type(hint)
+        check_message_type(hint, rules)
         reader = HintReader(rules._replace(has_writable_arrays=copy))
         converter = reader.converter(hint)
         self._has_decimal = reader.has_decimal()
@@ -55,8 +55,8 @@ class Decoder(PlainDecoder):
             record = converter.cls
             fields = {name: part.exact for name, part in converter.fields.items()}
         super().__init__(converter.exact, record, fields)
-        if rules is BUS and reader.has_bytes():
-            self._of_base64 = Decoder(hint, GATEWAY_JSON, copy=copy)
+        if not rules.decodes_bytes_for_parsers and reader.has_bytes():
+            self._of_base64 = Decoder(hint, GATEWAY_JSON._replace(is_of_service=rules.is_of_service), copy=copy)
             self.for_sender = self._for_sender
 
     # --- called by the core: see native/bus/decoder.pxi

@@ -93,6 +93,7 @@ cdef class RecordReader:
 
 
 cdef RecordReader record_reader(bytes payload, object cls, dict classes)
+cpdef encode_declaring(value)
 cpdef encode_payload(value, allocate, bytes prefix=*)
 cdef int grow(Buffer* buffer, size_t need) except -1
 cdef int put(Buffer* buffer, object value, int depth) except -1  # encode_value for a part of a value
@@ -107,6 +108,7 @@ cdef int encode_value(Buffer* buffer, object value, int depth) except -1
 ctypedef int (*unchecked_put)(Buffer* buffer, object value, int depth) noexcept
 cdef int raise_current_error() except -1
 cdef object decode_value(Cursor* cursor, int depth)
+cdef bint swap_reads_result(bint value) noexcept  # whether this thread decodes the result of a service
 cdef int64_t get_number(Cursor* cursor, int depth) except? -1
 cdef str get_text(Cursor* cursor)  # a str; short ones come from a cache, because names repeat
 cdef int put_varint(Buffer* buffer, uint64_t value) except -1

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from zmqcluster.native.long_payload import LongPayload, Payload
+from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.message_types import message as message
 from zmqcluster.native.message_types import register_message as register_message
 from zmqcluster.native.message_types import register_str as register_str
@@ -16,8 +17,10 @@ __all__ = [
     "encode_declaring",
     "encode_noted",
     "encode_payload",
+    "encode_result",
     "encode_stored",
     "encode_varint",
+    "find_decodable",
     "join_notes",
     "message",
     "register_message",
@@ -39,6 +42,8 @@ def decode_stored(data: bytes) -> object: ...
 def encode_varint(value: int) -> bytes: ...
 def decode_varint(data: bytes) -> int: ...
 def encode_declaring(value: object) -> bytes: ...
+def encode_result(value: object) -> bytes: ...
+def find_decodable(tag: str) -> MessageType | None: ...
 def encode_noted(value: object) -> tuple[bytes, bool]: ...
 def encode_payload(
     value: object, allocate: Callable[[int], LongPayload | None], prefix: bytes | None = None

@@ -47,9 +47,8 @@ import uuid
 from zmqcluster.native import declarations, message_types, newer_types, notes
 from zmqcluster.native.base_values import as_base
 from zmqcluster.native.declarations import (
-    check_field_class, declare_by_name, declare_stored, declare_stored_factory, find_by_class, find_by_tag, find_stored,
-    is_storable,
-    unknown_tag,
+    check_field_class, declare_by_name, declare_sent, declare_stored, declare_stored_factory, find_by_class,
+    find_by_tag, find_stored, is_only_served, is_storable, unknown_tag,
 )
 from zmqcluster.native.encode_errors import describe_problem, not_registered, path_to_problem
 from zmqcluster.native.extension_types import FROM_PAYLOAD, TO_PAYLOAD
@@ -65,8 +64,9 @@ from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
 __all__ = [
     "ENUM_HEADER", "decode", "decode_stored", "decode_varint", "encode", "encode_declaring", "encode_noted",
-    "encode_payload", "encode_stored", "encode_varint", "join_notes", "message", "register_message", "register_str",
-    "split_notes", "split_parts", "split_values", "viewable", "with_enum_header", "without_notes",
+    "encode_payload", "encode_result", "encode_stored", "encode_varint", "find_decodable", "join_notes", "message",
+    "register_message", "register_str", "split_notes", "split_parts", "split_values", "viewable", "with_enum_header",
+    "without_notes",
 ]
 
 
@@ -215,6 +215,7 @@ cdef class CompiledType:
     cdef bint has_entries
     cdef bint is_of_field
     cdef bint may_be_unstorable  # until ``is_storable`` has accepted it. Always of a defaultdict, which names a class
+    cdef bint may_be_only_served  # until it is sent, or ``is_only_served`` has denied that
     cdef object shape  # None for the package's own classes, and for an enum
     cdef bytes names  # of the fields, each as a str: the start of every note
     cdef bytes plain_note  # the note that has only them
@@ -245,6 +246,7 @@ cdef CompiledType compile_type(object message_type):
     compiled.has_entries = message_type.has_entries
     compiled.is_of_field = message_type.is_of_field
     compiled.may_be_unstorable = message_type.may_be_of_bus or message_type.cls is defaultdict
+    compiled.may_be_only_served = message_type.may_be_of_bus
     compiled.has_own_fields = issubclass(message_type.cls, OwnFields)
     if compiled.field_names is None:
         compiled.members = message_type.cls._member_map_

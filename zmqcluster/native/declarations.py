@@ -12,6 +12,9 @@ the classes that a Bus sends or expects.
 
 The next OS process may not have met the classes of a Bus yet, so they count as *undeclared* for fingerprints. A store
 needs no declaration: it takes each class that has a name in its module, and finds it there if that module is imported.
+
+A class is *only served* if nothing but the parameters or results of a service have declared it. The result of a request
+never has such a class, so a caller gets the same types whether or not the service runs in its OS process.
 """
 
 from __future__ import annotations
@@ -51,12 +54,14 @@ __all__ = [
     "declare",
     "declare_by_name",
     "declare_received",
+    "declare_sent",
     "declare_stored",
     "declare_stored_factory",
     "find_by_class",
     "find_by_name",
     "find_by_tag",
     "find_stored",
+    "is_only_served",
     "is_storable",
     "unknown_tag",
     "without_undeclared",
@@ -81,6 +86,8 @@ _of_servers = DeclaredClasses(is_of_field=False)
 _of_messages = DeclaredClasses(is_of_field=True)
 _of_buses = DeclaredClasses(is_of_field=True)
 _of_stores = DeclaredClasses(is_of_field=True)
+_of_readers = DeclaredClasses(is_of_field=True)  # as ``_of_buses``, without the parameters of services
+_sent: set[type[Any]] = {bytearray}  # by a Bus, other than in the result of a service
 _undeclared = _Undeclared()
 COPIES_BY_TAG = _of_buses.moved  # this program's copies of the classes of other programs, as far as they were found
 
@@ -97,10 +104,24 @@ def declare(defined: Any, local: Scope | None = None, names: Container[str] | No
         _of_buses.forget_moved()
 
 
-def declare_received(cls: type[Any]) -> None:
-    """Declare a class that the type of a subscription names."""
+def declare_received(cls: type[Any], *, is_of_service: bool = False) -> None:
+    """Declare a class that the type of a subscription, a contract, or the parameter of a service names."""
+    local = local_names(cls)
     with _lock:
-        _of_buses.declare_class(cls, local_names(cls))
+        _of_buses.declare_class(cls, local)
+        if not is_of_service:
+            _of_readers.declare_class(cls, local)
+
+
+def declare_sent(cls: type[Any]) -> None:
+    """The encoder has met ``cls`` in a message of a Bus, or in an argument of a request."""
+    _sent.add(cls)
+
+
+def is_only_served(cls: type[Any]) -> bool:
+    """Return whether this program would lack a registered class if its services ran in another program."""
+    with _lock:
+        return not (cls in _sent or _is_declared(cls) or _of_readers.reaches(cls) or _of_stores.reaches(cls))
 
 
 def find_by_class(cls: type[Any], *, declares: bool = False) -> MessageType | None:

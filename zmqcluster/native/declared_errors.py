@@ -16,9 +16,10 @@ from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.native import declarations
 from zmqcluster.native.wire_names import wire_name
 
-__all__ = ["declare", "is_builtin", "known_classes", "refusing"]
+__all__ = ["ErrorClasses", "Raises", "declare", "is_builtin", "known_classes", "refusing"]
 
 ErrorClasses = tuple[type[Exception], ...]
+Raises = type[Exception] | ErrorClasses
 
 # Two classes are excluded, because an ``await`` or a loop would mistake them for its own end.
 _BUILTINS: dict[str, type[Exception]] = {
@@ -46,11 +47,15 @@ def is_builtin(cls: type) -> bool:
     return cls.__module__ == "builtins"
 
 
-def known_classes(names: tuple[str, ...]) -> list[type[Exception]]:
-    """Return those that may be built of a class and its bases, which are given by their wire names."""
-    known = {name: _declared[name] for name in names if name in _declared} | _BUILTINS
+def known_classes(names: tuple[str, ...], only: ErrorClasses | None = None) -> list[type[Exception]]:
+    """Return those that may be built of a class and its bases, which are given by their wire names.
+
+    ``only`` takes the place of all the classes that the program has declared.
+    """
+    declared = _declared if only is None else {wire_name(each): each for each in only}
+    known = {name: declared[name] for name in names if name in declared} | _BUILTINS
     if any(name not in known for name in names):
-        roots = [_declared[name] for name in names if name in _declared]
+        roots = [declared[name] for name in names if name in declared]
         known = {wire_name(each): each for root in roots for each in _subclasses(root) if not is_builtin(each)} | known
     return [known[name] for name in names if name in known]
 

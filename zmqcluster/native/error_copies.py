@@ -6,6 +6,9 @@
     a Refusal of a builtin, or of a class that is declared       a subclass of that class and of CallRefused
     any other class                                              the same, of the nearest base that may be built
 
+The caller of a service gets the same copies, but each CallRefused is a RemoteError too. Only the ``raises=`` of its
+proxy counts as declared, so the copy does not depend on what else runs in the caller's OS process.
+
 Rules: a copy gets the arguments and attributes of the error, and no ``__init__`` of the program runs. Each value is
 encoded by itself, so one that either node cannot handle does not affect the others; a note on the copy names it.
 """
@@ -19,17 +22,19 @@ from functools import lru_cache
 from types import MemberDescriptorType
 from typing import Any, NamedTuple
 
-from zmqcluster.errors import CallRefused, ClusterError
+from zmqcluster.errors import CallRefused, ClusterError, RemoteError
 from zmqcluster.native.codec import decode, encode_noted
-from zmqcluster.native.declared_errors import is_builtin, known_classes
+from zmqcluster.native.declared_errors import ErrorClasses, is_builtin, known_classes
 from zmqcluster.native.wire_names import wire_name
 
 __all__ = [
-    "REFUSAL_LABELS", "CallWithdrawn", "NoRoom", "RefusedCopy", "describe_error", "rebuild_error", "refusal_by_text",
+    "REFUSAL_LABELS", "CallWithdrawn", "NoRoom", "RefusedCopy", "describe_error", "rebuild_error",
+    "rebuild_for_request", "refusal_by_text",
 ]
 
 Value = bytes | str  # encoded, or why it cannot be
 MISFIT = re.compile(r"\S+\(\) (got|takes|missing) ")  # Python's text for arguments that do not fit
+ADVICE_FOR_REQUEST = "To get {0} itself, call the service through bus.proxy(name, function, raises={0})."
 
 
 class ErrorDescription(NamedTuple):
@@ -69,7 +74,15 @@ class RefusedCopy(CallRefused):
         self._refused_text += f". {cause}"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _refused_copy, (self.original_class, *_state_of(self))
+        base = ServiceRefusal if isinstance(self, ServiceRefusal) else RefusedCopy
+        return _refused_copy, (self.original_class, *_state_of(self), base)
+
+
+class ServiceRefusal(RefusedCopy, RemoteError):
+    """The copy of an error with which a service has refused a request, or the base of that copy."""
+
+    FIELDS = RemoteError.FIELDS  # type: ignore[assignment]
+    original_class = RemoteError
 
 
 def describe_error(error: BaseException, text: str, is_declared: bool) -> tuple[Any, ...]:
@@ -85,10 +98,7 @@ def describe_error(error: BaseException, text: str, is_declared: bool) -> tuple[
 
 def rebuild_error(detail: tuple[Any, ...], server: Any) -> Exception:
     """Return a copy of the error that ``server`` has raised. Raises TypeError or ValueError for a malformed detail."""
-    found = ErrorDescription(*detail[: len(ErrorDescription._fields)])
-    notes: list[str] = []
-    args = tuple(_decoded(f"args[{index}]", value, notes) for index, value in enumerate(found.args))
-    attributes = {name: _decoded(name, value, notes) for name, value in dict(found.attributes).items()}
+    found, args, attributes, notes = _opened(detail)
     classes = known_classes(found.classes)
     is_known = bool(classes) and wire_name(classes[0]) == found.classes[0]
     if found.is_declared and is_known:
@@ -97,6 +107,33 @@ def rebuild_error(detail: tuple[Any, ...], server: Any) -> Exception:
     if not is_known:
         args, notes = (found.text,), [_advice(found.kind)] if found.classes else []
     return _refusal(classes, CallRefused(server, found.kind, found.text), args, attributes, notes)
+
+
+def rebuild_for_request(detail: tuple[Any, ...], remote: RemoteError, raises: ErrorClasses) -> Exception:
+    """As ``rebuild_error``, for the refusal of a service. ``remote`` is what the caller would get for a failure."""
+    found, args, attributes, notes = _opened(detail)
+    classes = known_classes(found.classes, raises)
+    fields = {**vars(remote), "server": f"the service {remote.function!r}"}
+    if not classes or wire_name(classes[0]) != found.classes[0]:
+        args, attributes, notes = (found.text,), {}, [ADVICE_FOR_REQUEST.format(found.kind)]
+    elif found.is_declared and issubclass(classes[0], raises):
+        with suppress(Exception):
+            return _with_notes(_build(classes[0], args, attributes), notes)
+    for cls in classes:
+        if cls is not Exception:
+            with suppress(Exception):
+                copy = _refused_copy(cls, args, {**fields, **attributes, "_refused_text": found.text}, ServiceRefusal)
+                return _with_notes(copy, [str(remote), *notes])
+    return _with_notes(_build(ServiceRefusal, remote.args, {**fields, "_refused_text": str(remote)}), notes)
+
+
+def _opened(detail: tuple[Any, ...]) -> tuple[ErrorDescription, tuple[Any, ...], dict[str, Any], list[str]]:
+    """Return the description, its decoded arguments and attributes, and the notes about those that are missing."""
+    found = ErrorDescription(*detail[: len(ErrorDescription._fields)])
+    notes: list[str] = []
+    args = tuple(_decoded(f"args[{index}]", value, notes) for index, value in enumerate(found.args))
+    attributes = {name: _decoded(name, value, notes) for name, value in dict(found.attributes).items()}
+    return found, args, attributes, notes
 
 
 def refusal_by_text(server: Any, kind: str, text: str) -> Exception:
@@ -127,14 +164,15 @@ def _refusal(
     return _with_notes(refused, notes)
 
 
-def _refused_copy(cls: type, args: tuple[Any, ...], attributes: dict[str, Any]) -> Exception:
-    return _build(_refused_class(cls), args, attributes)
+def _refused_copy(cls: type, args: tuple[Any, ...], attributes: dict[str, Any], base: Any = RefusedCopy) -> Exception:
+    is_of_unknown_class = cls is RemoteError and base is ServiceRefusal
+    return _build(base if is_of_unknown_class else _refused_class(cls, base), args, attributes)
 
 
 @lru_cache(maxsize=256)
-def _refused_class(cls: type) -> type[Exception]:
+def _refused_class(cls: type, base: Any) -> type[Exception]:
     members = {"original_class": cls, "__str__": RefusedCopy.__str__, "__reduce__": RefusedCopy.__reduce__}
-    return type(cls.__name__, (cls, RefusedCopy), {**members, "__module__": __name__})
+    return type(cls.__name__, (cls, base), {**members, "__module__": __name__})
 
 
 def _with_notes(error: Exception, notes: list[str]) -> Exception:

@@ -17,8 +17,8 @@ from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native import extension_types as types
-from zmqcluster.native.codec import decode, split_parts, split_values
-from zmqcluster.native.declarations import declare_received, find_by_tag
+from zmqcluster.native.codec import decode, find_decodable, split_parts, split_values
+from zmqcluster.native.declarations import declare_received
 from zmqcluster.native.json_number import NUMBER_TAG, Number
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.shapes.base64_fields import BASE64, in_base64
@@ -262,7 +262,7 @@ def unknown_record(content: Content) -> dict[str, Any] | None:
         return None
     elements = split_parts(payload)
     tag = _text(elements[0])
-    if tag.startswith(NOT_RECORDS) or find_by_tag(tag) is not None:
+    if tag.startswith(NOT_RECORDS) or find_decodable(tag) is not None:
         return None
     names = decode(note)
     if type(names) is not list or len(names) != len(elements) - 1 or ENCODED in names:
@@ -292,7 +292,7 @@ def _plain_object(sent: SentObject, depth: int) -> Any:
     if sent.tag in STANDARD_TAGS and not IS_EXPORTING.get():
         module, _, name = sent.tag.partition(":")
         declare_received(getattr(import_module(module), name))
-    known = find_by_tag(sent.tag)
+    known = find_decodable(sent.tag)
     if known is not None and known.shape is not None:
         try:
             return known.shape.by_name(parts)

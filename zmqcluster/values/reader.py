@@ -23,7 +23,7 @@ from zmqcluster.values.hint import Hint, Undefined
 from zmqcluster.values.parsers import AnnotatedConverter, library_of
 from zmqcluster.values.record_layout import is_record
 from zmqcluster.values.records import RecordConverter
-from zmqcluster.values.rules import BUS, Rules
+from zmqcluster.values.rules import Rules
 from zmqcluster.values.singles import (
     EnumConverter,
     LiteralConverter,
@@ -120,7 +120,7 @@ def _converter_class(cls: Any, rules: Rules) -> type[Converter]:
     if is_pandas_scalar(cls) and cls not in MESSAGE_TYPES:
         return PandasConverter
     if not rules.is_printed:
-        declare_received(cls)
+        declare_received(cls, is_of_service=rules.is_of_service)
     if hasattr(cls, "__required_keys__"):
         return TypedDictConverter
     if cls in (dict, abc.Mapping, abc.MutableMapping) or (cls in COLLECTIONS and cls is not deque):
@@ -164,7 +164,7 @@ def _class_for_decoded(cls: type[Any]) -> type[Converter]:
     return RecordConverter
 
 
-def check_message_type(hint: Hint) -> None:
+def check_message_type(hint: Hint, rules: Rules) -> None:
     """Raise ConfigError if no message could fit the annotation."""
     problem = f"a type is a class or an annotation, such as Reading or list[Reading], not {hint.annotation!r:.100}"
     if isinstance(hint.annotation, str) and not hint.scope:
@@ -172,11 +172,11 @@ def check_message_type(hint: Hint) -> None:
     cls, arguments = hint.split()
     if cls is Union:
         for member in arguments:
-            check_message_type(member)
+            check_message_type(member, rules)
     elif not isinstance(cls, type):
         if cls is not Literal:
             raise ConfigError(problem)
-    elif _converter_class(cls, BUS) is RecordConverter and not _can_arrive(cls):
+    elif _converter_class(cls, rules) is RecordConverter and not _can_arrive(cls):
         raise ConfigError(f"values of {cls.__qualname__} cannot be sent: make it a @dataclass, or {hook_advice(cls)}")
 
 

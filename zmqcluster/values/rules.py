@@ -45,6 +45,7 @@ class Rules(NamedTuple):
     tried_last: tuple[tuple[type, ...], ...]  # groups of classes
     wording: Callable[[str, str, Any], str]  # of a refusal, from the name of a type, an example, and the value
     has_writable_arrays: bool = True  # those of numpy that are made of lists. False for ``copy=False``
+    is_of_service: bool = False  # the annotation is that of a service's parameter: see native/declarations.py
 
 
 def _for_programmers(name: str, example: str, value: Any) -> str:

@@ -132,7 +132,7 @@ def test_requests_that_are_given_up_never_run_and_leave_nothing(shop):
     shop.occupy(a=1, b=1)
     numbers = [shop.ask("x", 0, timeout_s=0.1), shop.ask("x", 0, patience_s=0.2), shop.ask("y", 0)]
     shop.cluster.run_on("y", shop.pool.services["y"].close)
-    assert shop.outcomes_after(300, numbers) == ["CallTimeout", "TimeoutError", "UsageError"]
+    assert shop.outcomes_after(300, numbers) == ["Overloaded", "TimeoutError", "UsageError"]
     assert shop.waiting_count() == 0
     shop.cluster.run_ms(1_000)
     assert len(shop.waits_s) == 2

@@ -1,6 +1,7 @@
 """``ServerMethod``: calls a server's decorated method for a Bus, and finds out what became of a call that failed.
 
     the method raised a declared exception ──> that exception
+    the method raised a Refusal            ──> its error; for a service, a Refusal again
     the method certainly did not start     ──> HandlerNotStarted
     the server exited, or was unreachable  ──> ServerFailure
 
@@ -39,6 +40,7 @@ from zmqcluster.core import (
 )
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import (
+    CallRefused,
     CallTimeout,
     ClusterError,
     ConfigError,
@@ -49,6 +51,7 @@ from zmqcluster.errors import (
     NoSuchMethod,
     NotSaved,
     Overloaded,
+    Refusal,
     ServerExited,
     StartFailed,
     UsageError,
@@ -215,11 +218,11 @@ class ServerMethod:
         """Return the arguments of a RequestChain. A worker has none, because a call may first have to start it."""
         return None if self.is_worker else (self._direct_call, self._has_own_timeout)
 
-    async def answer(self, request: QueuedRequest, arguments: tuple[Any, ...]) -> Any:
+    async def answer(self, request: QueuedRequest, arguments: tuple[Any, ...], keywords: dict[str, Any] | None) -> Any:
         """Call the method for a service's request, within the time that the request has left."""
         call = self._direct_call if self._has_own_timeout else self._direct_call.within(request.time_left_s)
         try:
-            sent = self._send(call, arguments)
+            sent = self._send(call, arguments, keywords=keywords)
         except CALL_ERRORS as error:
             raise self.explained(error, None)  # noqa: B904 - the result has its cause
         return await self.reply_of(request, sent)
@@ -227,16 +230,27 @@ class ServerMethod:
     async def reply_of(self, request: QueuedRequest, sent: Any) -> Any:
         try:
             return await sent
-        except CALL_ERRORS as error:
+        except Exception as error:
+            self._raise_if_refusal(error)
             if type(error) is CallTimeout and not self._has_own_timeout and error.timeout_s == request.time_left_s:
                 raise RequestExpired from error
             raise self.explained(error, sent)  # noqa: B904 - the result has its cause
 
-    async def items(self, *arguments: Any) -> AsyncIterator[Any]:
+    async def items(self, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
         """Yield the items of a ``@stream`` method."""
-        async with aclosing(self._bound(*arguments)) as items:
-            async for item in items:
-                yield item
+        async with aclosing(self._bound(*arguments, **keywords)) as items:
+            try:
+                async for item in items:
+                    yield item
+            except Exception as error:
+                self._raise_if_refusal(error)
+                raise
+
+    def _raise_if_refusal(self, error: Exception) -> None:
+        """A server passes on the program's own error only if its method has declared that, or has raised a Refusal."""
+        is_foreign = isinstance(error, CallRefused) or not isinstance(error, CALL_ERRORS)
+        if is_foreign and not isinstance(error, self.raises):
+            raise Refusal(error) from None
 
     async def consume(self, message: Message[Any], scope: str, queue: str, timed: TimedCall | None) -> None:
         """Return when the method has handled a stored message, and a durable server has committed the change."""

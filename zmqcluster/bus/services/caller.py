@@ -2,7 +2,8 @@
 
 The core makes the calls: see native/bus/requests.pxi, and balancer.pxi there.
 
-Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if its instance has handed it back.
+Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if its instance has handed it back or
+does not know its form.
 """
 
 from __future__ import annotations
@@ -31,8 +32,11 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.native.declared_errors import ErrorClasses
+from zmqcluster.native.error_copies import rebuild_for_request
 from zmqcluster.network.discovery.meetings import MEETINGS, need
 from zmqcluster.network.discovery.protocol.needs import SEND
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.barrier import CATCH_UPS
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
@@ -40,11 +44,22 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
 
-__all__ = ["ServiceCaller"]
+__all__ = ["DESCRIBED", "ServiceCaller", "raised_by_service"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
 RECHECK_S = 0.5  # no event says that an instance of a stopping or lost node may be picked again
+
+DESCRIBED = "raised"  # begins the last field of a refusal's RemoteError. Release 0.10 ignores such a field
+UNKNOWN_REQUEST = "ServiceInstance does not answer"  # begins the UsageError of an instance that does not know a request
+TOO_OLD = (
+    "the service {name!r} takes no keyword arguments, because its programs, such as {program}, run zmqcluster 0.10. "
+    "The request did not run. Upgrade those programs, or pass the arguments by position"
+)
+ALL_BUSY = (
+    "all instances were busy or did not answer. To handle more requests at once, raise concurrency= of serve, or start "
+    "more instances. To wait longer, raise timeout_s"
+)
 
 
 class ServiceCaller:
@@ -196,6 +211,9 @@ class ServiceCaller:
 
     def on_failure(self, request: PendingRequest, instance: Pid, failure: Any) -> None:
         """``failure`` is the error of a call to ``instance``, or its reply: the fields of a RemoteError."""
+        if type(failure) is UsageError and str(failure).startswith(UNKNOWN_REQUEST):
+            request.retry(instance, UsageError(TOO_OLD.format(name=request.name, program=program_name(instance.node))))
+            return
         error = _error_for_caller(request, instance, failure)
         if isinstance(failure, DID_NOT_RUN):
             request.retry(instance, error)
@@ -208,7 +226,9 @@ class ServiceCaller:
         """Return the error of a request whose time is over before it is sent."""
         if has_instances:
             self.timeouts.add("", request.name, ())
-            return CallTimeout(f"the service {request.name!r}", request.timeout_s)
+            balancer = self.balancers.get(request.name)
+            waiting_count = 0 if balancer is None else balancer.in_line_count + len(balancer.waiting)
+            return Overloaded._of_unsent(request.name, request.timeout_s, waiting_count, ALL_BUSY)
         problem = f"nobody serves {request.name!r} on the Bus {self._scope!r}; the request did not run"
         return NoMember("; ".join([problem, *node().reasons_to_be_alone()]))
 
@@ -224,4 +244,15 @@ def _error_for_caller(request: PendingRequest, instance: Pid, failure: Any) -> B
             return restored(remote_error(instance.node, request.name, failure))
         case BaseException():
             return failure
-    return restored(RemoteError(*failure))
+    return raised_by_service(RemoteError(*failure), request.raises)
+
+
+def raised_by_service(received: RemoteError, raises: ErrorClasses) -> Exception:
+    """Return the caller's exception for what the function of a service has raised. The caller declares ``raises``."""
+    error = restored(received)
+    match received.error:
+        case (str() as code, tuple() as description) if code == DESCRIBED:
+            return rebuild_for_request(description, error, raises)
+    # An error of this package is about another call, so it stays wrapped unless the caller names its very class.
+    is_named = type(error.error) in raises and not isinstance(error.error, CallTimeout | NoMember)
+    return error.error if is_named else error

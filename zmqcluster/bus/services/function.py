@@ -1,6 +1,7 @@
-"""The function of a service: the decoders of its arguments, and whether it runs in a thread or on a loop.
+"""The function of a service: whether it runs in a thread or on a loop, and what its caller gets for an error.
 
-The call itself is in native/bus/service_calls.pxi. Whatever it raises becomes a ``RemoteError``.
+The call itself is in native/bus/service_calls.pxi. Whatever it raises becomes a ``RemoteError``. For a *refusal*,
+which is a ``Refusal`` or an error of ``raises=``, that also describes the error, and caller.py makes a copy of it.
 """
 
 from __future__ import annotations
@@ -8,28 +9,22 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import inspect
-import logging
-import traceback
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from functools import partial
-from inspect import Parameter, Signature
 from typing import Any
 from weakref import WeakSet
 
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.handlers.server_method import ServerMethod
+from zmqcluster.bus.services.caller import DESCRIBED
 from zmqcluster.bus.services.function_kinds import may_be_async
-from zmqcluster.bus.values import Decoder
-from zmqcluster.core import BaseDecoder, EncodedFunction, QueuedRequest, current_scheduler
-from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, EncodeError, NoProcessError, RemoteError
-from zmqcluster.native.annotations import named_by, scope_of, signature
+from zmqcluster.bus.services.parameters import ServiceParameters
+from zmqcluster.core import EncodedFunction, QueuedRequest, current_scheduler, failure_code
+from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, EncodeError, NoProcessError, Refusal, RemoteError
 from zmqcluster.runtime.remote.remote_errors import remote_error
-from zmqcluster.values.hint import Hint
 
 __all__ = ["OUTCOMES", "Failure", "Outcome", "ServiceFunction"]
-
-log = logging.getLogger("zmqcluster.bus")
 
 NOT_CANCELLABLE = (
     "cancellable=True needs an `async def`, because nothing can interrupt the thread of a plain function. Write the "
@@ -44,46 +39,11 @@ OUTCOMES = (bytes, RemoteError, NoProcessError, CallTimeout)
 Run = Callable[[QueuedRequest, Awaitable[Any] | None], Awaitable[Outcome]]
 
 CORE_MODULES = ("zmqcluster._core", "zmqcluster.native.")
+USE_STREAM = "write `with bus.stream({!r}, ...) as items:`"
 UNKNOWN_GENERATOR = (
     "return a list for bus.request. For bus.stream, serve the generator function itself, a functools.partial of it, "
     "or a wrapper with functools.wraps"
 )
-
-
-class CallErrors:
-    """Plain errors for arguments or a result that do not fit the function of the service ``name``, for any thread."""
-
-    def __init__(self, name: str, signature: Signature, takes_streams: bool) -> None:
-        self._service = f"the service {name!r}"
-        self._signature = signature
-        self._advice = f"write `with bus.stream({name!r}, ...) as items:`" if takes_streams else UNKNOWN_GENERATOR
-        parameters = signature.parameters.values()
-        self._names = [_shown(each) for each in parameters if each.kind <= Parameter.VAR_POSITIONAL]
-
-    def misfit(self, position: int, error: DecodeError) -> DecodeError:
-        """Return the error for an argument that has the wrong type."""
-        name = f" ({self._names[min(position, len(self._names) - 1)]})" if self._names else ""
-        return DecodeError(error.offset, f"argument {position + 1}{name} of {self._service}: {error.problem}")
-
-    def explained(self, error: BaseException, arguments_count: int) -> BaseException:
-        """Return what a call has raised. If the function has not raised it, it is plain, and has no traceback."""
-        frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)][1:]  # the first one has caught it
-        if not all(frame.f_globals.get("__name__", "").startswith(CORE_MODULES) for frame in frames):
-            return error
-        if type(error) is EncodeError and error.path == "message" and "generator cannot be" in error.problem:
-            return EncodeError("the result", f"it is a generator: {self._advice}")
-        if type(error) is TypeError:
-            try:
-                self._signature.bind(*range(arguments_count))
-            except TypeError as problem:
-                given = "1 argument" if arguments_count == 1 else f"{arguments_count} arguments"
-                return TypeError(f"{self._service} takes ({', '.join(self._names)}), and got {given}: {problem}")
-        return error.with_traceback(None)
-
-
-def _shown(parameter: Parameter) -> str:
-    """Without its default, which may be a secret."""
-    return f"*{parameter.name}" if parameter.kind is Parameter.VAR_POSITIONAL else parameter.name
 
 
 class ServiceFunction:
@@ -95,12 +55,12 @@ class ServiceFunction:
             awaits it for the encoded result, or the caller's error.
         runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
             instance removes that.
-        declared_failures: the outcomes that a server's method has declared. They are counted, but not logged.
+        declared_failures: the outcomes that are refusals. They are counted, but not logged.
         cancellable_tasks: the task of each running request, if the function is cancellable.
     """
 
     takes_streams = False
-    passes_request = False  # the function takes the request and a tuple of the arguments
+    passes_request = False  # the function takes the request, a tuple of the arguments, and the keywords or None
     chained: tuple[object, bool] | None = None  # see method.py
     own_server: ServerMethod | None = None  # see occupancy.py
 
@@ -121,17 +81,13 @@ class ServiceFunction:
         self._is_closed = False
         self._declared: tuple[type[Exception], ...] = ()
         self.declared_failures: WeakSet[RemoteError] = WeakSet()
-        self._function = function
         self.is_async = inspect.iscoroutinefunction(function)
         self._scheduler = current_scheduler()
         self.runner = HandlerRunner(loop, concurrency, "zmqcluster-service")
         self.runner.set_variable(RUNNING_FUNCTION, self)
         self.context = self.runner.context  # each request begins with these variables
-        function_signature = _signature_of(function)
-        self._errors = CallErrors(name, function_signature, self.takes_streams)
-        self.encoded = EncodedFunction(
-            name, function, *self._decoders(function_signature), self.failure, self._errors.misfit, self.passes_request
-        )
+        self._parameters = ServiceParameters(name, function, is_served=True)
+        self.encoded = EncodedFunction(name, function, self._parameters, self.failure, self.passes_request)
         self.runners: dict[object, object] = {}
         self.run: Run = self._run_indirectly
         if self.is_async and self.runner.is_on_node_loop:
@@ -189,17 +145,41 @@ class ServiceFunction:
         except BaseException as error:
             return self.failure(error)
 
-    def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> Failure:
-        """Return what the caller gets for ``error``. With ``arguments``, it is that of a call with these."""
-        if arguments is not None:
-            error = self._errors.explained(error, len(arguments))
+    def failure(self, error: BaseException, request: QueuedRequest | None = None) -> Failure:
+        """Return what the caller gets for ``error``. With ``request``, it is that of calling the function for it."""
+        if request is not None:
+            error = self.explained(error, request)
+        is_of_codec = isinstance(error, DecodeError | EncodeError) and error.__traceback__ is None
+        is_declared = not isinstance(error, Refusal) and isinstance(error, self._declared) and not is_of_codec
+        if not (is_declared or isinstance(error, Refusal)):
+            return remote_error(self._scheduler.node, self.name, error)
+        if isinstance(error, Refusal) and isinstance(error.error, Exception):
+            error = error.error
         failure = remote_error(self._scheduler.node, self.name, error)
-        if isinstance(error, self._declared):
-            self.declared_failures.add(failure)
+        code, description = failure_code(error, True, is_declared)
+        if code == DESCRIBED:  # an error of this package is in ``failure`` already
+            failure = RemoteError(*failure.args[:-1], (code, description))
+        self.declared_failures.add(failure)
         return failure
 
+    def explained(self, error: BaseException, request: QueuedRequest) -> BaseException:
+        """Return what a call has raised. If the function has not raised it, it is plain, and has no traceback."""
+        entry = error.__traceback__  # of the frame that has caught it, which ``remote_error`` leaves out
+        while entry is not None and entry.tb_next is not None:
+            if not entry.tb_next.tb_frame.f_globals.get("__name__", "").startswith(CORE_MODULES):
+                return error.with_traceback(entry)
+            entry = entry.tb_next
+        if type(error) is EncodeError and error.path == "message" and "generator cannot be" in error.problem:
+            advice = USE_STREAM.format(self.name) if self.takes_streams else UNKNOWN_GENERATOR
+            return EncodeError("the result", f"it is a generator: {advice}")
+        return (type(error) is TypeError and self._binding_error(request)) or error.with_traceback(None)
+
+    def _binding_error(self, request: QueuedRequest) -> TypeError | None:
+        keywords = request.keywords or ()
+        return self._parameters.binding_error(len(request.arguments) - request.is_stream - len(keywords), keywords)
+
     def declare(self, errors: tuple[type[Exception], ...]) -> None:
-        """The function stands for a server's method with these in ``raises=``."""
+        """These are in ``raises=``, of ``serve`` or of the server's method for which the function stands."""
         self._declared = errors
 
     def end_streams(self) -> None:
@@ -215,47 +195,7 @@ class ServiceFunction:
         result = await self.runner.run_in_thread(self.call_in_thread, request)
         return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 
-    def _decoders(self, function_signature: Signature) -> tuple[list[BaseDecoder], Decoder]:
-        """Return those of the positional parameters, and the one for further arguments."""
-        decoders: list[BaseDecoder] = []
-        further_decoder = Decoder()
-        for parameter in function_signature.parameters.values():
-            if parameter.kind is parameter.VAR_POSITIONAL:
-                further_decoder = self._decoder_of(parameter)
-            elif parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
-                decoders.append(self._decoder_of(parameter))
-        return decoders, further_decoder
-
-    def _decoder_of(self, parameter: inspect.Parameter) -> Decoder:
-        if parameter.annotation is parameter.empty:
-            return Decoder()
-        scope = scope_of(_defining(self._function), {})
-        # One at a time: another annotation may name what is only imported for type checkers.
-        undefined = [each for each in named_by(parameter.annotation, scope) if isinstance(each, str)]
-        try:
-            if undefined:
-                raise NameError(f"name {undefined[0]!r} is not defined")
-            return Decoder(Hint(parameter.annotation, scope))
-        except Exception as error:
-            text = "service %r: %r arrives unchecked, because its annotation cannot be used: %r"
-            log.warning(text, self.name, parameter.name, error)
-            return Decoder()
-
 
 async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
     """The coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
     return await calling
-
-
-def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    try:
-        return signature(function)
-    except ValueError:  # some built-in functions have no signature
-        return inspect.Signature([inspect.Parameter("arguments", inspect.Parameter.VAR_POSITIONAL)])
-
-
-def _defining(function: Callable[..., Any]) -> Any:
-    """Return the function whose module has the names in the annotations."""
-    while isinstance(function, partial) and not hasattr(function, "__wrapped__"):
-        function = function.func
-    return inspect.unwrap(function)

@@ -100,7 +100,7 @@ class ServiceGenerator(ServiceFunction):
         try:
             result = self.encoded.begin_stream(request)
         except BaseException as error:
-            return self._errors.explained(error, len(request.arguments) - 1)
+            return self.explained(error, request)
         if isinstance(result, Iterator | AsyncGenerator):
             return result
         if isinstance(result, list | tuple):

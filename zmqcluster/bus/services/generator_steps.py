@@ -20,9 +20,9 @@ from typing import Any, Self
 
 from zmqcluster.bus.handlers.runner import result_of_thread
 from zmqcluster.bus.services.item_queue import ItemQueue
-from zmqcluster.bus.values import encode_value
 from zmqcluster.core import THREAD_POOL, ThreadReader, current_scheduler
 from zmqcluster.errors import FrameTooLarge
+from zmqcluster.native.codec import encode_result
 from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX, Source
 from zmqcluster.program.host.futures import settle
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
@@ -39,7 +39,7 @@ END = object()
 
 
 def _encoded(item: object) -> bytes:
-    payload = encode_value(item)
+    payload = encode_result(item)
     if len(payload) > ITEM_BYTES_MAX:
         raise FrameTooLarge(len(payload), ITEM_BYTES_MAX)
     return payload

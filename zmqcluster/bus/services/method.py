@@ -13,10 +13,12 @@ from typing import Any
 from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, RequestExpired, ServerFailure
 from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.services.function import Failure, ServiceFunction
+from zmqcluster.core import QueuedRequest
 from zmqcluster.errors import (
     CallTimeout,
     NoProcessError,
     Overloaded,
+    Refusal,
     RemoteError,
     ServerExited,
     StartFailed,
@@ -64,11 +66,13 @@ class ServiceMethod(ServiceFunction):
     def chained(self) -> tuple[object, bool] | None:  # type: ignore[override]
         return self._method.chained() if self._may_chain else None
 
-    def failure(self, error: BaseException, arguments: tuple[bytes, ...] | None = None) -> Failure:
+    def failure(self, error: BaseException, request: QueuedRequest | None = None) -> Failure:
         if isinstance(error, RequestExpired):
             return CallTimeout(self.name, 0.0)
         if not isinstance(error, HandlerNotStarted | ServerFailure):
-            return super().failure(error, arguments)
+            is_of_server = isinstance(error, Refusal) and isinstance(error.error, TypeError)
+            misfit = is_of_server and request is not None and self._binding_error(request)
+            return super().failure(misfit) if misfit else super().failure(error, request)
         cause = error.__cause__ or error
         if isinstance(error, ServerFailure) or isinstance(cause, StartFailed | Overloaded):
             failure = super().failure(cause)

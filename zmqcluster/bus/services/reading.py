@@ -10,13 +10,12 @@ import asyncio
 from contextlib import suppress
 from typing import cast
 
-from zmqcluster.bus.services.caller import ServiceCaller
+from zmqcluster.bus.services.caller import ServiceCaller, raised_by_service
 from zmqcluster.core import Call, PendingRequest, current_scheduler
 from zmqcluster.errors import CallTimeout, RemoteError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.otp.streams.reading import Reading
 from zmqcluster.otp.streams.source import NEXT
-from zmqcluster.runtime.remote.remote_errors import restored
 from zmqcluster.support.constants import CLEANUP_S_MAX
 
 __all__ = ["ServiceReading"]
@@ -51,7 +50,7 @@ class ServiceReading(Reading):
             if not self._is_complete:
                 await self._fetch()
         except RemoteError as error:
-            restored_error = restored(error)
+            restored_error = raised_by_service(error, self._asked.raises)
             raise restored_error from restored_error.__cause__
         except CallTimeout:
             self._caller.timeouts.add(cast(Pid, self._source).node, self._asked.name, ())
@@ -68,7 +67,7 @@ class ServiceReading(Reading):
 
     async def _start_source(self, stand_in: Pid) -> Pid:
         asked = self._asked
-        request = PendingRequest(asked.name, (stand_in, *asked.arguments), None, asked.span)
+        request = PendingRequest(asked.name, (stand_in, *asked.arguments), None, asked.span, asked.raises)
         request.call_when_settled(self._on_request_ended)
         self._caller.start(request)
         try:
@@ -76,6 +75,9 @@ class ServiceReading(Reading):
                 await self._has_answer.wait()
         except TimeoutError:
             request.cancel()
+            if request.may_have_run:
+                self._caller.timeouts.add("", asked.name, ())
+                raise CallTimeout(f"the service {asked.name!r}", asked.timeout_s) from None
             raise self._caller.timeout_error(asked, self._caller.has_instances(asked.name)) from None
         except BaseException:
             request.cancel()

@@ -27,7 +27,7 @@ from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.servers import Services
 from zmqcluster.bus.subscriptions.subscribers import NAMES_SHOWN_MAX
 from zmqcluster.core import Balancer, PendingRequest, current_scheduler
-from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, NoMember, NoProcessError
+from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, NoMember, NoProcessError, Overloaded
 from zmqcluster.ids import Pid
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.current_node import node
@@ -113,7 +113,9 @@ class RequestToAll:
             await completion
         try:
             return request.result()
-        except CallTimeout:  # it names the time that was left
+        except Overloaded as error:  # both name the time that was left
+            return error.with_details(timeout_s=self._request.timeout_s).with_traceback(None)
+        except CallTimeout:
             return CallTimeout(f"the service {request.name!r}", self._request.timeout_s)
         except Exception as error:
             return error.with_traceback(None)

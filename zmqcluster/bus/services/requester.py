@@ -31,7 +31,7 @@ class Requester(BaseRequester):
             await waiter.wait(self.limit_s(request), attachment.portal.check_of_wait())
         finally:
             self.withdraw(request, attachment.portal, queued)
-        return self.decoder.decode(self.result_or_error(request, attachment))
+        return request.decoder.decode(self.result_or_error(request, attachment))
 
     def result_or_error(self, request: PendingRequest, attachment: BusAttachment | None) -> bytes:
         """As ``request.result``, in the caller's task. A timeout says if a server has waited for itself."""
@@ -58,4 +58,10 @@ class Requester(BaseRequester):
         return MissingAwait(MISSING.format("bus.request(name, ...)"))
 
 
-REQUESTER = Requester(PlainDecoder(exact=None, record=None, fields={}), AWAIT_CHECKS)
+class PlainResultDecoder(PlainDecoder):
+    def __init__(self) -> None:
+        super().__init__(exact=None, record=None, fields={})
+        self.reads_results = True
+
+
+REQUESTER = Requester(PlainResultDecoder(), AWAIT_CHECKS)

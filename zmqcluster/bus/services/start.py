@@ -18,6 +18,8 @@ from zmqcluster.bus.services.method import ServiceMethod
 from zmqcluster.bus.services.servers import Server, Services
 from zmqcluster.cluster.groups.handle import start_for_node
 from zmqcluster.core import current_scheduler
+from zmqcluster.errors import ConfigError
+from zmqcluster.native.declared_errors import ErrorClasses, Raises, declare
 from zmqcluster.network.discovery.meetings import meet, need
 from zmqcluster.network.discovery.protocol.needs import TAKE
 from zmqcluster.otp.server.start import start_server
@@ -26,16 +28,26 @@ __all__ = ["prepare_service", "serve"]
 
 
 def prepare_service(
-    scope: str, name: str, binding: HandlerBinding, concurrency: int, cancellable: bool
+    scope: str, name: str, binding: HandlerBinding, concurrency: int, cancellable: bool, raises: Raises
 ) -> Start[Server]:
     """Call this in the caller of ``serve``. The result starts the instance, on the node's loop."""
+    declared = declare(raises)
+    if declared and binding.method is not None:  # the server would crash before the service sees the error
+        raise ConfigError(f"declare the errors of {binding.name} at the method: @zc.{binding.method.kind}(raises=...)")
     function = binding.for_service()
     origin = origin_of(scope, "serve", name, function)
 
     async def start(attachment: BusAttachment, loop: asyncio.AbstractEventLoop | None) -> Server:
         services = attachment.endpoint.start_services(Services)
         server = await serve(
-            services, name, function, concurrency=concurrency, loop=loop, cancellable=cancellable, method=binding.method
+            services,
+            name,
+            function,
+            concurrency=concurrency,
+            loop=loop,
+            cancellable=cancellable,
+            raises=declared,
+            method=binding.method,
         )
         attachment.endpoint.on_server_started()
         if origin is not None:
@@ -57,6 +69,7 @@ async def serve(
     concurrency: int = 1,
     loop: asyncio.AbstractEventLoop | None = None,
     cancellable: bool = False,
+    raises: ErrorClasses = (),
     method: ServerMethod | None = None,
 ) -> Server:
     """Add an instance to the service ``name``. An async function runs on ``loop``, by default on the node's."""
@@ -66,8 +79,7 @@ async def serve(
     else:
         served_class = ServiceGenerator if may_be_generator(function) else ServiceFunction
         served = served_class(name, function, concurrency, loop, cancellable)
-    if method is not None:
-        served.declare(method.raises)
+    served.declare(raises if method is None else method.raises)
     await start_for_node(services.groups)
     need(current_scheduler(), TAKE, services.groups.scope, name)
     await meet(current_scheduler())

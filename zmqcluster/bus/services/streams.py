@@ -18,7 +18,7 @@ from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.servers import Services
-from zmqcluster.core import REQUEST_GRACE_S, PendingRequest
+from zmqcluster.core import REQUEST_GRACE_S, BaseDecoder, PendingRequest
 from zmqcluster.errors import CallTimeout, UsageError
 from zmqcluster.support.constants import CLEANUP_S_MAX
 from zmqcluster.support.interrupts import GuardedBlock
@@ -121,8 +121,9 @@ class BaseServiceStream:
 
     _PREFIX: ClassVar[str]  # of ``with`` and ``for``
 
-    def __init__(self, lifetime: Lifetime, request: PendingRequest) -> None:
+    def __init__(self, lifetime: Lifetime, request: PendingRequest, decoder: BaseDecoder | None = None) -> None:
         self._lifetime = lifetime
+        self._decoder = decoder or REQUESTER.decoder
         self._request = request
         self._block: StreamBlock | None = None
         self._was_opened = False
@@ -164,7 +165,7 @@ class BaseServiceStream:
         __iter__ = __next__ = __aiter__ = __anext__ = __await__ = _refuse
 
 
-class ServiceStream(GuardedBlock, BaseServiceStream):
+class ServiceStream[T = Any](GuardedBlock, BaseServiceStream):
     """The items of a remote generator, as returned by ``Bus.stream``. Iterate over them inside a ``with`` block.
 
     Iteration ends normally only if the generator has returned; otherwise it raises one of the errors of
@@ -195,17 +196,18 @@ class ServiceStream(GuardedBlock, BaseServiceStream):
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Any:
+    def __next__(self) -> T:
         block = self._current_block()
         if not block.items and not block.is_complete:
             block.portal.check_may_block()
             block.wait()
         if not block.items:
             raise StopIteration
-        return REQUESTER.decoder.decode(block.items.popleft())
+        item: T = self._decoder.decode(block.items.popleft())
+        return item
 
 
-class AsyncServiceStream(BaseServiceStream):
+class AsyncServiceStream[T = Any](BaseServiceStream):
     """The items of a remote generator, as returned by ``AsyncBus.stream``. Use ``async for`` inside ``async with``.
 
     Iteration ends normally only if the generator has returned; otherwise it raises one of the errors of
@@ -234,11 +236,12 @@ class AsyncServiceStream(BaseServiceStream):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Any:
+    async def __anext__(self) -> T:
         """Cancelling it loses no item."""
         block = self._current_block()
         if not block.items and not block.is_complete:
             await block.wait_in_task()
         if not block.items:
             raise StopAsyncIteration
-        return REQUESTER.decoder.decode(block.items.popleft())
+        item: T = self._decoder.decode(block.items.popleft())
+        return item

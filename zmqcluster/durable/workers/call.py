@@ -216,13 +216,18 @@ async def call_worker(request: WorkerRequest) -> Any:
 
 
 async def _call_for_bus(
-    starter: WorkerStarter, method: BoundCall[..., Any], arguments: tuple[Any, ...], timed: TimedCall | None = None
+    starter: WorkerStarter,
+    method: BoundCall[..., Any],
+    arguments: tuple[Any, ...],
+    timed: TimedCall | None = None,
+    *,
+    keywords: dict[str, Any] | None = None,
 ) -> Any:
     """As ``call_worker``, for a handler of a Bus. Raises CallNotSent if no try has reached the worker.
 
     Such a call often has no timeout, and the method itself may be what ends the worker. So its retries are limited.
     """
-    request = request_of(WorkerCall(starter, method), arguments, {})
+    request = request_of(WorkerCall(starter, method), arguments, keywords or {})
     retries = None if timed is None and request.find_worker() else CallRetries(request)
     interrupted_count = 0
     while True:

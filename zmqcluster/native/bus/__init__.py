@@ -46,7 +46,7 @@ A request is a call to one instance of a service, which is a server process.
     any thread    request ── encodes ──> outbox ──> PendingRequest ──> Balancer ══> ServiceQueue ──> task or thread
                      └── decodes <── wakes ────────────────┴<═════════════════════════ reply <─────────────┘
 
-    requester.pxi         the caller's side of ``request``
+    requester.pxi         the caller's side of ``request`` and ``proxy``
     requests.pxi          a request on the node's loop, from its start to its outcome
     balancer.pxi          chooses the least busy instance of a service
     service_queue.pxi     the requests that wait for one instance

@@ -64,7 +64,7 @@ cdef class Balancer:
     cdef readonly str name
     cdef readonly dict waiting          # the requests that have no instance yet, and are not in the line
     cdef readonly object line           # the WaitingLine; None until a request needs it
-    cdef Py_ssize_t in_line_count
+    cdef readonly Py_ssize_t in_line_count
     cdef uint64_t started_count
     cdef Scheduler scheduler
     cdef object caller
@@ -123,7 +123,7 @@ cdef class Balancer:
         instance.own_count += 1
         instance.later_count += 1
         for argument in arguments:
-            if type(argument) is bytes:         # the request for a stream begins with a Pid
+            if type(argument) is bytes:         # not the Pid of a stream's reader, or the names of keywords
                 size_bytes += len(<bytes>argument)
         if instance.tally is None or instance.tally.is_evicted:
             instance.tally = find_tally(self.tallies, instance.pid.node, self.name)

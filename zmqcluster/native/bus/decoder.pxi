@@ -1,6 +1,8 @@
 # Decodes the payloads of one subscription. A single value, or a record of single values, that has the expected types
 # is used as it is. bus/values.py converts all others by their annotations.
 
+from zmqcluster.native.codec cimport swap_reads_result
+
 cdef enum:
     LEARNING_INTERVAL = 16              # records: if their kinds alternate, a reader for each costs more than it saves
 
@@ -19,6 +21,7 @@ cdef class BaseDecoder:
     cdef uint32_t fitting_count
     cdef public bint expects_unknown    # the codec has refused the last payload, and a refusal is slow
     cdef public bint makes_views        # its arrays are read-only: see encoding/array_views.pxi
+    cdef public bint reads_results      # of services, which have no class that is only served: see declarations.py
     cdef public object for_sender       # None, or it returns the decoder to use, given the scheduler and a node's name
 
     def __init__(self, exact, record, dict fields not None):
@@ -39,7 +42,17 @@ cdef inline object decode_payload(BaseDecoder decoder, object payload):
     enum_values = None
     if is_bytes_with_headers(payload):
         enum_values, payload = split_enum_values(payload)
+    if decoder.reads_results:
+        return decode_result(decoder, payload, enum_values)
     return decode_bare_value(decoder, payload, enum_values)
+
+
+cdef object decode_result(BaseDecoder decoder, object payload, object enum_values):
+    cdef bint before = swap_reads_result(True)
+    try:
+        return decode_bare_value(decoder, payload, enum_values)
+    finally:
+        swap_reads_result(before)
 
 
 cdef object decode_bare_value(BaseDecoder decoder, object payload, object enum_values):

@@ -227,7 +227,14 @@ cdef bint is_plain_request(PendingRequest request) except -1:
         return False
     cdef size_t size_bytes = ENVELOPE_BYTES_MAX
     for argument in request.arguments:
-        size_bytes += len(<bytes?>argument) + ARGUMENT_HEAD_BYTES_MAX
+        size_bytes += ARGUMENT_HEAD_BYTES_MAX
+        if type(argument) is bytes:
+            size_bytes += len(<bytes>argument)
+            continue
+        for name in <tuple?>argument:
+            if type(name) is not str:   # the encoder would run Python code for a subclass
+                return False
+            size_bytes += 4 * len(<str>name) + ARGUMENT_HEAD_BYTES_MAX
     return size_bytes <= DIRECT_BYTES_MAX
 
 

@@ -8,18 +8,19 @@
 # thread spins for its reply, because waking its core would take longer than the request: see busy_polling.pxi. It does
 # not spin under a CPU quota, where the time would be taken from the program's own work.
 
-from zmqcluster.native.codec import encode_declaring
+from zmqcluster.native.codec cimport encode_declaring
 
 REQUEST_GRACE_S = 0.25                  # the node's own timeout should come first, because its error says more
 
 cdef enum:
     CHAIN_PAUSE_NS_MAX = 50_000         # between a reply and the next request of a chain
     VALID_NAMES_MAX = 4096              # then the cache is emptied
+    CALL_SHAPES_MAX = 256               # of one proxy; the same
 
 
 cdef class BaseRequester:
     """Makes the requests of all Buses. The subclass in bus/services/requester.py has what is rare."""
-    cdef readonly BaseDecoder decoder   # of results
+    cdef readonly BaseDecoder decoder   # of results without a type
     cdef BaseAwaitChecks await_checks
     cdef set valid_names
 
@@ -34,22 +35,12 @@ cdef class BaseRequester:
 
     def request(self, lifetime, name, tuple arguments not None, timeout_s):
         """The body of ``Bus.request``."""
-        cdef PendingRequest request = checked_request(self, name, arguments, timeout_s)
-        if request.span is None:
-            return wait_through_outbox(self, request, lifetime)
-        with request.span:
-            return wait_through_outbox(self, request, lifetime)
+        return wait_for_result(self, checked_request(self, name, arguments, timeout_s), lifetime)
 
     def prepare(self, lifetime, name, tuple arguments not None, timeout_s):
         """The body of ``AsyncBus.request``: take the arguments as they are now, and return the coroutine."""
         require_await(self.await_checks, "bus.request(name, ...)")
-        cdef PendingRequest request = checked_request(self, name, arguments, timeout_s)
-        request.lifetime = lifetime
-        cdef QuickCoroutine coroutine = quick_coroutine("AsyncBus.request", begin_request, self, request)
-        if request.span is not None:
-            coroutine.next_step = begin_request_in_span
-        coroutine.explains_misuse = True
-        return coroutine
+        return coroutine_of_request(self, checked_request(self, name, arguments, timeout_s), lifetime)
 
     # --- for callers that go through the outbox
 
@@ -84,19 +75,87 @@ cdef PendingRequest checked_request(BaseRequester requester, object name, tuple 
         if len(requester.valid_names) >= VALID_NAMES_MAX:
             requester.valid_names.clear()
         requester.valid_names.add(name)
+    return new_service_request(name, encoded_arguments(arguments), timeout_s, requester.decoder, ())
+
+
+cdef tuple encoded_arguments(tuple arguments):
     cdef Py_ssize_t position
-    cdef PendingRequest request = PendingRequest.__new__(PendingRequest)
-    request.name = name
-    request.timeout_s = timeout_s
-    request.arguments = PyTuple_New(len(arguments))
+    cdef tuple payloads = PyTuple_New(len(arguments))
     for position in range(len(arguments)):
         payload = encode_declaring(arguments[position])
         Py_INCREF(payload)
-        PyTuple_SET_ITEM(request.arguments, position, payload)
+        PyTuple_SET_ITEM(payloads, position, payload)
+    return payloads
+
+
+cdef PendingRequest new_service_request(str name, tuple arguments, object timeout_s, BaseDecoder decoder, tuple raises):
+    cdef PendingRequest request = PendingRequest.__new__(PendingRequest)
+    request.name = name
+    request.timeout_s = timeout_s
+    request.arguments = arguments
+    request.decoder = decoder
+    request.raises = raises
     current = tracer                    # another thread may switch tracing off
     if current is not None:
         request.span = current.start_request(name)
     return request
+
+
+cdef class BaseProxy:
+    """Makes the requests of one ``bus.proxy``. The subclass in bus/services/proxy.py has what is rare.
+
+    The *shape* of a call is the number of its positional arguments and the names of its keywords. The first call with a
+    shape is bound to the contract by ``decoders_for``. The later ones only look up the decoders of their arguments.
+    """
+    cdef BaseRequester requester
+    cdef readonly object lifetime
+    cdef readonly str name
+    cdef object timeout_s
+    cdef readonly BaseDecoder decoder
+    cdef tuple raises
+    cdef dict decoders_by_shape
+
+    def __init__(self, BaseRequester requester not None, lifetime, str name not None, timeout_s,
+                 BaseDecoder decoder not None, tuple raises not None):
+        self.requester = requester
+        self.lifetime = lifetime
+        self.name = name
+        self.timeout_s = timeout_s
+        self.decoder = decoder
+        self.raises = raises
+        self.decoders_by_shape = {}
+
+    def request(self, tuple arguments not None, dict keywords not None):
+        """The body of a call with a ``Bus``."""
+        refuse_await(self.requester.await_checks, "proxy(...)")
+        return wait_for_result(self.requester, self.new_request(arguments, keywords), self.lifetime)
+
+    def prepare(self, tuple arguments not None, dict keywords not None):
+        """The body of a call with an ``AsyncBus``."""
+        return coroutine_of_request(self.requester, self.new_request(arguments, keywords), self.lifetime)
+
+    cpdef PendingRequest new_request(self, tuple arguments, dict keywords):
+        """Raises TypeError and EncodeError."""
+        cdef Py_ssize_t position, count = len(arguments)
+        cdef BaseDecoder decoder
+        cdef tuple names = tuple(keywords)
+        shape = (count, names) if names else count
+        decoders = shared_get(self.decoders_by_shape, shape)
+        if decoders is None:
+            if len(self.decoders_by_shape) >= CALL_SHAPES_MAX:
+                self.decoders_by_shape.clear()
+            self.decoders_by_shape[shape] = decoders = self.decoders_for(count, names)
+        if names:
+            arguments += tuple(keywords.values())
+        cdef tuple payloads = encoded_arguments(arguments)
+        for position in range(len(arguments)):
+            decoder = (<list?>decoders)[position]
+            if decoder.exact is not None and not fits_as_it_is(decoder, arguments[position], None):
+                place = position if position < count else names[position - count]
+                self.check(decoder, place, arguments[position], payloads[position])
+        if names:
+            payloads += (names,)
+        return new_service_request(self.name, payloads, self.timeout_s, self.decoder, self.raises)
 
 
 @cython.final
@@ -134,6 +193,13 @@ cdef class RequestRoute:
 
 # --- ``Bus.request``
 
+cdef inline object wait_for_result(BaseRequester requester, PendingRequest request, object lifetime):
+    if request.span is None:
+        return wait_through_outbox(requester, request, lifetime)
+    with request.span:
+        return wait_through_outbox(requester, request, lifetime)
+
+
 cdef object wait_through_outbox(BaseRequester requester, PendingRequest request, object lifetime):
     attachment = lifetime.current
     cdef RequestRoute route = None
@@ -155,7 +221,7 @@ cdef object wait_through_outbox(BaseRequester requester, PendingRequest request,
             route.replied_ns = monotonic_ns()
     finally:
         requester.withdraw(request, attachment.portal, queued)
-    return decode_payload(requester.decoder, request.result())
+    return decode_payload(request.decoder, request.result())
 
 
 cdef bint runs_in_other_thread(object attachment) except -1:
@@ -168,6 +234,15 @@ cdef bint runs_in_other_thread(object attachment) except -1:
 
 
 # --- the steps of ``AsyncBus.request``
+
+cdef inline QuickCoroutine coroutine_of_request(BaseRequester requester, PendingRequest request, object lifetime):
+    request.lifetime = lifetime
+    cdef QuickCoroutine coroutine = quick_coroutine("AsyncBus.request", begin_request, requester, request)
+    if request.span is not None:
+        coroutine.next_step = begin_request_in_span
+    coroutine.explains_misuse = True
+    return coroutine
+
 
 cdef object begin_request(QuickCoroutine call):
     cdef PendingRequest request = <PendingRequest>call.argument
@@ -210,7 +285,7 @@ cdef object take_outcome(QuickCoroutine call):
     end_request(call)
     if type(request.outcome) is not bytes:
         call.owner.result_or_error(request, request.lifetime.current)      # raises
-    return decode_payload((<BaseRequester>call.owner).decoder, request.result())
+    return decode_payload(request.decoder, request.result())
 
 
 cdef object end_request(QuickCoroutine call):

@@ -18,20 +18,28 @@ cdef double CHOICE_S_MAX = 0.5          # then a choice begins anew, although an
 cdef double CHOICE_PAUSE_S_MIN = 0.001  # before it does, if all instances have refused or cannot be reached
 cdef double CHOICE_PAUSE_S_MAX = 0.05
 
+cdef str BUSY_CALLER = "the event loop of its Bus was blocked, or earlier messages were waiting to be sent"
+
 
 @cython.final
 cdef class PendingRequest(Runnable):
-    """A request with its encoded arguments. Its methods are for the node's loop, unless they say otherwise."""
+    """A request with its encoded arguments. Its methods are for the node's loop, unless they say otherwise.
+
+    The values of keyword arguments follow the positional ones, and the tuple of their names is then the last argument.
+    """
     cdef readonly str name
     cdef readonly object timeout_s
     cdef readonly object span           # None unless the program traces. The caller ends it
     cdef readonly tuple arguments
+    cdef readonly BaseDecoder decoder   # of the result; None if the caller takes it encoded
+    cdef readonly tuple raises          # the errors that the caller has declared
     cdef object lifetime                # of its AsyncBus, or None
     cdef RequestRoute route             # None, unless it has skipped the outbox
 
     # shared with the caller's thread
     cdef Mutex outcome_lock
     cdef bint is_settled                # it has had its outcome, or the caller has given up
+    cdef readonly bint may_have_run     # it was sent, and no instance has refused it or handed it back since
     cdef object outcome                 # the encoded result or an exception, until the caller takes it
     cdef object wake                    # of a caller that waits outside of the loop
 
@@ -55,8 +63,9 @@ cdef class PendingRequest(Runnable):
     cdef readonly Py_ssize_t handed_back_count
     cdef bint is_in_line
 
-    def __init__(self, str name not None, tuple arguments not None, timeout_s, span=None):
+    def __init__(self, str name not None, tuple arguments not None, timeout_s, span=None, tuple raises not None=()):
         self.name = name
+        self.raises = raises
         self.span = span
         self.arguments = arguments
         self.timeout_s = timeout_s
@@ -88,7 +97,20 @@ cdef class PendingRequest(Runnable):
         self.outcome = None                         # the traceback of an error will refer to this object
         if type(outcome) is bytes:
             return outcome
-        raise CallTimeout(self.name, self.timeout_s) if outcome is None else outcome
+        if outcome is not None:
+            raise outcome
+        if self.may_have_run:
+            raise CallTimeout(self.name, self.timeout_s)
+        raise Overloaded._of_unsent(self.name, self.timeout_s, 0, BUSY_CALLER)
+
+    cdef inline bint set_may_have_run(self, bint value) except -1:
+        """Return False if the caller has given up. It may then have been told that the request did not run."""
+        lock(&self.outcome_lock)
+        cdef bint is_open = not self.is_settled
+        if is_open:
+            self.may_have_run = value
+        unlock(&self.outcome_lock)
+        return is_open
 
     cdef int settle(self, object outcome) except -1:
         lock(&self.outcome_lock)
@@ -161,6 +183,7 @@ cdef class PendingRequest(Runnable):
         """Choose again, because the request surely did not run at ``instance``."""
         if self.balancer is None:
             return
+        self.set_may_have_run(False)
         if self.refusals is None:
             self.refusals = {}
         self.refusals[instance] = refusal
@@ -229,6 +252,8 @@ cdef class PendingRequest(Runnable):
         return chosen.has_long_wait()
 
     cdef int send(self, InstanceLoad instance, double now_s) except -1:
+        if not self.set_may_have_run(True):
+            return 0
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
         try:
             if self.span is None:
@@ -268,6 +293,7 @@ cdef class PendingRequest(Runnable):
         return 0
 
     cdef int on_handed_back(self) except -1:
+        self.set_may_have_run(False)
         self.handed_back_count += 1
         self.refusals = None
         if not self.join_line(clock_s(self.scheduler)):
@@ -291,7 +317,7 @@ cdef class PendingRequest(Runnable):
         return True
 
     cdef double next_attempt_s(self, list instances, double now_s) except? -1:
-        """Return when to try again, if nothing happens before. Raises the Overloaded of an instance if none is left."""
+        """Return when to try again, if nothing happens before. Raises a lasting refusal if no instance is left."""
         cdef InstanceLoad instance
         cdef double choice_end_s = self.choice_began_s + CHOICE_S_MAX
         if self.answer_due_s < INFINITY:
@@ -303,6 +329,8 @@ cdef class PendingRequest(Runnable):
             for refusal in self.refusals.values():
                 if isinstance(refusal, Overloaded):
                     raise refusal
+            if not instances and all([type(each) is UsageError for each in self.refusals.values()]):
+                raise refusal                           # all instances are too old for this request
             self.refusals = None
         self.begin_choice(now_s)
         if not self.balancer.instances:               # the first one wakes it

@@ -5,6 +5,8 @@
 
 import concurrent.futures
 
+from zmqcluster.native.codec import encode_result
+
 cdef type CONCURRENT_FUTURE = concurrent.futures.Future
 cdef double SERVICE_TASK_S_MAX = 0.001  # an older task takes no further request, so that the loop sends the replies
 
@@ -14,42 +16,40 @@ cdef class EncodedFunction:
     """``function`` with encoded arguments, in any thread. Its outcome is the encoded result, or that of ``failure``.
 
     Args:
-        decoders: one for each of the first arguments. The others go to ``further_decoder``.
-        failure: takes the exception and the encoded arguments.
-        misfit: returns the error to raise, for the position of an argument and its DecodeError.
-        takes_request: an async function gets the QueuedRequest and the tuple of the arguments.
+        parameters: has the decoders of the arguments, and the errors for them: see bus/services/parameters.py.
+        failure: takes the exception and the QueuedRequest.
+        takes_request: an async function gets the QueuedRequest, the tuple of the arguments, and the keywords or None.
     """
     cdef str name
     cdef object function
     cdef list decoders
     cdef BaseDecoder further_decoder
+    cdef object parameters
     cdef object failure
-    cdef object misfit
     cdef bint takes_request
 
-    def __cinit__(self, str name not None, function, list decoders not None, BaseDecoder further_decoder not None,
-                  failure, misfit, bint takes_request):
+    def __cinit__(self, str name not None, function, parameters, failure, bint takes_request):
         self.name = name
         self.function = function
-        self.decoders = decoders
-        self.further_decoder = further_decoder
+        self.decoders = parameters.decoders
+        self.further_decoder = parameters.further_decoder
+        self.parameters = parameters
         self.failure = failure
-        self.misfit = misfit
         self.takes_request = takes_request
 
     def call(self, QueuedRequest request not None):
         """Return the outcome of a plain function, or the awaitable that it has returned."""
         try:
             self.enter_span(request)
-            result = self.function(*self.decoded(request, request.arguments))
+            result = self.call_function(request, request.arguments)
             if PyObject_TypeCheck(result, <PyTypeObject*>CONCURRENT_FUTURE):
                 result = result.result()
             if may_be_awaitable(result) and inspect.isawaitable(result):
                 return result
-            outcome = encode_declaring(result)
+            outcome = encode_result(result)
         except BaseException as error:
             end_span(request.span, error)
-            return self.failure(error, request.arguments)
+            return self.failure(error, request)
         end_span(request.span, None)
         return outcome
 
@@ -58,23 +58,21 @@ cdef class EncodedFunction:
         try:
             self.enter_span(request)
             if begun is None:
-                values = self.decoded(request, request.arguments)
-                begun = self.function(request, values) if self.takes_request else self.function(*values)
-                values = None
+                begun = self.call_function(request, request.arguments)
             result = await begun
             if PyObject_TypeCheck(result, <PyTypeObject*>CONCURRENT_FUTURE):
                 result = await asyncio.wrap_future(result)
-            outcome = encode_declaring(result)
+            outcome = encode_result(result)
         except BaseException as error:
             end_span(request.span, None if request.is_abandoned and type(error) is CancelledError else error)
-            return self.failure(error, request.arguments)
+            return self.failure(error, request)
         end_span(request.span, None)
         return outcome
 
     def begin_stream(self, QueuedRequest request not None):
         """Return the generator, or raise. The caller ends the span."""
         self.enter_span(request)
-        return self.function(*self.decoded(request, request.arguments[1:]))
+        return self.call_function(request, request.arguments[1:])
 
     cdef inline int enter_span(self, QueuedRequest request) except -1:
         current = tracer
@@ -84,21 +82,44 @@ cdef class EncodedFunction:
             request.span.enter()
         return 0
 
+    cdef object call_function(self, QueuedRequest request, tuple arguments):
+        cdef tuple values = self.decoded(request, arguments)
+        cdef dict keywords = self.decoded_keywords(request)
+        if self.takes_request:
+            return self.function(request, values, keywords)
+        return self.function(*values) if keywords is None else self.function(*values, **keywords)
+
     cdef tuple decoded(self, QueuedRequest request, tuple arguments):
+        """Return the positional ones of ``arguments``."""
         cdef Py_ssize_t position
+        cdef Py_ssize_t count = len(arguments) - (0 if request.keywords is None else len(request.keywords))
         cdef BaseDecoder decoder
-        cdef tuple values = PyTuple_New(len(arguments))
-        for position in range(len(arguments)):
+        cdef tuple values = PyTuple_New(count)
+        for position in range(count):
             decoder = self.decoders[position] if position < len(self.decoders) else self.further_decoder
-            if decoder.for_sender is not None and request.sender is not None:
-                decoder = decoder.for_sender(request.caller.scheduler, request.sender)
-            try:
-                value = decode_payload(decoder, arguments[position])
-            except DecodeError as error:
-                raise self.misfit(position, error) from None
+            value = self.decoded_argument(request, decoder, position, arguments[position])
             Py_INCREF(value)
             PyTuple_SET_ITEM(values, position, value)
         return values
+
+    cdef inline dict decoded_keywords(self, QueuedRequest request):
+        if request.keywords is None:
+            return None
+        cdef Py_ssize_t position = len(request.arguments) - len(request.keywords)
+        cdef dict keywords = {}
+        for name in request.keywords:
+            decoder = self.parameters.decoder_of(name)
+            keywords[name] = self.decoded_argument(request, decoder, name, request.arguments[position])
+            position += 1
+        return keywords
+
+    cdef inline object decoded_argument(self, QueuedRequest request, BaseDecoder decoder, object place, object payload):
+        if decoder.for_sender is not None and request.sender is not None:
+            decoder = decoder.for_sender(request.caller.scheduler, request.sender)
+        try:
+            return decode_payload(decoder, payload)
+        except DecodeError as error:
+            raise DecodeError(error.offset, self.parameters.misfit(place, error)) from None
 
 
 cdef extern from *:
@@ -182,14 +203,15 @@ cdef class RequestChain(CallChain):
             return None
         timeout_s = self.method.timeout_s if self.has_own_timeout else request.time_left_s
         try:
-            return self.method.send_for_bus_within(self.encoded.decoded(request, request.arguments), timeout_s)
+            values = self.encoded.decoded(request, request.arguments)
+            return self.method.send_for_bus_within(values, self.encoded.decoded_keywords(request), timeout_s)
         except Exception:               # nothing was sent. The task tries again, and handles the error
             return None
 
     cdef bint on_reply(self, object reply) except -1:
         cdef QueuedRequest request = self.work.request
         try:
-            outcome = encode_declaring(reply)
+            outcome = encode_result(reply)
         except Exception:               # the task tries again, and handles the error
             return False
         self.work.queue.finish(request)

@@ -26,6 +26,7 @@ cdef class QueuedRequest:
     cdef readonly Call caller
     cdef readonly str sender            # the caller's node; None for this one
     cdef readonly tuple arguments
+    cdef readonly tuple keywords        # the names of the last arguments; None if all are positional
     cdef readonly bint is_stream
     cdef readonly bint is_abandoned     # as far as a sweep has found
     cdef bint is_withdrawn              # the same, also if its function is not cancelled for that
@@ -142,7 +143,7 @@ cdef class ServiceQueue(Runnable):
     def add(self, Call caller not None, bint is_stream=False):
         """Queue a call, or fail it with Overloaded. Return False if it is no request: a tuple of encoded arguments.
 
-        That for a stream has the Pid of its reader before them.
+        That for a stream has the Pid of its reader before them. The names of keyword arguments follow them.
         """
         if type(caller.request) is not tuple:
             return False
@@ -154,6 +155,16 @@ cdef class ServiceQueue(Runnable):
             request.sender = caller.connection.node
         request.is_stream = is_stream
         request.arguments = <tuple>caller.request
+        cdef Py_ssize_t last = len(request.arguments) - 1
+        if last >= 0 and type(request.arguments[last]) is tuple:
+            request.keywords = request.arguments[last]
+            request.arguments = request.arguments[:last]
+            if not 0 < len(request.keywords) <= len(request.arguments) - is_stream:
+                return False
+            for name in request.keywords:
+                if not isinstance(name, str):
+                    return False
+                request.size_bytes += len(name) + ARGUMENT_OVERHEAD_BYTES
         for argument in request.arguments:
             if type(argument) is bytes:
                 request.size_bytes += len(<bytes>argument) + ARGUMENT_OVERHEAD_BYTES

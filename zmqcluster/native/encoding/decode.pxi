@@ -9,8 +9,9 @@ cdef list key_cache = [None] * KEY_SLOTS
 
 cdef extern from *:
     """
-    static __thread int zc_reads_store;
+    static __thread int zc_reads_store, zc_reads_result;
     """
+    bint reads_result "zc_reads_result"  # see swap_reads_result()
     bint reads_store "zc_reads_store"  # this thread is within decode_stored()
 
 
@@ -54,6 +55,20 @@ def decode_stored(data):
         return decode(data)
     finally:
         reads_store = before
+
+
+cdef bint swap_reads_result(bint value) noexcept:
+    """Return the earlier value. While it is set, a class that is only served counts as unknown: see declarations.py."""
+    global reads_result
+    cdef bint before = reads_result
+    reads_result = value
+    return before
+
+
+def find_decodable(tag):
+    """Return the MessageType that this thread's ``decode`` would use for ``tag``, or None."""
+    found = find_by_tag(tag)
+    return None if found is not None and reads_result and is_only_served(found.cls) else found
 
 
 def encode_varint(uint64_t value):
@@ -523,6 +538,10 @@ cdef inline CompiledType get_type(Cursor* payload, int code):
             found = compile_type(message_type)
     if ((<CompiledType>found).field_names is None) != (code == 10):
         raise_decode_error(payload, start, f"{tag!r} is another kind of tag")
+    if (<CompiledType>found).may_be_only_served and reads_result:
+        if is_only_served((<CompiledType>found).cls):
+            raise_decode_error(payload, start, f"unknown tag {tag!r}")
+        (<CompiledType>found).may_be_only_served = False
     if (<CompiledType>found).may_be_unstorable and reads_store and (<CompiledType>found).cls is not defaultdict:
         declare_stored((<CompiledType>found).cls)
         (<CompiledType>found).may_be_unstorable = False

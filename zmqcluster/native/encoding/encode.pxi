@@ -16,8 +16,9 @@ cdef extern from *:
     """
     static ZC_THREAD_LOCAL uint64_t zc_notes_count, zc_layouts_count, zc_missing_count;
     static ZC_THREAD_LOCAL void *zc_without_layout;
-    static __thread int zc_purpose;
+    static __thread int zc_purpose, zc_writes_result;
     """
+    bint writes_result "zc_writes_result"  # this thread is within encode_result()
     int purpose "zc_purpose"  # of what this thread encodes: a Purpose
     # Grows with whatever may write a note; bytes without one need not be searched.
     uint64_t notes_count "zc_notes_count"
@@ -49,7 +50,7 @@ def encode_noted(value):
     return encoded(value, True), notes_count != before
 
 
-def encode_declaring(value):
+cpdef encode_declaring(value):
     """Return ``value`` as the payload of a Bus, and declare each class in it that is not declared yet.
 
     The payload has all notes, and begins with a header if it needs one: see enum_values.pxi.
@@ -60,6 +61,17 @@ def encode_declaring(value):
         return content if enum_entries == NULL else prefix_with_entries(b"", *<dict>enum_entries) + content
     finally:
         end_enum_entries(outer_entries)
+
+
+def encode_result(value):
+    """``encode_declaring`` for a result or an item of a service. It declares no class for this program's requests."""
+    global writes_result
+    cdef bint before = writes_result
+    writes_result = True
+    try:
+        return encode_declaring(value)
+    finally:
+        writes_result = before
 
 
 def encode_stored(value):
@@ -579,6 +591,9 @@ cdef int put_message(Buffer* buffer, object value, CompiledType compiled, int de
         check_field_class(compiled.cls)
     if compiled.may_be_unstorable and purpose == FOR_STORE:
         check_storable(compiled, value)
+    if compiled.may_be_only_served and purpose == FOR_BUS and not writes_result:
+        declare_sent(compiled.cls)
+        compiled.may_be_only_served = False
     if compiled.shape is not None:
         if compiled.new_array is not None:
             return put_array(buffer, value, compiled, depth)

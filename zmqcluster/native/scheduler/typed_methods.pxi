@@ -68,21 +68,21 @@ cdef class BoundCall:
         bound.server_class = self.server_class
         return bound
 
-    def _send_for_bus(self, tuple arguments not None):
+    def _send_for_bus(self, tuple arguments not None, dict keywords=None):
         """Send a call for a handler of a Bus, which needs to know whether a call that fails may have started.
 
         The call fails with NoProcessError if a server of this node exits before it takes the call. While the server's
         node is not connected, nothing is sent: such a call would fail later, with an error that leaves this open.
         """
-        return self.send_for_bus_within(arguments, self.timeout_s)
+        return self.send_for_bus_within(arguments, keywords, self.timeout_s)
 
     def _send_directly(self, tuple arguments not None):
         """As ``_send_for_bus``, for a direct call to a server of this node. Its name then needs no prefix."""
-        cdef Call call = self.send_for_bus_within(arguments, self.timeout_s)
+        cdef Call call = self.send_for_bus_within(arguments, None, self.timeout_s)
         call._was_direct = 1
         return call
 
-    cdef Call send_for_bus_within(self, tuple arguments, object timeout_s):
+    cdef Call send_for_bus_within(self, tuple arguments, dict keywords, object timeout_s):
         cdef Scheduler scheduler = require_scheduler("a call")
         cdef PeerConnection connection
         dest = self.dest if is_resolved(self.dest) else whereis_or_error(self.dest)[0]
@@ -90,7 +90,7 @@ cdef class BoundCall:
             connection = connection_for(scheduler, dest)    # which begins to connect
             if connection is not None and connection.status != UP:
                 raise NoConnectionError(node_of(dest), "it is not connected yet")
-        cdef Call call = self.send_within(arguments, None, timeout_s)
+        cdef Call call = self.send_within(arguments, keywords, timeout_s)
         call.is_of_bus = 1
         return call
 

@@ -51,7 +51,7 @@ class MethodTarget(NamedTuple):
         kind: The decorator: "call", "cast" or "stream".
         call: Has the destination, the timeout and the idempotency key.
         call_worker: Only for a worker. It makes a call with a tuple of arguments, and starts the worker if necessary.
-            Its optional third argument is a ``TimedCall``.
+            Its optional third argument is a ``TimedCall``, and ``keywords=`` takes the keyword arguments.
     """
 
     kind: str

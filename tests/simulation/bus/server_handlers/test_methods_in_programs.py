@@ -127,7 +127,7 @@ def test_telemetry_reports_each_crash_with_its_reason(hosts, verb):
 def test_caller_of_a_service_gets_the_same_errors(hosts):
     start(hosts, lambda: watch_supervisor((Clerk, "serve")))
     refusal, crash = send(hosts, "serve", "refuse"), send(hosts, "serve", "crash")
-    assert type(refusal) is zc.RemoteError and "no such item" in str(refusal)
+    assert isinstance(refusal, zc.RemoteError) and isinstance(refusal, KeyError) and "no such item" in str(refusal)
     assert type(crash) is zc.RemoteError and "a bug" in str(crash)
 
 
