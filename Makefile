@@ -102,6 +102,7 @@ lint: $(venv)/.built $(venv)/.lint  ## mypy --strict, pyright, ruff, cython-lint
 	$(python) -m mypy || failed=1; \
 	(cd examples && $(mypy_of_examples) *.py agent/*.py bank/*.py bus/*.py factory/*.py finance/*.py from_elixir/*.py shop/*.py) || failed=1; \
 	(cd examples/documents && $(mypy_of_examples) *.py) || failed=1; \
+	(cd examples/model_server && $(mypy_of_examples) *.py) || failed=1; \
 	(cd examples/auction && $(mypy_of_examples) *.py) || failed=1; \
 	(cd examples/batch && $(mypy_of_examples) *.py) || failed=1; \
 	(cd examples/recorder && $(mypy_of_examples) *.py) || failed=1; \
