@@ -434,6 +434,9 @@ LOAD_PROBE: Final[str]
 PREFETCH_S: Final[float]
 REQUEST_DURATIONS_S: Final[tuple[float, ...]]
 WITHDRAWAL: Final[str]
+STREAM: Final[str]
+STREAM_ITEMS_MAX: Final[int]
+STREAM_BYTES_MAX: Final[int]
 
 class BaseRequester:
     decoder: BaseDecoder
@@ -482,7 +485,7 @@ class RequestRoute:
 @final
 class PendingRequest:
     name: str
-    arguments: tuple[bytes | Pid, ...]
+    arguments: tuple[bytes, ...]
     timeout_s: float | None
     span: BusSpan | None
     number: int
@@ -494,12 +497,10 @@ class PendingRequest:
     def __init__(
         self,
         name: str,
-        arguments: tuple[bytes | Pid, ...],
+        arguments: tuple[bytes, ...],
         timeout_s: float | None,
         span: BusSpan | None = None,
-        raises: tuple[type[Exception], ...] = (),
     ) -> None: ...
-    def call_when_settled(self, wake: Callable[[], object]) -> None: ...
     def abandon(self, error: Exception) -> None: ...
     def withdraw(self) -> bool: ...
     def result(self) -> bytes: ...
@@ -532,20 +533,16 @@ class QueuedRequest:
     caller: Call
     sender: str | None
     arrived_s: float
-    is_stream: bool
+    writer: StreamWriter | None
     is_abandoned: bool
     span: Span | None
     arguments: tuple[bytes, ...]
     keywords: tuple[str, ...] | None
     deadline_s: float
     began_s: float
-    busy_since_s: float
     thread: int | None
     def has_caller(self) -> bool: ...
     def begin_in_thread(self) -> None: ...
-    def begin_step(self) -> None: ...
-    def end_step(self) -> None: ...
-    def begin_close(self) -> None: ...
 
 @final
 class ServiceQueue:
@@ -593,6 +590,40 @@ class EncodedFunction[V]:
     def call(self, request: QueuedRequest) -> bytes | V | Awaitable[Any]: ...
     async def await_call(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> bytes | V: ...
     def begin_stream(self, request: QueuedRequest) -> Any: ...
+
+@final
+class StreamWriter:
+    busy_since_s: float
+    closed_s: float
+    is_closed: bool
+    is_step_awaited: bool
+    stepping: asyncio.Task[Any] | None
+    def cut_off(self, is_step_awaited: bool) -> None: ...
+    def run_in_thread(self, generator: Iterator[Any], on_close: Callable[[], object], allocate: object) -> None: ...
+    async def run_in_task(self, generator: object, on_close: Callable[[], object], allocate: object) -> None: ...
+
+@final
+class StreamInbox:
+    node: str | None
+    has_begun: bool
+    has_outcome: bool
+    def __init__(self, request: PendingRequest, portal: object) -> None: ...
+    def send_credit(self) -> None: ...
+    def on_outcome(self) -> None: ...
+    def leave(self) -> bool: ...
+
+STREAM_BEGINNING: Final[int]
+STREAM_OUTCOME: Final[int]
+
+class StreamReader:
+    _request: PendingRequest
+    _error: BaseException | None
+    _is_in_block: bool
+    def __init__(self, request: PendingRequest, decoder: BaseDecoder) -> None: ...
+    def _begin_reading(self, attachment: object, inbox: StreamInbox) -> None: ...
+    def _end_reading(self) -> None: ...
+    def _wait(self, goal: int, limit_s: float) -> bool: ...
+    async def _wait_in_task(self, goal: int, limit_s: float) -> bool: ...
 
 class BaseCallback:
     runner: Any
@@ -1304,12 +1335,28 @@ class BasePublisher:
         self, lifetime: Any, host: Any, allocate: Callable[[int], LongPayload | None], await_checks: BaseAwaitChecks
     ) -> None: ...
     def publish(
-        self, topic: str, value: object, retain: bool, headers: object, surplus: None,
-        wait: object, timeout_s: object, queue: object, /,
+        self,
+        topic: str,
+        value: object,
+        retain: bool,
+        headers: object,
+        surplus: None,
+        wait: object,
+        timeout_s: object,
+        queue: object,
+        /,
     ) -> None: ...
     def prepare(
-        self, topic: str, value: object, retain: bool, headers: object, surplus: None,
-        wait: object, timeout_s: object, queue: object, /,
+        self,
+        topic: str,
+        value: object,
+        retain: bool,
+        headers: object,
+        surplus: None,
+        wait: object,
+        timeout_s: object,
+        queue: object,
+        /,
     ) -> Coroutine[Any, Any, None]: ...
     @abstractmethod
     def checked_wait(self, surplus: object, wait: object, timeout_s: object, queue: object) -> float: ...

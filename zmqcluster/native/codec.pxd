@@ -95,6 +95,7 @@ cdef class RecordReader:
 cdef RecordReader record_reader(bytes payload, object cls, dict classes)
 cpdef encode_declaring(value)
 cpdef encode_payload(value, allocate, bytes prefix=*)
+cdef object encode_item(object value, object allocate)
 cdef int grow(Buffer* buffer, size_t need) except -1
 cdef int put(Buffer* buffer, object value, int depth) except -1  # encode_value for a part of a value
 cdef int put_byte(Buffer* buffer, uint8_t byte) except -1

@@ -111,6 +111,88 @@ def test_a_stop_finishes_the_streams_that_are_open(start):
     assert output(server).count("closed") == 2
 
 
+ITEMS = """
+import enum, itertools, random
+
+class Mode(enum.Enum):
+    FAST = "fast"
+
+def value_of(number):
+    sizes = (0, 10, 10, 10, 3_000, 40_000, 130_000, 140_000, 1_100_000)
+    size = 0 if number % 5 else random.Random(number).choice(sizes)
+    return [number, Mode.FAST if number % 7 else None, bytes(size)]
+
+def plain(count):
+    for number in range(count):
+        if number % 97 == 0:
+            time.sleep(0.002)
+        yield value_of(number)
+
+async def awaiting(count):
+    for value in plain(count):
+        yield value
+
+def read_all(bus):
+    for name, count in itertools.product(("plain", "awaiting"), (0, 1, 700)):
+        with bus.stream(name, count, timeout_s=30) as items:
+            assert [item[::2] for item in items] == [value_of(number)[::2] for number in range(count)]
+"""
+
+
+@pytest.mark.parametrize("place", ["one program", "ipc", "tcp"])
+def test_items_of_all_sizes_arrive_in_order_at_several_readers(start, tmp_path, place):
+    serving = 'bus.serve("plain", plain, concurrency=3); bus.serve("awaiting", awaiting, concurrency=3)'
+    server_options = reader_options = ""
+    if place == "tcp":
+        give_cookie(tmp_path)
+        name = f"server@127.0.0.1:{free_port()}"
+        server_options, reader_options = f"name={name!r}", f"topologies=[zc.Static([{name!r}])]"
+    if place != "one program":
+        source = f'with zc.Bus("lab", {server_options}) as bus: {serving}; print("ready"); bus.wait()'
+        start(ITEMS + source, host="other" if place == "tcp" else "run")
+    reader = f"""
+from concurrent.futures import ThreadPoolExecutor
+with zc.Bus("lab", {reader_options}) as bus, ThreadPoolExecutor() as threads:
+    {serving if place == "one program" else ""}
+    print(len(list(threads.map(read_all, [bus] * 3))))
+"""
+    assert output(start(ITEMS + reader)) == "3"
+
+
+def test_signals_during_reads_lose_no_item(start):
+    start("""
+        def count():
+            for number in range(10_000):
+                if number % 500 == 0:
+                    time.sleep(0.005)
+                yield number
+        with zc.Bus("lab") as bus: bus.serve("count", count); print("ready"); bus.wait()
+    """)
+    reader = start("""
+        def interrupt(*_):
+            global is_armed
+            if is_armed:
+                is_armed = False
+                raise KeyboardInterrupt
+
+        is_armed, numbers, interrupts_count = False, [], 0
+        signal.signal(signal.SIGALRM, interrupt)
+        with zc.Bus("lab") as bus, bus.stream("count", timeout_s=30) as items:
+            signal.setitimer(signal.ITIMER_REAL, 0.0003, 0.0003)
+            while True:
+                try:
+                    is_armed = True
+                    numbers.extend(items)
+                    is_armed = False
+                    break
+                except KeyboardInterrupt:
+                    interrupts_count += 1
+            signal.setitimer(signal.ITIMER_REAL, 0)
+        print(numbers == list(range(10_000)), interrupts_count > 0)
+    """)
+    assert output(reader) == "True True"
+
+
 def test_a_program_that_stops_waits_for_the_cleanup_of_an_endless_generator(start):
     program = start("""
         def endless():
@@ -236,20 +318,30 @@ both_directions = pytest.mark.parametrize(
 
 @needs_release
 @both_directions
-def test_a_stream_is_read_and_closed_beside_the_last_release(start, serving, calling):
-    server = start(GENERATORS + SERVERS["node's loop"], python=serving)
+def test_a_stream_goes_to_an_instance_of_its_own_release(start, serving, calling):
+    source = """
+        def scan():
+            print("ran")
+            yield {!r}
+        with zc.Bus("lab") as bus: bus.serve("scan", scan); print("ready"); bus.wait()
+    """
+    other = start(source.format("other"), python=serving)
     reading = """
         with zc.Bus("lab") as bus:
-            try:
-                bus.request("scan", 1, timeout_s=30)
-            except zc.UsageError as error:
-                print(error)
-            with bus.stream("scan", 300, timeout_s=30) as items:
-                assert [next(items) for _ in range(300)] == list(range(300))
+            while len(bus.request_all("scan", timeout_s=30)) < {}:
+                time.sleep(0.01)
+            for _ in range(6):
+                try:
+                    with bus.stream("scan", timeout_s=30) as items:
+                        print(*items)
+                except (zc.Overloaded, zc.UsageError) as error:
+                    print(error)
     """
-    assert "write `with bus.stream('scan'" in output(start(reading, python=calling))
-    assert server.stdout.readline() == "closed False\n"
-    assert stopped(server) == ""
+    [error] = set(output(start(reading.format(1), python=calling)).splitlines())
+    assert "zmqcluster 0.10" in error and "did not run" in error
+    start(source.format("own"), python=calling)
+    assert output(start(reading.format(2), python=calling)).split() == ["own"] * 6
+    assert stopped(other) == ""
 
 
 @needs_release

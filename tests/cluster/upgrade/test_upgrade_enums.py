@@ -15,12 +15,8 @@ class Status(enum.StrEnum):
     PAID = "paid"
 """
 SENDER = """
-def items():
-    yield [Status.PAID]
-
 with zc.Bus("shop", store=STORE) as bus:
     bus.serve("reply", lambda: [Status.PAID])
-    bus.serve("items", items)
     bus.serve("send", lambda: bus.request("argument", [Status.PAID], timeout_s=30))
     bus.publish("published", [Status.PAID], retain=True)
     bus.enqueue("enqueued", [Status.PAID])
@@ -38,8 +34,6 @@ with zc.Bus("shop", store=STORE) as bus, bus.subscribe("published") as published
     print(stored.get().value)
     print(bus.request("reply", timeout_s=30))
     print(bus.request("send", timeout_s=30))
-    with bus.stream("items") as items:
-        print(next(items))
 """
 
 
@@ -51,4 +45,4 @@ def test_a_member_arrives_as_itself_or_as_its_value(tmp_path, sender, receiver, 
     store = f"STORE = {str(tmp_path / 'store.db')!r}\n"
     with scripts(tmp_path) as start:
         start(store + ENUM + SENDER, python=sender)
-        assert output(start(store + definition + RECEIVER, python=receiver)).splitlines() == [expected] * 5
+        assert output(start(store + definition + RECEIVER, python=receiver)).splitlines() == [expected] * 4

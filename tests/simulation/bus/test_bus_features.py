@@ -14,11 +14,11 @@ from tests.simulation.planted_bugs import search_from
 from tests.support.bus.services import keeps_what_it_hands_back
 from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.handlers.message_handler import MessageHandler
+from zmqcluster.bus.services import generator
 from zmqcluster.bus.services.caller import ServiceCaller
-from zmqcluster.bus.services.generator_steps import TaskSteps
 from zmqcluster.bus.services.instance import ServiceInstance
 from zmqcluster.bus.services.offers import Offers
-from zmqcluster.bus.services.reading import ServiceReading
+from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.subscriptions import plan
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import TaskLoop
@@ -55,15 +55,15 @@ async def does_not_wait(handler):
     handler.start_stopping()
 
 
-async def takes_an_error_for_the_end(reading, next_batch=ServiceReading.next_batch):
+async def takes_an_error_for_the_end(stream, next_item=AsyncServiceStream.__anext__):
     try:
-        return await next_batch(reading)
+        return await next_item(stream)
     except zc.ClusterError:
-        return []
+        raise StopAsyncIteration from None
 
 
-def closes_late(steps, close=TaskSteps.close):
-    asyncio.get_running_loop().call_later(2, close, steps)
+def closes_late(loop, writer, cancel=generator._cancel_step_soon):
+    loop.call_later(3, cancel, loop, writer)
 
 
 def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_attendees):
@@ -84,8 +84,8 @@ def protects_only_queue_groups(backlog, protect=Backlog.protect):
         ("handlers", BusCallback, "_log_failure", ends_at_an_exception, "silent gap|not current"),
         ("handlers", MessageHandler, "stop", drops_its_backlog, "silent gap"),
         ("handlers", MessageHandler, "stop", does_not_wait, "late call"),
-        ("services", ServiceReading, "next_batch", takes_an_error_for_the_end, "false end"),
-        ("services", TaskSteps, "close", closes_late, "outlived"),
+        ("services", AsyncServiceStream, "__anext__", takes_an_error_for_the_end, "false end"),
+        ("services", generator, "_cancel_step_soon", closes_late, "outlived"),
         ("services", ServiceCaller, "withdraw", lambda *_: None, "not withdrawn|outlived"),
         ("services", ServiceInstance, "_cancel", lambda *_: None, "outlived"),
         ("services", Offers, "_hand_back", keeps_what_it_hands_back, "ran twice"),

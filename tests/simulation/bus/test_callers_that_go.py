@@ -154,6 +154,31 @@ def test_a_stream_waits_for_its_turn_and_is_withdrawn(lab, name, way):
     assert sorted(lab.texts()) == ["end", "end", "first0 begins", "next0 begins"]
 
 
+@pytest.mark.parametrize("stage", ["start", "item"])
+def test_the_timeout_of_a_stream_is_counted(lab, stage):
+    lab.serve("a", lab.steps)
+    if stage == "start":
+        lab.call("c", lab.read, "first", 1, 40, timeout_s=None)
+
+    async def read_and_count(bus):
+        with pytest.raises(zc.CallTimeout):
+            await lab.read(bus, "late", 1, 40, timeout_s=1)
+        await asyncio.sleep(0.1)
+        lab.events.append(bus._lifetime.running().endpoint.services.caller.timeouts.totals()[0])
+
+    lab.call("b", read_and_count)
+    lab.cluster.run_ms(2_000)
+    assert lab.items() == [1]
+
+
+def test_a_withdrawal_ends_no_other_stream_of_its_node(lab):
+    lab.serve("a", lab.steps)
+    lab.call("a", lab.read, "first", 3, 1)
+    lab.call_and_go("a", "cancel", lab.read, "gone", 1, 0)
+    lab.cluster.run_ms(3_000)
+    assert lab.items() == [0, 1, 2] and lab.events[-1] == "end"
+
+
 def test_a_stream_goes_to_a_server_that_is_free(lab):
     lab.serve("a", lab.steps)
     lab.serve("b", lab.steps)

@@ -16,7 +16,7 @@ from functools import partial
 import zmqcluster as zc
 from tests.support.bus.leftovers import endless, open_things
 from zmqcluster.bus.portal import PortalCall
-from zmqcluster.bus.services import generator_steps
+from zmqcluster.bus.services import generator
 from zmqcluster.program.host.node_host import HOST
 
 handles = {}  # an assignment, unlike a call of ``append``, is no moment
@@ -168,7 +168,7 @@ def run_peer():
     async def report():
         return open_things(bus)
 
-    generator_steps.STEP_GRACE_S = 0  # or each stream would take a second
+    generator.STEP_GRACE_S = 0  # or each stream would take a second
     with zc.Bus("plant") as bus:
         bus.serve("echo", lambda value: value)
         bus.serve("endless", endless)

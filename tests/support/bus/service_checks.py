@@ -117,6 +117,8 @@ def _check_outcome(checks: Checks, call: Call) -> None:
     servers = [each.server for each in call.runs] or [each for each in checks.lives if each.may_serve]
     if call.outcome in LOST:
         is_excused = any(_may_have_lost(checks, call, each) for each in servers)
+    elif call.service == SCAN and call.outcome in DID_NOT_RUN and "zmqcluster 0.10" in call.text:
+        is_excused = True  # a stream needs the same release at both ends
     else:
         is_excused = call.outcome in ("returned", "RemoteError", "NoMember", *OWN_LIMITS)
     assert is_excused, f"needless error: {call}"

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import pkgutil
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
@@ -27,6 +27,7 @@ from zoneinfo import ZoneInfo
 import zmqcluster
 from tests.support.native.broadcast_ends import link_over
 from tests.support.native.scheduler_network import DATA_HEADER_BYTES, Echo, Recorder, SchedulerNetwork, start_echo
+from tests.support.native.stream_ends import StreamEnds
 from zmqcluster import _core as core
 from zmqcluster import exits
 from zmqcluster.core import encode, message
@@ -281,7 +282,7 @@ def envelopes() -> dict[str, bytes]:
         _pressure(envelope_log)
         _timeout_and_error_copy(envelope_log)
         _broadcast(envelope_log)
-    return envelope_log.samples | _memory_offer()
+    return envelope_log.samples | _memory_offer() | _stream()
 
 
 def _messages(envelope_log: EnvelopeLog) -> None:
@@ -428,6 +429,20 @@ def _memory_offer() -> dict[str, bytes]:
         network["a"].deliver(("far", "b"), bytes(LONG_ENVELOPE_BYTES))
         network.turn()
         return {"envelope MEMORY, an offer": network.wires["a", "b"].frames[0][DATA_HEADER_BYTES:]}
+
+
+def _stream() -> dict[str, bytes]:
+    async def words() -> AsyncGenerator[str]:
+        yield "hello"
+
+    with connected_network() as network:
+        stream = StreamEnds(network, words())
+        stream.inbox.send_credit()
+        credit = network.wires["a", "b"].frames[0]
+        network.transfer()
+        network.turn()
+        items = network.wires["b", "a"].frames[-1]
+        return {"envelope CREDIT": credit[DATA_HEADER_BYTES:], "envelope ITEMS": items[DATA_HEADER_BYTES:]}
 
 
 if __name__ == "__main__":

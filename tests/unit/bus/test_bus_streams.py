@@ -8,13 +8,17 @@ import gc
 import threading
 import types
 from contextvars import ContextVar
+from dataclasses import dataclass
 
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.services import generator_steps
-from zmqcluster.bus.services.reading import ServiceReading
-from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX, BUFFERED_ITEMS_MAX, Source
+from zmqcluster.bus.services.generator import STEP_GRACE_S
+from zmqcluster.bus.services.requester import REQUESTER
+from zmqcluster.bus.services.streams import ServiceStream
+from zmqcluster.bus.values import Decoder
+from zmqcluster.core import STREAM_BYTES_MAX, STREAM_ITEMS_MAX
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 
 USER = ContextVar("user", default=None)
 
@@ -109,14 +113,13 @@ def test_what_only_looks_like_a_generator_still_takes_requests(bus):
 
 @both_kinds
 @pytest.mark.parametrize("kind", ["KeyError", "SystemExit", "EncodeError", "FrameTooLarge"])
-def test_an_error_follows_the_items_before_it(bus, is_async, kind, monkeypatch, caplog):
+def test_an_error_follows_the_items_before_it(bus, is_async, kind, caplog):
     def scan():
         yield from range(150)
         if kind in ("KeyError", "SystemExit"):
             raise {"KeyError": KeyError, "SystemExit": SystemExit}[kind]("gain")
-        yield object() if kind == "EncodeError" else bytes(2_000)
+        yield object() if kind == "EncodeError" else bytes(MESSAGE_BYTES_MAX - 100)
 
-    monkeypatch.setattr(generator_steps, "ITEM_BYTES_MAX", 1_000)
     bus.serve("scan", as_kind(scan, is_async))
     with bus.stream("scan") as items:
         assert [next(items) for _ in range(150)] == list(range(150))
@@ -160,7 +163,7 @@ def test_a_slow_reader_holds_the_generator_back_and_leaving_closes_it(bus, is_as
     with bus.stream("scan") as items:
         assert next(items) == 0
         bus.request("pause")
-        assert BUFFERED_ITEMS_MAX <= len(made) <= 2 * BUFFERED_ITEMS_MAX + 1
+        assert len(made) == STREAM_ITEMS_MAX
     assert made[-1] == "closed"
     [(runner, user)] = places
     assert user == "ada" and runner is not threading.current_thread()
@@ -168,30 +171,40 @@ def test_a_slow_reader_holds_the_generator_back_and_leaving_closes_it(bus, is_as
 
 
 @both_kinds
-def test_long_items_hold_the_generator_back_by_their_size(bus, is_async):
+@pytest.mark.parametrize(("size_bytes", "ahead_count"), [(STREAM_BYTES_MAX // 8, 8), (2 * STREAM_BYTES_MAX, 3)])
+def test_long_items_hold_the_generator_back_by_their_size(bus, is_async, size_bytes, ahead_count):
     made = []
 
     def scan():
         while True:
             made.append(None)
-            yield bytes(BUFFERED_BYTES_MAX // 4)
+            yield bytes(size_bytes)
 
     bus.serve("scan", as_kind(scan, is_async))
     bus.serve("pause", functools.partial(asyncio.sleep, 1))
     with bus.stream("scan") as items:
         next(items)
         bus.request("pause")
-        assert 4 <= len(made) <= 2 * 4
+        assert len(made) == ahead_count
 
 
 @both_kinds
-def test_quick_steps_share_one_wake_of_the_generator(bus, is_async, monkeypatch):
-    steps_class = generator_steps.TaskSteps if is_async else generator_steps.ThreadSteps
-    start_run, runs = steps_class._start_run, []
-    monkeypatch.setattr(steps_class, "_start_run", lambda steps: runs.append(start_run(steps)))
-    bus.serve("scan", as_kind(count, is_async))
-    assert read(bus, 1_000) == list(range(1_000))
-    assert 10 <= len(runs) <= 50
+def test_the_generator_starts_at_the_first_read(bus, is_async):
+    events = []
+
+    def scan():
+        events.append("started")
+        yield 1
+
+    bus.serve("scan", as_kind(scan, is_async))
+    bus.serve("pause", functools.partial(asyncio.sleep, 0.2))
+    with bus.stream("scan", timeout_s=0.1) as items:
+        bus.request("pause")
+        assert not events
+        assert list(items) == [1]
+    with bus.stream("scan"):
+        pass
+    assert events == ["started"]
 
 
 def test_quick_items_arrive_while_a_later_step_blocks(bus):
@@ -208,37 +221,87 @@ def test_quick_items_arrive_while_a_later_step_blocks(bus):
         assert list(items) == [True]
 
 
-async def test_the_generator_pauses_after_an_item_that_the_reader_waits_for(node, monkeypatch):
-    """Its next step might keep the GIL, so the item has to leave first."""
+@pytest.mark.parametrize("pause_s", [0, 1])
+async def test_the_first_item_and_a_slow_one_arrive_before_the_next_step(node, pause_s):
+    """That step might block the loop."""
     events = []
-    answer = Source._answer
-
-    def noted_answer(source):
-        was_waiting = source.is_reader_waiting
-        answer(source)
-        if was_waiting and not source.is_reader_waiting:
-            events.append("sent")
 
     async def scan():
-        yield "starting"
-        events.append("computes")
+        for number in range(2 if pause_s else 1):
+            await asyncio.sleep(pause_s)
+            yield number
+            events.append("computes")
 
-    monkeypatch.setattr(Source, "_answer", noted_answer)
     async with zc.AsyncBus("lab") as bus:
         await bus.serve("scan", scan)
         async with bus.stream("scan") as items:
-            assert [item async for item in items] == ["starting"]
-    assert events[:2] == ["sent", "computes"]
+            async for item in items:
+                events.append(item)
+    assert events == ([0, "computes", 1, "computes"] if pause_s else [0, "computes"])
 
 
-def test_the_reader_asks_for_nothing_after_the_last_batch(bus, monkeypatch):
-    next_batch, were_complete = ServiceReading.next_batch, []
-    monkeypatch.setattr(
-        ServiceReading, "next_batch", lambda reading: were_complete.append(reading.is_complete) or next_batch(reading)
-    )
-    bus.serve("scan", async_count)
-    assert read(bus, 10) == list(range(10))
-    assert were_complete and not any(were_complete)
+@dataclass
+class Token:
+    text: str
+
+    def __post_init__(self):
+        if INTERRUPTS:
+            raise INTERRUPTS.pop()
+
+
+INTERRUPTS = []
+
+
+def typed_stream(bus, kind):
+    return ServiceStream[kind](bus._lifetime, REQUESTER.new_request("scan", (), 5), Decoder(kind))
+
+
+def test_an_item_that_does_not_fit_its_type_raises_and_the_next_one_follows(bus):
+    def scan():
+        yield from [{"text": "a"}, 7, {"text": "c"}]
+
+    bus.serve("scan", scan)
+    with typed_stream(bus, Token) as tokens:
+        assert next(tokens) == Token("a")
+        with pytest.raises(zc.DecodeError):
+            next(tokens)
+        assert list(tokens) == [Token("c")]
+
+
+def test_ctrl_c_during_the_decoding_loses_no_item(bus):
+    def scan():
+        for number in range(250):
+            yield {"text": str(number)}
+
+    bus.serve("scan", scan)
+    with typed_stream(bus, Token) as tokens:
+        for number in range(250):
+            INTERRUPTS.append(KeyboardInterrupt())
+            with pytest.raises(KeyboardInterrupt):
+                next(tokens)
+            assert next(tokens).text == str(number)
+        assert list(tokens) == []
+
+
+@both_kinds
+def test_an_item_is_sent_as_it_was_at_its_yield(bus, is_async):
+    def scan():
+        seen = []
+        for number in range(3):
+            seen.append(number)
+            yield seen
+
+    bus.serve("scan", as_kind(scan, is_async))
+    assert read(bus) == [[0], [0, 1], [0, 1, 2]]
+
+
+@pytest.mark.parametrize("kind", ["plain", "async"])
+def test_the_generator_has_the_context_variables_of_its_decorator(bus, kind):
+    def scan():
+        yield USER.get()
+
+    bus.serve("scan", decorated(as_kind(scan, kind == "async"), lambda items: USER.set("ada") and items))
+    assert read(bus) == ["ada"]
 
 
 @both_kinds
@@ -314,7 +377,7 @@ async def test_a_reader_that_is_cancelled_at_any_stage_frees_the_server(node, tu
             await asyncio.sleep(0)
         reading.cancel()
         await asyncio.wait([reading])
-        assert await asyncio.wait_for(first(), 2 + 2 * generator_steps.STEP_GRACE_S) == 0
+        assert await asyncio.wait_for(first(), 2 + 2 * STEP_GRACE_S) == 0
         assert set(node.scheduler.pids()) == processes
     assert not caplog.text
 

@@ -10,7 +10,6 @@ instance.py    one server, with function.py, or with method.py for a method of a
 parameters.py  the decoders for the arguments of such a function, which a proxy uses too
 tickets.py     how requests wait for a free server: waiting_line.py at the caller, and offers.py at the server
 occupancy.py   the other work of the server behind a method, which offers.py takes into account
-streams.py     the block of ``stream``; reading.py is that on the node's loop
-generator.py   the server's end of a stream; generator_steps.py runs its generator
-item_queue.py  carries the items of that generator to the node's loop
+streams.py     the block of ``stream``
+generator.py   runs the generator of a stream; generator_steps.py has what the thread of a plain one needs
 """

@@ -44,7 +44,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
 
-__all__ = ["DESCRIBED", "ServiceCaller", "raised_by_service"]
+__all__ = ["DESCRIBED", "ServiceCaller"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096
@@ -53,8 +53,8 @@ RECHECK_S = 0.5  # no event says that an instance of a stopping or lost node may
 DESCRIBED = "raised"  # begins the last field of a refusal's RemoteError. Release 0.10 ignores such a field
 UNKNOWN_REQUEST = "ServiceInstance does not answer"  # begins the UsageError of an instance that does not know a request
 TOO_OLD = (
-    "the service {name!r} takes no keyword arguments, because its programs, such as {program}, run zmqcluster 0.10. "
-    "The request did not run. Upgrade those programs, or pass the arguments by position"
+    "the service {name!r} takes neither keyword arguments nor streams from this release, because its programs, such as "
+    "{program}, run zmqcluster 0.10. The request did not run. Upgrade those programs"
 )
 ALL_BUSY = (
     "all instances were busy or did not answer. To handle more requests at once, raise concurrency= of serve, or start "
@@ -244,10 +244,10 @@ def _error_for_caller(request: PendingRequest, instance: Pid, failure: Any) -> B
             return restored(remote_error(instance.node, request.name, failure))
         case BaseException():
             return failure
-    return raised_by_service(RemoteError(*failure), request.raises)
+    return _raised_by_service(RemoteError(*failure), request.raises)
 
 
-def raised_by_service(received: RemoteError, raises: ErrorClasses) -> Exception:
+def _raised_by_service(received: RemoteError, raises: ErrorClasses) -> Exception:
     """Return the caller's exception for what the function of a service has raised. The caller declares ``raises``."""
     error = restored(received)
     match received.error:

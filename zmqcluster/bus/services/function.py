@@ -51,6 +51,7 @@ class ServiceFunction:
 
     Attributes:
         takes_requests, takes_streams: whether ``bus.request`` and ``bus.stream`` may run it.
+        begins_in_task: whether it is called on a loop. Otherwise ``call_in_thread`` comes first.
         run: takes a request, and None or the awaitable that ``call_in_thread`` has returned for it. A task
             awaits it for the encoded result, or the caller's error.
         runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
@@ -82,6 +83,7 @@ class ServiceFunction:
         self._declared: tuple[type[Exception], ...] = ()
         self.declared_failures: WeakSet[RemoteError] = WeakSet()
         self.is_async = inspect.iscoroutinefunction(function)
+        self.begins_in_task = self.is_async
         self._scheduler = current_scheduler()
         self.runner = HandlerRunner(loop, concurrency, "zmqcluster-service")
         self.runner.set_variable(RUNNING_FUNCTION, self)
@@ -176,14 +178,11 @@ class ServiceFunction:
 
     def _binding_error(self, request: QueuedRequest) -> TypeError | None:
         keywords = request.keywords or ()
-        return self._parameters.binding_error(len(request.arguments) - request.is_stream - len(keywords), keywords)
+        return self._parameters.binding_error(len(request.arguments) - len(keywords), keywords)
 
     def declare(self, errors: tuple[type[Exception], ...]) -> None:
         """These are in ``raises=``, of ``serve`` or of the server's method for which the function stands."""
         self._declared = errors
-
-    def end_streams(self) -> None:
-        """Give the readers ``ServerExited``, and close the generators. Only a generator function has any."""
 
     def close(self) -> None:
         """Let the threads end after their work."""

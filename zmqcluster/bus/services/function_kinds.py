@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-__all__ = ["is_generator", "may_be_async", "may_be_generator"]
+__all__ = ["is_async_generator", "is_generator", "may_be_async", "may_be_generator"]
 
 LAYERS_MAX = 100  # ``__wrapped__`` may form a cycle
 
@@ -18,6 +18,11 @@ LAYERS_MAX = 100  # ``__wrapped__`` may form a cycle
 def is_generator(function: Callable[..., Any]) -> bool:
     """Whether it is surely a generator function, plain or async."""
     return _is_generator(_layers_of(function)[0])
+
+
+def is_async_generator(function: Callable[..., Any]) -> bool:
+    """Whether it is surely an async generator function, whose call cannot block."""
+    return inspect.isasyncgenfunction(_layers_of(function)[0])
 
 
 def may_be_generator(function: Callable[..., Any]) -> bool:

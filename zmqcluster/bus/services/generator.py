@@ -1,45 +1,40 @@
-"""The server's end of a Bus's stream: a request that runs a generator behind a source of otp/streams.
+"""The server's end of a Bus's stream: a request that runs a generator. native/bus/streams.pxi takes its steps.
 
-    reader ── 1. a request, with its stand-in ──> instance ── starts ──> source <── items ── generator_steps.py
-       │  <── 2. the Pid of the source, to the stand-in ─────────────────┤
-       │  ─── 3. calls for batches ──────────────────────────────────────┘
-       │  <── 4. the reply, when the source has ended and the generator is closed
-
-The instance is the server that got the request, and the source is the process that sends the items. The stand-in is a
-process that lives as long as the reader wants items, so the source monitors it.
-The request is open for as long as the stream. So a stream is queued, balanced, counted and drained like any request.
+Invariant: all steps and the close run one after another, in one thread or one task, and with one context. So a
+generator may hold a lock, a database cursor or a context variable across its ``yield``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+import threading
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
+from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 from zmqcluster.bus.handlers.runner import result_of_thread
-from zmqcluster.bus.services.function import Outcome, ServiceFunction
-from zmqcluster.bus.services.function_kinds import is_generator
-from zmqcluster.bus.services.generator_steps import StreamThread, TaskSteps, ThreadSteps
+from zmqcluster.bus.publisher import allocate_shared
+from zmqcluster.bus.services.function import OUTCOMES, Failure, Outcome, ServiceFunction
+from zmqcluster.bus.services.function_kinds import is_async_generator, is_generator
+from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, VirtualSteps
 from zmqcluster.bus.values import encode_value
-from zmqcluster.core import QueuedRequest, at_end
-from zmqcluster.errors import Refusal
-from zmqcluster.exits import Shutdown
-from zmqcluster.ids import Pid
-from zmqcluster.otp.streams.source import Source
+from zmqcluster.core import QueuedRequest, StreamWriter
 
 __all__ = ["ServiceGenerator"]
 
 ENDED = encode_value(None)
-STOPPED = Shutdown("the service was stopped")
-
-Items = Iterator[Any] | AsyncGenerator[Any]
-Steps = ThreadSteps | TaskSteps
+NO_GENERATOR = "the function has returned {}, which is no generator: use bus.request"
+STEP_GRACE_S = 1.0  # for a generator that has run ahead of its reader, perhaps into its ``finally``
 
 
 class ServiceGenerator(ServiceFunction):
-    """A generator function. A decorated one takes requests too, because its wrapper may collect the items."""
+    """A generator function. A decorated one takes requests too, because its wrapper may collect the items.
+
+    A decorator may block, so it is called in a thread. An async generator that it returns goes on in a task.
+    """
 
     takes_streams = True
 
@@ -53,105 +48,164 @@ class ServiceGenerator(ServiceFunction):
     ) -> None:
         super().__init__(name, function, concurrency, loop, is_cancellable)
         self.takes_requests = not is_generator(function)
+        self.begins_in_task = self.is_async or is_async_generator(function)
         self._run_request = self.run
         self.run = self._run
-        self._sources: dict[Pid, None] = {}
-        self._are_streams_ended = False
 
-    def end_streams(self) -> None:
-        self._are_streams_ended = True
-        for source in list(self._sources):
-            self._scheduler.exit(source, source, STOPPED)
+    def call_in_thread(self, request: QueuedRequest) -> Outcome | Awaitable[Any]:
+        if request.writer is None:
+            return super().call_in_thread(request)
+        try:
+            return self.runner.call_in_thread(self.context.copy(), self._run_in_own_thread, request, request.writer)
+        except BaseException as error:
+            return self.failure(error)
 
     def _run(self, request: QueuedRequest, begun: Awaitable[Any] | None) -> Awaitable[Outcome]:
-        return self._run_stream(request) if request.is_stream else self._run_request(request, begun)
+        if request.writer is None:
+            return self._run_request(request, begun)
+        if begun is not None:
+            return begun
+        if self.begins_in_task:
+            return self._on_own_loop(self._run_in_task(request, request.writer, None))
+        return self._run_in_virtual_time(request, request.writer)
 
-    async def _run_stream(self, request: QueuedRequest) -> Outcome:
-        error = None
-        try:
-            error = await self._run_generator(request)
-        finally:
-            if request.span is not None:
-                request.span.end(error)
-        return ENDED if error is None else self.failure(error)
-
-    async def _run_generator(self, request: QueuedRequest) -> BaseException | None:
-        """Return what it has raised, once it is closed."""
-        thread = StreamThread(partial(self._call, request), self.context.copy())
-        try:
-            generator = await result_of_thread(thread.called)
-            if isinstance(generator, BaseException):
-                return generator
-            source = Source(f"the stream {self.name!r}")
-            steps = self._steps_of(generator, source, thread, request)
-            try:
-                await self._run_source(source, steps, request)
-            finally:
-                request.begin_close()
-                steps.close(is_step_awaited=source.was_reader_waiting)
-        finally:
-            thread.end()
-        await steps.until_closed()
-        return steps.error
-
-    def _call(self, request: QueuedRequest) -> Items | BaseException:
-        """In a thread, because a decorator may block. No code of a generator runs yet."""
-        request.begin_in_thread()
+    def _call(self, request: QueuedRequest) -> Iterator[Any] | AsyncGenerator[Any] | Failure:
+        """No code of a generator runs yet."""
         try:
             result = self.encoded.begin_stream(request)
         except BaseException as error:
-            return self.explained(error, request)
+            _end_span(request, error)
+            return self.failure(error, request)
         if isinstance(result, Iterator | AsyncGenerator):
             return result
         if isinstance(result, list | tuple):
             return iter(result)
         if inspect.iscoroutine(result):
             result.close()
-        return TypeError(f"the function has returned {type(result).__name__}, which is no generator: use bus.request")
+        problem = TypeError(NO_GENERATOR.format(type(result).__name__))
+        _end_span(request, problem)
+        return self.failure(problem)
 
-    def _steps_of(self, generator: Items, source: Source, thread: StreamThread, request: QueuedRequest) -> Steps:
-        if isinstance(generator, Iterator):
-            self.runners[asyncio.current_task()] = request.thread
-            return ThreadSteps(generator, source, thread)
-        thread.end()
-        context = thread.context.copy()  # the thread may still be in it
-        if not self.runner.is_on_node_loop:
-            context = self.runner.task_context()
-            if request.span is not None:
-                context.run(request.span.enter)
-        steps = TaskSteps(generator, source, self.runner.loop, context)
-        self.runners[asyncio.current_task()] = steps.coroutine
-        return steps
+    def _outcome(self, request: QueuedRequest, error: BaseException | None) -> Outcome:
+        _end_span(request, error)
+        return ENDED if error is None else self.failure(error)
 
-    async def _run_source(self, source: Source, steps: Steps, request: QueuedRequest) -> None:
-        """Return when the reader has all items or has gone, or after ``end_streams``."""
-        scheduler = self._scheduler
-        stand_in = cast(Pid, request.arguments[0])
-        request.end_step()
-        pid = scheduler.spawn(source.run(_items(steps, request, self.failure), stand_in))
-        has_ended = asyncio.Event()
-        if not at_end(pid, "stream", lambda _: has_ended.set()):
-            return
-        self._sources[pid] = None
+    # --- a plain generator
+
+    def _run_in_own_thread(self, request: QueuedRequest, writer: StreamWriter) -> Outcome | Awaitable[Outcome]:
+        generator = self._call(request)
+        if not isinstance(generator, Iterator):
+            return self._outcome_without_thread(request, writer, generator)
+        abandoned = GENERATOR_THREAD.begin_steps()
         try:
-            scheduler.deliver_internal(pid, stand_in, pid)
-            if not self._are_streams_ended:
-                await has_ended.wait()
+            writer.run_in_thread(generator, partial(self._abandon_later, abandoned), allocate_shared)
+        except BaseException as error:
+            return self._close_in_thread(request, generator, abandoned, error)
+        return self._close_in_thread(request, generator, abandoned, None)
+
+    async def _run_in_virtual_time(self, request: QueuedRequest, writer: StreamWriter) -> Outcome:
+        steps = VirtualSteps(self.runner, self.context.copy())
+        try:
+            steps.submit(request.begin_in_thread)
+            generator = await result_of_thread(steps.submit(self._call, request))
+            if isinstance(generator, Iterator):
+                return await self._take_virtual_steps(request, writer, steps, generator)
+            rest = await result_of_thread(steps.submit(self._outcome_without_thread, request, writer, generator))
         finally:
-            del self._sources[pid]
-            scheduler.exit(pid, pid, STOPPED)
+            steps.end()
+        return rest if isinstance(rest, OUTCOMES) else await rest
+
+    async def _take_virtual_steps(
+        self, request: QueuedRequest, writer: StreamWriter, steps: VirtualSteps, generator: Iterator[Any]
+    ) -> Outcome:
+        self.runners[asyncio.current_task()] = request.thread
+        abandoned = await result_of_thread(steps.submit(GENERATOR_THREAD.begin_steps))
+        close = partial(steps.submit, self._close_in_thread, request, generator, abandoned)
+        try:
+            await writer.run_in_task(steps.over(generator), partial(self._abandon_later, abandoned), allocate_shared)
+        except BaseException as error:
+            if writer.is_closed and isinstance(error, asyncio.CancelledError):  # the instance has ended
+                abandoned.set()
+                close(None)
+                raise
+            return await result_of_thread(close(error))
+        return await result_of_thread(close(None))
+
+    def _abandon_later(self, abandoned: threading.Event) -> None:
+        self._scheduler.loop.call_later(STEP_GRACE_S, abandoned.set)
+
+    def _close_in_thread(
+        self, request: QueuedRequest, generator: Iterator[Any], abandoned: threading.Event, error: BaseException | None
+    ) -> Outcome:
+        """``error`` is what the last step has raised."""
+        GENERATOR_THREAD.end_steps()
+        if abandoned.is_set() and isinstance(error, GeneratorExit):
+            error = None
+        try:
+            if (close := getattr(generator, "close", None)) is not None:  # a decorator may have returned a list
+                close()
+        except BaseException as cleanup_error:
+            return self._outcome(request, error or cleanup_error)
+        return self._outcome(request, error)
+
+    # --- an async generator
+
+    def _outcome_without_thread(
+        self, request: QueuedRequest, writer: StreamWriter, called: AsyncGenerator[Any] | Failure
+    ) -> Outcome | Awaitable[Outcome]:
+        """In the thread in which a call has failed, or a decorator has returned an async generator."""
+        if not isinstance(called, AsyncGenerator):
+            return called
+        return self._go_on_in_task(request, writer, called, copy_context())
+
+    async def _go_on_in_task(
+        self, request: QueuedRequest, writer: StreamWriter, generator: AsyncGenerator[Any], context: Context
+    ) -> Outcome:
+        if self.runner.is_on_node_loop:  # the node's variables are not for other loops
+            for variable, value in context.items():
+                variable.set(value)
+        return await self._on_own_loop(self._run_in_task(request, writer, generator))
+
+    def _on_own_loop(self, coroutine: Coroutine[Any, Any, Outcome]) -> Awaitable[Outcome]:
+        if self.runner.is_on_node_loop:
+            return coroutine
+        self.runners[asyncio.current_task()] = coroutine
+        return asyncio.wrap_future(self.runner.start_task(coroutine))
+
+    async def _run_in_task(
+        self, request: QueuedRequest, writer: StreamWriter, begun: AsyncGenerator[Any] | None
+    ) -> Outcome:
+        if begun is not None and request.span is not None:
+            request.span.enter()
+        generator = begun or self._call(request)
+        if not isinstance(generator, AsyncGenerator):
+            assert not isinstance(generator, Iterator)
+            return generator
+        failure = None
+        on_close = partial(_cancel_step_soon, asyncio.get_running_loop(), writer)
+        try:
+            await writer.run_in_task(generator, on_close, allocate_shared)
+        except BaseException as error:
+            if not (writer.is_closed and isinstance(error, asyncio.CancelledError)):
+                failure = error
+        try:
+            await generator.aclose()
+        except BaseException as error:
+            failure = failure or error
+        return self._outcome(request, failure)
 
 
-async def _items(
-    steps: Steps, request: QueuedRequest, failure_of: Callable[[BaseException], Exception]
-) -> AsyncGenerator[bytes]:
-    """No variable leads to the other streams, because runtime/remote/lost_callers.py searches them all at its end."""
-    while True:
-        request.begin_step()
-        item = await steps.next_item()
-        request.end_step()
-        if item is None:
-            break
-        yield item
-    if steps.error is not None:
-        raise Refusal(failure_of(steps.error))
+def _end_span(request: QueuedRequest, error: BaseException | None) -> None:
+    if request.span is not None:
+        request.span.end(error)
+
+
+def _cancel_step_soon(loop: asyncio.AbstractEventLoop, writer: StreamWriter) -> None:
+    """Nothing tells whether a step that nobody has asked for awaits the next item, or is in the ``finally`` already."""
+    with suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(loop.call_later, 0 if writer.is_step_awaited else STEP_GRACE_S, _cancel_step, writer)
+
+
+def _cancel_step(writer: StreamWriter) -> None:
+    if writer.stepping is not None:
+        writer.stepping.cancel()

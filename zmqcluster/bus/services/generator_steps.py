@@ -1,145 +1,37 @@
-"""Runs the generator of one stream. A *step* takes its next item, and encodes that.
-
-Invariant: all steps and the close run one after another, in one thread or one task, and with one context. So a
-generator may hold a lock, a database cursor or a context variable across its ``yield``.
-Rule: ``next_item`` raises nothing. It returns None after the last item, and ``error`` is what the generator raised.
-"""
+"""The thread of a plain generator: how it reads a subscription, and how it runs in virtual time."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from math import inf
-from queue import SimpleQueue
 from typing import Any, Self
 
-from zmqcluster.bus.handlers.runner import result_of_thread
-from zmqcluster.bus.services.item_queue import ItemQueue
-from zmqcluster.core import THREAD_POOL, ThreadReader, current_scheduler
-from zmqcluster.errors import FrameTooLarge
-from zmqcluster.native.codec import encode_result
-from zmqcluster.otp.streams.source import BUFFERED_BYTES_MAX, Source
-from zmqcluster.program.host.futures import settle
-from zmqcluster.support.constants import MESSAGE_BYTES_MAX
-from zmqcluster.support.daemon_threads import perform
-from zmqcluster.support.system.threads import Thread
+from zmqcluster.bus.handlers.runner import HandlerRunner, result_of_thread
+from zmqcluster.core import ThreadReader
+from zmqcluster.support.daemon_threads import DaemonThreads, new_queue, perform
 
-__all__ = ["GENERATOR_THREAD", "GeneratorReader", "StreamThread", "TaskSteps", "ThreadSteps"]
+__all__ = ["GENERATOR_THREAD", "GeneratorReader", "VirtualSteps"]
 
-
-ITEM_BYTES_MAX = MESSAGE_BYTES_MAX - 2 * BUFFERED_BYTES_MAX  # it shares a message with the items before it
-STEP_GRACE_S = 1.0  # for a generator that has run ahead of its reader, perhaps into its ``finally``
 CHECK_S = 0.5  # a plain generator that waits for a topic looks this often whether its reader has left
 END = object()
 
 
-def _encoded(item: object) -> bytes:
-    payload = encode_result(item)
-    if len(payload) > ITEM_BYTES_MAX:
-        raise FrameTooLarge(len(payload), ITEM_BYTES_MAX)
-    return payload
-
-
-class StreamThread:
-    """The thread of one stream. It makes ``call``, and then runs the generator if that is plain.
-
-    All of its work is one function for the node's thread pool, so it keeps the same connections of Django throughout.
-
-    Attributes:
-        called: the outcome of ``call``.
-        ended: done after ``end``, when the work is finished and the connections are returned.
-    """
-
-    def __init__(self, call: Callable[[], Any], context: Context) -> None:
-        self.context = context
-        self._work: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self.called = self.submit(call)
-        self.ended: Future[None] = Future()
-        self.ended.add_done_callback(lambda ended: settle(self.called, error=ended.exception()))  # if it never began
-        run: Callable[[], None] = partial(context.run, self._run)
-        if (pool := current_scheduler().node_local.get(THREAD_POOL)) is not None:
-            run = partial(pool.call_through, run)
-        Thread(target=perform, args=(self.ended, run), name="zmqcluster-stream", daemon=True).start()
-
-    def submit[T](self, function: Callable[[], T]) -> Future[T]:
-        future: Future[T] = Future()
-        self._work.put(partial(perform, future, function))
-        return future
-
-    def end(self) -> None:
-        """Let it end after its work."""
-        self._work.put(None)
-
-    def _run(self) -> None:
-        while (work := self._work.get()) is not None:
-            work()
-
-
-class ThreadSteps:
-    """The steps of a plain generator. The close waits for the one that runs, unless that waits for a topic."""
-
-    def __init__(self, generator: Iterator[Any], source: Source, thread: StreamThread) -> None:
-        self.error: BaseException | None = None
-        self._generator = generator
-        self._thread = thread
-        self._items = ItemQueue(source)
-        self._is_closing = False
-        self._abandoned = threading.Event()
-        self._loop = current_scheduler().loop
-
-    async def next_item(self) -> bytes | None:
-        if (arrival := self._items.expect_item(self._start_run)) is not None:
-            await result_of_thread(arrival)
-        return self._items.take()
-
-    def close(self, is_step_awaited: bool) -> None:
-        self._is_closing = True
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_later(STEP_GRACE_S, self._abandoned.set)
-        self._thread.submit(self._close)
-        self._thread.end()
-
-    async def until_closed(self) -> None:
-        await result_of_thread(self._thread.ended)
-
-    def _start_run(self) -> None:
-        self._thread.submit(self._run)
-
-    def _run(self) -> None:
-        continues = True
-        while continues and not self._is_closing:
-            continues = self._items.put(self._step())
-
-    def _step(self) -> bytes | None:
-        GENERATOR_THREAD.abandoned = self._abandoned
-        try:
-            item = next(self._generator, END)
-            return None if item is END else _encoded(item)
-        except BaseException as error:
-            if not (self._abandoned.is_set() and isinstance(error, GeneratorExit)):
-                self.error = error
-            return None
-        finally:
-            GENERATOR_THREAD.abandoned = None
-
-    def _close(self) -> None:
-        try:
-            close = getattr(self._generator, "close", None)  # a decorator may have returned a list
-            if close is not None:
-                close()
-        except BaseException as error:
-            self.error = self.error or error
-
-
 class GeneratorThread(threading.local):
-    """``abandoned`` is set when nobody wants the step that this thread runs. It is None outside of a step."""
+    """``abandoned`` is set when nobody wants the step that this thread runs. It is None outside of the steps."""
 
     abandoned: threading.Event | None = None
+
+    def begin_steps(self) -> threading.Event:
+        self.abandoned = threading.Event()
+        return self.abandoned
+
+    def end_steps(self) -> None:
+        self.abandoned = None
 
 
 GENERATOR_THREAD = GeneratorThread()
@@ -186,72 +78,41 @@ def _exit_if_abandoned() -> None:
         raise GeneratorExit
 
 
-class TaskSteps:
-    """The steps of an async generator, on ``loop``.
+class VirtualSteps:
+    """The thread of one stream, whose plain generator a task of the test kit uses like an async one.
 
-    The close cancels the step that runs: at once if the reader was waiting for it, and otherwise after a grace period.
-    Nothing tells whether that step awaits the next item or is already in the generator's ``finally``.
+    The virtual clock must stand still during a quick step, and go on while the generator waits for its reader. So the
+    task asks for each step, and waits for it.
     """
 
-    def __init__(
-        self, generator: AsyncGenerator[Any], source: Source, loop: asyncio.AbstractEventLoop, context: Context
-    ) -> None:
-        self.error: BaseException | None = None
+    def __init__(self, runner: HandlerRunner, context: Context) -> None:
+        self._generator: Iterator[Any] = iter(())
+        self._work = new_queue()
+        thread = DaemonThreads(1, "zmqcluster-stream")  # an idle one of the pool would slow the test's clock down
+        thread.start(partial(runner.call_in_thread, context, self._run))
+        thread.shutdown()
+
+    def _run(self) -> None:
+        while (work := self._work.get()) is not None:
+            work()
+
+    def submit[T](self, function: Callable[..., T], *arguments: object) -> Future[T]:
+        future: Future[T] = Future()
+        self._work.put(partial(perform, future, partial(function, *arguments)))
+        return future
+
+    def end(self) -> None:
+        """Let the thread end after its work."""
+        self._work.put(None)
+
+    def over(self, generator: Iterator[Any]) -> Self:
+        """Return the async iterator of ``generator``."""
         self._generator = generator
-        self._loop = loop
-        # These three are used only on ``loop``.
-        self._may_run = asyncio.Event()
-        self._stepping: asyncio.Task[Any] | None = None  # the task, during a step
-        self._is_closing = False
-        self._items = ItemQueue(source)
-        self.coroutine = self._run()
-        self._ended = asyncio.wrap_future(context.run(asyncio.run_coroutine_threadsafe, self.coroutine, loop))
+        return self
 
-    async def next_item(self) -> bytes | None:
-        if (arrival := self._items.expect_item(self._start_run)) is not None:
-            await asyncio.wait([asyncio.wrap_future(arrival), self._ended], return_when=asyncio.FIRST_COMPLETED)
-        if self._items:
-            return self._items.take()
-        return self._ended.result()  # raises if the task was cancelled before it began
-
-    def close(self, is_step_awaited: bool) -> None:
-        with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._begin_close, is_step_awaited)
-
-    async def until_closed(self) -> None:
-        if not self._loop.is_closed():
-            await asyncio.shield(self._ended)
-
-    def _start_run(self) -> None:
-        self._loop.call_soon_threadsafe(self._may_run.set)
-
-    def _begin_close(self, is_step_awaited: bool) -> None:
-        self._is_closing = True
-        self._may_run.set()
-        if is_step_awaited and not self._items:  # otherwise the reader has waited for an earlier step
-            self._cancel_step()
-        elif self._stepping is not None:
-            self._loop.call_later(STEP_GRACE_S, self._cancel_step)
-
-    def _cancel_step(self) -> None:
-        if self._stepping is not None:
-            self._stepping.cancel()
-
-    async def _run(self) -> None:
-        try:
-            while await self._may_run.wait() and not self._is_closing:
-                self._stepping = asyncio.current_task()
-                item = await anext(self._generator, END)
-                self._stepping = None
-                if item is END:
-                    break
-                if not self._items.put(_encoded(item)) and not self._is_closing:
-                    self._may_run.clear()
-        except BaseException as error:
-            if not (self._is_closing and isinstance(error, asyncio.CancelledError)):
-                self.error = error
-        self._stepping = None
-        try:
-            await self._generator.aclose()
-        except BaseException as error:
-            self.error = self.error or error
+    async def __anext__(self) -> Any:
+        await asyncio.sleep(0)  # the item before it leaves, because the clock cannot tell whether this step is slow
+        item = await result_of_thread(self.submit(next, self._generator, END))
+        if item is END:
+            raise StopAsyncIteration
+        return item

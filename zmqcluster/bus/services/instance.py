@@ -25,6 +25,7 @@ from zmqcluster.bus.services.tickets import TICKET, UPDATE, Demand, LineId
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.core import (
     LOAD_PROBE,
+    STREAM,
     WITHDRAWAL,
     Call,
     NoReply,
@@ -38,7 +39,7 @@ from zmqcluster.core import (
     reply_directly,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import CallTimeout, NoProcessError, Refusal, RemoteError, UsageError
+from zmqcluster.errors import CallTimeout, NoProcessError, Overloaded, Refusal, RemoteError, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
@@ -53,6 +54,7 @@ USE_STREAM = (
     "the service {0!r} is a generator, so the request did not run: write `with bus.stream({0!r}, ...) as items:`"
 )
 USE_REQUEST = "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`"
+OLD_READER = "it runs a later release, whose streams zmqcluster 0.10 cannot read, so upgrade this program"
 
 
 def _other_instances(groups: Groups, name: str, instance: Pid) -> list[Pid]:
@@ -92,6 +94,7 @@ class ServiceInstance(SystemServer):
         self._replies_lock = threading.Lock()
         self._has_ended = False
         self._refuses_all = False
+        self._has_ended_streams = False
         self._cancelled: set[Call] = set()  # until their tasks have ended
         self._log = FailureLog(function.name, self._loop)
         node().monitor_sessions(current_pid(), "all")
@@ -103,6 +106,8 @@ class ServiceInstance(SystemServer):
         if type(request) is str and request == LOAD_PROBE:
             return self._offers.load()
         match request:
+            case (str() as word, *_) if word == STREAM and self._add_stream(caller):
+                return NO_REPLY
             case (str() as word, int() as number) if word == WITHDRAWAL and 0 <= number < 2**64:
                 return self._queue.withdraw(caller, number)
             case (str() as word, str() as name, int() as number, *demand) if word == TICKET:
@@ -110,14 +115,22 @@ class ServiceInstance(SystemServer):
                 return NO_REPLY
             case (str() as word, str() as name, int() as number, *demand) if word == UPDATE:
                 return self._offers.on_update(LineId(name, number), Demand(*demand))
-            case (Pid(), *_) if not self._function.takes_streams:
-                raise Refusal(UsageError(USE_REQUEST.format(self._function.name)))
-            case (Pid(), *_) if self._queue.add(caller, is_stream=True):
+            case (Pid(), *_):  # how 0.10 asks for a stream. After this error, such a caller tries the other instances
+                caller.fail(Overloaded(self._function.name, None, len(self._queue), OLD_READER))
                 return NO_REPLY
             case () | (bytes(), *_) if not self._function.takes_requests:
                 raise Refusal(UsageError(USE_STREAM.format(self._function.name)))
             case _:
                 return super().handle_call(request, caller)
+
+    def _add_stream(self, caller: Call) -> bool:
+        """Return False if the request is malformed."""
+        if not self._function.takes_streams:
+            raise Refusal(UsageError(USE_REQUEST.format(self._function.name)))
+        if self._has_ended_streams:
+            caller.fail(NoProcessError(self._function.name))
+            return True
+        return self._queue.add(caller, is_stream=True)
 
     def handle_info(self, message: Any) -> None:
         if isinstance(message, NodeDown):
@@ -161,11 +174,13 @@ class ServiceInstance(SystemServer):
 
     def end_streams(self) -> bool:
         """End the streams, and return whether there are any. Each request stays open until its generator is closed."""
-        has_streams = any(work.request is not None and work.request.is_stream for work in self._tasks.values())
-        if has_streams:
+        self._has_ended_streams = True
+        writers = [each.writer for each in self._queue.running_requests() if each.writer is not None]
+        if writers:
             self.refuse_waiting()  # or they would begin in place of these
-        self._function.end_streams()
-        return has_streams
+        for writer in writers:
+            writer.cut_off(is_step_awaited=True)
+        return bool(writers)
 
     def _on_end(self, _: Pid) -> None:
         self._has_ended = True
@@ -198,7 +213,7 @@ class ServiceInstance(SystemServer):
         request = self._queue.take()
         if request is None:
             return False
-        if self._function.is_async or self._function.takes_streams or self._scheduler.virtual:
+        if self._function.begins_in_task or self._scheduler.virtual:
             self._start_task(request, None)
             return True
         if self._queue.hand_over(request):
@@ -259,7 +274,7 @@ class ServiceInstance(SystemServer):
             work = ServiceTask(self._queue, request)
             task = self._loop.create_task(self._run_in_task(work, begun), context=self._function.context.copy())
             self._tasks[task] = work
-            if self._function.is_cancellable and not request.is_stream:  # it may be cancelled before it begins
+            if self._function.is_cancellable and request.writer is None:  # it may be cancelled before it begins
                 self._function.cancellable_tasks[request] = task
             task.add_done_callback(self._on_task_done, context=self._context)
             if request.is_abandoned:  # while a thread has called a wrapper of the async function

@@ -1,168 +1,146 @@
-"""The streams that a Bus reads: each is a block, during which its reader fetches batches of items and decodes them.
-
-Invariant: the loop ends without an error only after the generator has returned.
-"""
+"""The streams that a Bus reads: the block of each, and its errors. native/bus/stream_reader.pxi reads the items."""
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.portal import PortalCall
-from zmqcluster.bus.services.reading import ServiceReading
 from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.servers import Services
-from zmqcluster.core import REQUEST_GRACE_S, BaseDecoder, PendingRequest
-from zmqcluster.errors import CallTimeout, UsageError
+from zmqcluster.core import STREAM_BEGINNING, STREAM_OUTCOME, BaseDecoder, PendingRequest, StreamInbox, StreamReader
+from zmqcluster.errors import CallTimeout, ServerExited, UsageError
+from zmqcluster.exits import Shutdown
 from zmqcluster.support.constants import CLEANUP_S_MAX
-from zmqcluster.support.interrupts import GuardedBlock
+from zmqcluster.support.interrupts import GuardedBlock, run_to_end
 
 __all__ = ["AsyncServiceStream", "ServiceStream"]
 
 
 class StreamBlock:
-    """One block of a stream, in its reader's thread. The reader keeps the time too, because the loop may be blocked.
-
-    Invariant: the call for a batch outlasts a wait that is interrupted or cancelled, so that no batch is lost.
-    """
+    """The open request of one stream. The Bus refers to this, and not to the stream, whose finalizer ends it."""
 
     def __init__(self, attachment: BusAttachment, request: PendingRequest) -> None:
         self.portal = attachment.portal
-        self.items: deque[bytes] = deque()
-        self.is_complete = False  # no batch follows ``items``
-        self._limit_s = REQUESTER.limit_s(request)
+        self.inbox = StreamInbox(request, self.portal)
+        self._attachment = attachment
         self._request = request
-        self._reading = ServiceReading(request)
-        self._readers: dict[object, None] = {}  # a token for each call that waits
-        self._error: Exception | None = None
-        opening = PortalCall(self.portal, partial(self._open, attachment), undo=lambda _: self.close_soon())
-        self._pending: PortalCall[Any] | None = opening  # and later the call for the next batch
+        self._queued: object = None
 
-    async def _open(self, attachment: BusAttachment) -> None:
-        await self._reading.open(attachment.endpoint.start_services(Services).caller)
-        self.portal.call_at_end(self._reading.close_soon)
+    def open(self) -> None:
+        self.portal.call_at_end(self._on_bus_ended)
+        self._queued = REQUESTER.put_in_outbox(self._request, self._attachment, self.inbox.on_outcome)
 
-    def wait(self) -> None:
-        """Wait for the start, or for the next batch. After an error, each further wait raises it again."""
-        token = object()
-        try:
-            pending = self._begin_wait(token)
-            self.portal.wait_for(pending, self._limit_s)
-            self._take(pending)
-        finally:
-            self._readers.pop(token, None)
+    def check_beginning(self) -> None:
+        """After the wait for it: raise the error of a request that has not begun."""
+        if self.inbox.has_begun:
+            self.portal.requests.pop(self._request, None)  # or it would keep other requests from their fast paths
+        else:
+            REQUESTER.withdraw(self._request, self.portal, self._queued)
+            self._request.result()
 
-    async def wait_in_task(self) -> None:
-        token = object()
-        try:
-            pending = self._begin_wait(token)
-            await self.portal.until_done(pending, self._limit_s)
-            self._take(pending)
-        finally:
-            self._readers.pop(token, None)
+    def leave(self) -> None:
+        """Let the server close its generator. Idempotent, and a finalizer may call it in any thread."""
+        if self.portal.error is not None:  # it has ended with the Bus, or is that of this process's parent
+            return
+        if self.inbox.leave():
+            self.portal.requests.pop(self._request, None)
+            self.portal.call_soon(self.inbox.send_credit)
+        else:
+            REQUESTER.withdraw(self._request, self.portal, self._queued)
+        self.portal.forget_at_end(self._on_bus_ended)
 
-    def _begin_wait(self, token: object) -> Future[Any]:
-        if self.portal.error is not None:  # first, because in a forked child no reader leaves and no future ends
-            raise copy(self.portal.error)
-        self._readers[token] = None
-        if len(self._readers) > 1:
-            raise UsageError(f"the stream {self._request.name!r} has another reader: give each reader its own")
-        self._pending = pending = self._pending or PortalCall(self.portal, self._reading.next_batch)
-        pending.start()
-        return pending.future
+    def count_timeout(self) -> None:
+        """On the node's loop."""
+        if self.portal.error is None:
+            caller = self._attachment.endpoint.start_services(Services).caller
+            caller.timeouts.add(self.inbox.node or "", self._request.name, ())
 
-    def _take(self, pending: Future[Any]) -> None:
-        try:
-            if pending.cancelled():
-                raise UsageError(f"the block of the stream {self._request.name!r} has ended")
-            if not pending.done():
-                raise CallTimeout(f"the stream {self._request.name!r}", self._request.timeout_s)
-            batch = pending.result()
-        except Exception as error:
-            self._error = error
-            raise
-        if batch is not None:
-            is_complete = not batch or self._reading.is_complete
-            self.items = deque(batch)  # an interrupt after ``extend`` would have it taken twice
-            self.is_complete = is_complete
-        self._pending = None
-
-    def close(self, error_type: object) -> Future[None] | None:
-        """Return the future of the generator's end, or None after a timeout, Ctrl-C or a cancellation."""
-        self.abandon()
-        is_interrupted = isinstance(error_type, type) and not issubclass(error_type, Exception)
-        if is_interrupted or isinstance(self._error, TimeoutError):
-            return None
-        return self.portal.clean_up(self._reading.until_closed)
-
-    def abandon(self) -> None:
-        """End the stream without a wait. Idempotent."""
-        if self._request.span is not None:
-            self._request.span.end(self._error)
-        if (pending := self._pending) is not None:
-            pending.abandon()
-        self.close_soon()
-
-    def close_soon(self) -> None:
-        """Let the server close its generator. It takes no lock, so a finalizer may call it in any thread."""
-        if self.portal.error is None:  # otherwise it has ended with the Bus, or is that of this process's parent
-            self._reading.close_soon()
-            self.portal.forget_at_end(self._reading.close_soon)
+    def _on_bus_ended(self) -> None:
+        assert self.portal.error is not None
+        self._request.abandon(copy(self.portal.error))
+        self.inbox.leave()
+        self.portal.call_soon(self.inbox.send_credit)
+        self.portal.call_soon(self._request.cancel)
 
 
-class BaseServiceStream:
-    """What does not depend on how the reader waits."""
+class BaseServiceStream(StreamReader):
+    """What does not depend on how the reader waits. ``decoder`` is that of the items."""
 
     _PREFIX: ClassVar[str]  # of ``with`` and ``for``
 
-    def __init__(self, lifetime: Lifetime, request: PendingRequest, decoder: BaseDecoder | None = None) -> None:
-        self._lifetime = lifetime
-        self._decoder = decoder or REQUESTER.decoder
-        self._request = request
+    def __init__(self, lifetime: Lifetime, request: PendingRequest, decoder: BaseDecoder = REQUESTER.decoder) -> None:
         self._block: StreamBlock | None = None
-        self._was_opened = False
+        self._lifetime = lifetime
+        super().__init__(request, decoder)
 
     def __del__(self) -> None:
-        if self._block is not None:  # it was entered, and never left
-            self._block.close_soon()
+        if self._is_in_block and self._block is not None:  # it was entered, and never left
+            self._block.leave()
 
     def __repr__(self) -> str:
         return f"<stream {self._request.name!r}>"
+
+    def _new_block(self, attachment: BusAttachment) -> StreamBlock:
+        if self._block is not None:
+            raise UsageError(f"a stream has only one block. For another one, {self._usage()}")
+        block = StreamBlock(attachment, self._request)
+        self._begin_reading(attachment, block.inbox)
+        self._block = block
+        return block
+
+    def _end_block(self, error: BaseException | None) -> bool:
+        """Idempotent. Return whether the generator is yet to be closed."""
+        block = self._block
+        if block is None:
+            return False
+        self._end_reading()
+        block.leave()
+        if self._request.span is not None:
+            self._request.span.end(error if isinstance(error, Exception) else None)
+        return block.portal.error is None and not block.inbox.has_outcome
+
+    def _end_and_must_wait(self, error_type: object) -> bool:
+        """Nobody waits for the generator's end after a timeout, Ctrl-C or a cancellation."""
+        is_open = self._end_block(self._error)
+        is_interrupted = isinstance(error_type, type) and not issubclass(error_type, Exception)
+        return is_open and not is_interrupted and not isinstance(self._error, TimeoutError)
 
     def _usage(self) -> str:
         block = f"{self._PREFIX}with bus.stream({self._request.name!r}, ...) as items:"
         return f"write `{block}`, and in that block `{self._PREFIX}for item in items:`"
 
-    def _begin_block(self, attachment: BusAttachment) -> StreamBlock:
-        if self._was_opened:
-            raise UsageError(f"a stream has only one block. For another one, {self._usage()}")
-        self._was_opened = True
-        self._block = StreamBlock(attachment, self._request)
-        return self._block
+    def _refuse(self, *_: object) -> None:
+        raise UsageError(f"this is a stream of zc.{self._PREFIX.strip().title()}Bus: {self._usage()}")
 
-    def _current_block(self) -> StreamBlock:
+    # --- called by the core
+
+    def _misuse(self) -> Exception:
         if self._block is None:
-            raise UsageError(f"a stream is read inside its block: {self._usage()}")
-        return self._block
+            return UsageError(f"a stream is read inside its block: {self._usage()}")
+        if not self._is_in_block:
+            return UsageError(f"the block of the stream {self._request.name!r} has ended: read it inside its block")
+        if self._block.portal.error is not None:  # in a forked child, the other reader is a thread of the parent
+            return copy(self._block.portal.error)
+        return UsageError(f"the stream {self._request.name!r} has another reader: give each reader its own")
 
-    def _end_block(self) -> StreamBlock:
-        block = self._current_block()
-        self._block = None
-        return block
+    def _timeout_error(self) -> Exception:
+        return CallTimeout(self._whom(), self._request.timeout_s)
 
-    if not TYPE_CHECKING:  # a type checker reports these mistakes itself. Each subclass overrides its own forms.
+    def _cut_off_error(self) -> Exception:
+        return ServerExited(self._whom(), Shutdown("the service was stopped"))
 
-        def _refuse(self, *_: object) -> None:
-            raise UsageError(f"this is a stream of zc.{self._PREFIX.strip().title()}Bus: {self._usage()}")
+    def _whom(self) -> str:
+        assert self._block is not None
+        return f"the stream {self._request.name!r} on {self._block.inbox.node}"
 
-        __enter__ = __exit__ = __aenter__ = __aexit__ = _refuse
-        __iter__ = __next__ = __aiter__ = __anext__ = __await__ = _refuse
+    def _on_timeout(self) -> None:
+        assert self._block is not None
+        self._block.leave()
+        self._block.portal.call_soon(self._block.count_timeout)
 
 
 class ServiceStream[T = Any](GuardedBlock, BaseServiceStream):
@@ -170,6 +148,7 @@ class ServiceStream[T = Any](GuardedBlock, BaseServiceStream):
 
     Iteration ends normally only if the generator has returned; otherwise it raises one of the errors of
     ``Bus.request``. Leaving the block closes the generator. A stream can be entered once, and has one reader at a time.
+    Ctrl-C during a read does not lose an item.
     """
 
     _PREFIX = ""
@@ -177,34 +156,26 @@ class ServiceStream[T = Any](GuardedBlock, BaseServiceStream):
     def __enter__(self) -> Self:
         attachment = self._lifetime.attachment()
         attachment.portal.check_may_block()
-        block = self._begin_block(attachment)
+        block = self._new_block(attachment)
         try:
-            block.wait()
-        except BaseException:
-            self._end_block().abandon()
+            block.open()
+            self._wait(STREAM_BEGINNING, REQUESTER.limit_s(self._request))
+            block.check_beginning()
+        except BaseException as error:
+            run_to_end(self._end_block, error)
             raise
         return self
 
     def _begin_exit(self, error_type: object) -> Callable[[], object] | None:
-        block = self._block
-        if block is None:
-            return None
-        closed = block.close(error_type)
-        self._block = None
-        return None if closed is None else partial(block.portal.wait_for, closed, CLEANUP_S_MAX + REQUEST_GRACE_S)
+        return partial(self._wait, STREAM_OUTCOME, CLEANUP_S_MAX) if self._end_and_must_wait(error_type) else None
 
-    def __iter__(self) -> Self:
-        return self
+    if TYPE_CHECKING:  # a type checker reports the wrong forms itself
 
-    def __next__(self) -> T:
-        block = self._current_block()
-        if not block.items and not block.is_complete:
-            block.portal.check_may_block()
-            block.wait()
-        if not block.items:
-            raise StopIteration
-        item: T = self._decoder.decode(block.items.popleft())
-        return item
+        def __iter__(self) -> Self: ...
+        def __next__(self) -> T: ...
+
+    else:
+        __aenter__ = __aexit__ = __aiter__ = __anext__ = __await__ = BaseServiceStream._refuse
 
 
 class AsyncServiceStream[T = Any](BaseServiceStream):
@@ -219,29 +190,24 @@ class AsyncServiceStream[T = Any](BaseServiceStream):
 
     async def __aenter__(self) -> Self:
         attachment = await self._lifetime.async_attachment()
-        block = self._begin_block(attachment)
+        block = self._new_block(attachment)
         try:
-            await block.wait_in_task()
-        except BaseException:
-            self._end_block().abandon()
+            block.open()
+            await self._wait_in_task(STREAM_BEGINNING, REQUESTER.limit_s(self._request))
+            block.check_beginning()
+        except BaseException as error:
+            run_to_end(self._end_block, error)
             raise
         return self
 
     async def __aexit__(self, error_type: object = None, *_: object) -> None:
-        block = self._end_block()
-        closed = block.close(error_type)
-        if closed is not None:
-            await block.portal.until_done(closed, CLEANUP_S_MAX + REQUEST_GRACE_S)
+        if self._end_and_must_wait(error_type):
+            await self._wait_in_task(STREAM_OUTCOME, CLEANUP_S_MAX)
 
-    def __aiter__(self) -> Self:
-        return self
+    if TYPE_CHECKING:
 
-    async def __anext__(self) -> T:
-        """Cancelling it loses no item."""
-        block = self._current_block()
-        if not block.items and not block.is_complete:
-            await block.wait_in_task()
-        if not block.items:
-            raise StopAsyncIteration
-        item: T = self._decoder.decode(block.items.popleft())
-        return item
+        def __aiter__(self) -> Self: ...
+        async def __anext__(self) -> T: ...
+
+    else:
+        __enter__ = __exit__ = __iter__ = __next__ = __await__ = BaseServiceStream._refuse

@@ -51,4 +51,6 @@ A request is a call to one instance of a service, which is a server process.
     balancer.pxi          chooses the least busy instance of a service
     service_queue.pxi     the requests that wait for one instance
     service_calls.pxi     calls the function of a service
+    streams.pxi           a request whose reply is preceded by items: the envelopes, and the server's end
+    stream_reader.pxi     the reader's end of such a stream
 """

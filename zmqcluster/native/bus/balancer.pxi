@@ -123,7 +123,7 @@ cdef class Balancer:
         instance.own_count += 1
         instance.later_count += 1
         for argument in arguments:
-            if type(argument) is bytes:         # not the Pid of a stream's reader, or the names of keywords
+            if type(argument) is bytes:         # not the names of keywords
                 size_bytes += len(<bytes>argument)
         if instance.tally is None or instance.tally.is_evicted:
             instance.tally = find_tally(self.tallies, instance.pid.node, self.name)

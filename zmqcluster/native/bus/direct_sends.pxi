@@ -262,7 +262,7 @@ def reply_directly(Call call not None, outcome):
         return False
     cdef bint is_sent = False
     try:
-        if is_plain_call_to_answer(call):
+        if is_plain_call_to_answer(call) and (call.stream is None or call.stream.has_short_rest()):
             call.reply_with(outcome)
             is_sent = True
     finally:

@@ -34,6 +34,7 @@ cdef class PendingRequest(Runnable):
     cdef readonly BaseDecoder decoder   # of the result; None if the caller takes it encoded
     cdef readonly tuple raises          # the errors that the caller has declared
     cdef object lifetime                # of its AsyncBus, or None
+    cdef StreamInbox inbox              # None, unless it asks for a stream
     cdef RequestRoute route             # None, unless it has skipped the outbox
 
     # shared with the caller's thread
@@ -63,9 +64,9 @@ cdef class PendingRequest(Runnable):
     cdef readonly Py_ssize_t handed_back_count
     cdef bint is_in_line
 
-    def __init__(self, str name not None, tuple arguments not None, timeout_s, span=None, tuple raises not None=()):
+    def __init__(self, str name not None, tuple arguments not None, timeout_s, span=None):
         self.name = name
-        self.raises = raises
+        self.raises = ()
         self.span = span
         self.arguments = arguments
         self.timeout_s = timeout_s
@@ -74,10 +75,6 @@ cdef class PendingRequest(Runnable):
         disarm(self)
 
     # --- in any thread
-
-    def call_when_settled(self, wake):
-        """Before the start: let it call ``wake``, in any thread, when it has an outcome."""
-        self.wake = wake
 
     def abandon(self, error not None):
         """Give the caller ``error``, unless it has an outcome. ``cancel`` must follow."""
@@ -255,11 +252,12 @@ cdef class PendingRequest(Runnable):
         if not self.set_may_have_run(True):
             return 0
         timeout_s = None if self.deadline_s == INFINITY else self.deadline_s - now_s
+        request = self.arguments if self.inbox is None else request_for_stream(self)
         try:
             if self.span is None:
-                self.call = call_to(self.scheduler, instance.pid, self.arguments, timeout_s, None, None, HANDLE_CALL)
+                self.call = call_to(self.scheduler, instance.pid, request, timeout_s, None, None, HANDLE_CALL)
             else:
-                self.call = call_in_span(self.scheduler, instance.pid, self.arguments, timeout_s, self.span)
+                self.call = call_in_span(self.scheduler, instance.pid, request, timeout_s, self.span)
         except ClusterError as error:
             self.balancer.caller.on_failure(self, instance.pid, error)
             return 0

@@ -71,8 +71,9 @@ cdef class EncodedFunction:
 
     def begin_stream(self, QueuedRequest request not None):
         """Return the generator, or raise. The caller ends the span."""
+        request.writer.end_wait()
         self.enter_span(request)
-        return self.call_function(request, request.arguments[1:])
+        return self.call_function(request, request.arguments)
 
     cdef inline int enter_span(self, QueuedRequest request) except -1:
         current = tracer

@@ -27,7 +27,7 @@ cdef class QueuedRequest:
     cdef readonly str sender            # the caller's node; None for this one
     cdef readonly tuple arguments
     cdef readonly tuple keywords        # the names of the last arguments; None if all are positional
-    cdef readonly bint is_stream
+    cdef readonly StreamWriter writer   # None, unless it asks for a stream
     cdef readonly bint is_abandoned     # as far as a sweep has found
     cdef bint is_withdrawn              # the same, also if its function is not cancelled for that
     cdef readonly object span           # of its function, if the program traces
@@ -37,7 +37,6 @@ cdef class QueuedRequest:
     cdef readonly double deadline_s
     cdef readonly double began_s
     cdef readonly object thread         # the ident of the one that calls a plain function, for tools/monitoring/traffic
-    cdef readonly double busy_since_s   # for the same: ``began_s``, or when the current step of a stream began
 
     @property
     def time_left_s(self):
@@ -51,18 +50,6 @@ cdef class QueuedRequest:
     def begin_in_thread(self):
         """The current thread is about to call its function."""
         self.thread = <unsigned long>PyThread_get_thread_ident()
-
-    def begin_step(self):
-        self.busy_since_s = clock_s(self.caller.scheduler)
-
-    def end_step(self):
-        """A stream that waits for its reader does not hang."""
-        self.busy_since_s = INFINITY
-
-    def begin_close(self):
-        """The reader of a stream has gone. A step may still run."""
-        self.deadline_s = clock_s(self.caller.scheduler)
-        self.busy_since_s = min(self.busy_since_s, self.deadline_s)
 
 
 cdef inline bint is_cancelled_or_lost(Call call) noexcept:
@@ -89,8 +76,8 @@ cdef class ServiceQueue(Runnable):
     Args:
         on_released: called on the loop when further requests may be taken.
         call_on_loop: lets the loop call a function with arguments, from any thread.
-        on_abandoned: None, or called on the loop with a request that is abandoned while it runs. A stream has its own
-            means to notice that.
+        on_abandoned: None, or called on the loop with a request that is abandoned while it runs. A stream is closed
+            instead.
     """
     cdef str name
     cdef Py_ssize_t concurrency
@@ -143,7 +130,7 @@ cdef class ServiceQueue(Runnable):
     def add(self, Call caller not None, bint is_stream=False):
         """Queue a call, or fail it with Overloaded. Return False if it is no request: a tuple of encoded arguments.
 
-        That for a stream has the Pid of its reader before them. The names of keyword arguments follow them.
+        That for a stream has STREAM before them. The names of keyword arguments follow them.
         """
         if type(caller.request) is not tuple:
             return False
@@ -153,13 +140,12 @@ cdef class ServiceQueue(Runnable):
         request.caller = caller
         if caller.connection is not None:
             request.sender = caller.connection.node
-        request.is_stream = is_stream
-        request.arguments = <tuple>caller.request
+        request.arguments = (<tuple>caller.request)[1:] if is_stream else <tuple>caller.request
         cdef Py_ssize_t last = len(request.arguments) - 1
         if last >= 0 and type(request.arguments[last]) is tuple:
             request.keywords = request.arguments[last]
             request.arguments = request.arguments[:last]
-            if not 0 < len(request.keywords) <= len(request.arguments) - is_stream:
+            if not 0 < len(request.keywords) <= len(request.arguments):
                 return False
             for name in request.keywords:
                 if not isinstance(name, str):
@@ -168,11 +154,13 @@ cdef class ServiceQueue(Runnable):
         for argument in request.arguments:
             if type(argument) is bytes:
                 request.size_bytes += len(<bytes>argument) + ARGUMENT_OVERHEAD_BYTES
-            elif not is_stream or argument is not request.arguments[0]:
+            else:
                 return False
         request.deadline_s = INFINITY
         if has_deadline(caller):
             request.deadline_s = min(deadline_s(caller), now_s + caller.timeout_s)
+        if is_stream:
+            request.writer = open_stream(caller)
         if not self.append(request):
             left_s = max(0.0, request.deadline_s - now_s) if has_deadline(caller) else None
             caller.fail(Overloaded(self.name, left_s, len(self.waiting), "its queue is full"))
@@ -224,7 +212,6 @@ cdef class ServiceQueue(Runnable):
                 request = self.waiting.popleft()
                 self.waiting_bytes -= request.size_bytes
                 request.began_s = clock_s(self.scheduler)
-                request.busy_since_s = request.began_s
                 if request.began_s >= request.deadline_s or is_cancelled_or_lost(request.caller):
                     self.call_on_loop(self.time_out, request.caller)
                 elif lacks_room_for_result(request.caller):
@@ -334,14 +321,19 @@ cdef class ServiceQueue(Runnable):
         """Remove the abandoned requests that wait, and report those that run."""
         cdef double now_s = clock_s(self.scheduler)
         cdef QueuedRequest request
+        cdef Call call
         for caller in self.remove_due(now_s):
             self.time_out(caller)
         if self.withdrawn:
             for request in self.running_requests():
-                request.is_withdrawn |= (request.caller.connection, request.caller.number) in self.withdrawn
+                call = request.caller
+                request.is_withdrawn |= call.incoming and (call.connection, call.number) in self.withdrawn
+        for request in self.running_requests():
+            if request.writer is not None and not request.has_caller():
+                request.writer.cut_off(False)
         if self.on_abandoned is not None:
             with self.lock:
-                running = [request for request in self.running if not (request.is_abandoned or request.is_stream)]
+                running = [request for request in self.running if not request.is_abandoned and request.writer is None]
             for request in running:
                 if self.is_due(request, now_s):
                     request.is_abandoned = True

@@ -31,15 +31,19 @@ cdef struct EnvelopePlace:
     size_t start, end                   # offsets in that frame
 
 
-@cython.final
-cdef class BroadcastFrame(Frame):
-    """In a SenderQueue: one broadcast, or a batch of short ones."""
+cdef class PayloadFrame(Frame):
+    """In a SenderQueue: an envelope whose end need not lie in the frame."""
     cdef LongPayload payload            # if not None, the last bytes of ``size_bytes``: all connections share them
 
 
+@cython.final
+cdef class BroadcastFrame(PayloadFrame):
+    """One broadcast, or a batch of short ones."""
+
+
 cdef inline LongPayload payload_of(Frame frame):
-    if type(frame) is BroadcastFrame:
-        return (<BroadcastFrame>frame).payload
+    if isinstance(frame, PayloadFrame):
+        return (<PayloadFrame>frame).payload
     return None
 
 

@@ -21,6 +21,7 @@ cdef PeerConnection open_connection(Scheduler scheduler, str node):
     connection.partial_bytes_max = PARTIAL_BYTES_MAX
     open_window(connection)
     connection.calls = OpenCalls.__new__(OpenCalls)
+    connection.streams = {}
     connection.remote_links = {}
     connection.pending_unlinks = {}
     connection.outgoing_monitors = {}

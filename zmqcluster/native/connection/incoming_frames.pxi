@@ -181,7 +181,7 @@ cdef int receive_part(Scheduler scheduler, PeerConnection connection, const char
 
 cdef int receive_long(Scheduler scheduler, PeerConnection connection, const char* at, uint32_t length,
                       LongPayload memory) except -1:
-    """Handle an envelope that fills ``memory``, or the head of a broadcast whose payload does."""
+    """Handle an envelope that fills ``memory``, or the head of one whose payload does."""
     scheduler.until_sample = scheduler.backlogs.sample_interval = 1     # a long message is always measured
     connection.arriving = memory
     try:
@@ -240,6 +240,10 @@ cdef int open_envelope(Scheduler scheduler, PeerConnection connection, const cha
         return receive_pressure(connection, &cursor)
     if kind == BROADCAST:
         return receive_broadcast(scheduler, connection, &cursor)
+    if kind == ITEMS:
+        return receive_items(connection, &cursor)
+    if kind == CREDIT:
+        return receive_credit(connection, &cursor)
     if by_name:
         name = get_text(&cursor)
         process = scheduler.names.get(name)

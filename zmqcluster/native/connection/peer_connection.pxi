@@ -54,6 +54,8 @@ cdef enum Kind:
     UNLINKED = 16       # + id of the sender, number: the answer to UNLINK
     BROADCAST = 17      # head, payload: no destination, see broadcast_links.pxi
     MEMORY = 18         # no destination, see shared_memory.pxi
+    ITEMS = 19          # number of a call, state, payloads: no destination, see bus/streams.pxi
+    CREDIT = 20         # number of a call, state, items, bytes: the same
     PRESSURE = 24       # key of a mailbox, level, length: no destination, see peer_pressure.pxi
     TRACE = 32
     BY_NAME = 64
@@ -122,6 +124,7 @@ cdef class PeerConnection:
     cdef uint8_t writing                    # between begin_envelope and end_envelope
     cdef uint8_t flushing
     cdef OpenCalls calls                    # from this node
+    cdef dict streams                       # number of a call from the peer -> StreamWriter
     cdef dict remote_links                  # (local id, remote Pid) -> None
     cdef dict pending_unlinks               # (local id, remote Pid) -> number of the UNLINK that is not answered yet
     cdef dict outgoing_monitors             # Ref -> (id of the local watcher, destination)

@@ -12,7 +12,7 @@
 cdef enum:
     MEMORY_OFFER = 0                    # + a value
     MEMORY_ACCEPT = 1
-    MEMORY_REFERENCE = 2                # + u64 number of the sender queue, u32 offset, u32 length, head of a broadcast
+    MEMORY_REFERENCE = 2                # + u64 number of the sender queue, u32 offset, u32 length, head of its envelope
     REFERENCE_BYTES = 18                # from the kind to that head
     REFERENCE_HEAD_BYTES_MAX = 16 * 1024
 
@@ -130,7 +130,7 @@ cdef int receive_by_memory(Scheduler scheduler, PeerConnection connection, const
 cdef int receive_reference(Scheduler scheduler, PeerConnection connection, const char* at, uint32_t length) except -1:
     cdef uint32_t size_bytes = load32(at + 14)
     cdef bint has_head = length > REFERENCE_BYTES
-    if not 0 < size_bytes <= MESSAGE_BYTES_MAX or (has_head and at[REFERENCE_BYTES] != BROADCAST):
+    if not 0 < size_bytes <= MESSAGE_BYTES_MAX or (has_head and <uint8_t>at[REFERENCE_BYTES] not in (BROADCAST, ITEMS)):
         raise FramingError("a malformed reference to shared memory")
     cdef LongPayload slot = connection.sharing.borrow(load32(at + 10), size_bytes)
     cdef PartialEnvelope replaced = connection.partial_envelopes.pop(load64(at + 2), None)

@@ -18,7 +18,7 @@ cdef extern from *:
     static ZC_THREAD_LOCAL void *zc_without_layout;
     static __thread int zc_purpose, zc_writes_result;
     """
-    bint writes_result "zc_writes_result"  # this thread is within encode_result()
+    bint writes_result "zc_writes_result"  # this thread is within encode_result() or encode_item()
     int purpose "zc_purpose"  # of what this thread encodes: a Purpose
     # Grows with whatever may write a note; bytes without one need not be searched.
     uint64_t notes_count "zc_notes_count"
@@ -64,7 +64,7 @@ cpdef encode_declaring(value):
 
 
 def encode_result(value):
-    """``encode_declaring`` for a result or an item of a service. It declares no class for this program's requests."""
+    """``encode_declaring`` for the result of a service. It declares no class for this program's requests."""
     global writes_result
     cdef bint before = writes_result
     writes_result = True

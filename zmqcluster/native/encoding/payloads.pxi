@@ -45,6 +45,17 @@ cpdef encode_payload(value, allocate, bytes prefix=None):
             release_memory(&target)
 
 
+cdef object encode_item(object value, object allocate):
+    """``encode_payload`` for the item of a stream, which declares classes as ``encode_result`` does."""
+    global writes_result
+    cdef bint before = writes_result
+    writes_result = True
+    try:
+        return encode_payload(value, allocate, None)
+    finally:
+        writes_result = before
+
+
 cdef LongPayload take_payload(PayloadBuffer* target):
     cdef LongPayload payload
     if target.slot == NULL:

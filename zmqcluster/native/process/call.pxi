@@ -24,6 +24,7 @@ cdef class Call(Runnable):
     cdef list callbacks             # of asyncio Tasks and gather, each with its context
     cdef Process waiter             # a process that awaits the call, woken through the run queue
     cdef Runnable listener          # a request of a Bus that waits for it, woken likewise
+    cdef StreamWriter stream        # at the server of a call whose reply is preceded by items: see bus/streams.pxi
     cdef Process callee             # the server that took the call and has not replied yet
     cdef Call next_open
     cdef Call previous_open
@@ -181,6 +182,10 @@ cdef class Call(Runnable):
     cdef int settle(self) except -1:
         """The outcome is known: send it back, or wake those who wait for it."""
         cdef Process waiter
+        cdef StreamWriter stream
+        if self.stream is not None:
+            stream, self.stream = self.stream, None
+            stream.end()
         disarm(self)
         count_outcome(self)
         if self.callee is not None:

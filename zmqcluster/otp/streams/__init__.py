@@ -8,5 +8,5 @@ method.py makes the first call, reading.py the others, and source.py answers the
 call, so the first one is safe to retry. The stand-in is a process that lives as long as the reader wants items: however
 the reader or its node ends, the source sees the stand-in exit.
 
-The streams of a Bus have the same reader and source: see bus/services/reading.py and bus/services/generator.py.
+The streams of a Bus have another protocol: see native/bus/streams.pxi.
 """

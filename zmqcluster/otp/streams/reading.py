@@ -11,7 +11,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Any
 
-from zmqcluster.core import Call, Down, Process, Scheduler, current_scheduler
+from zmqcluster.core import Down, Process, Scheduler, current_scheduler
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -94,27 +94,19 @@ class Reading(ABC):
 
     async def _stand_in_for_reader(self) -> None:
         set_label(f"reader of the stream {self.name}")
-        monitor(await self._receive_source())
+        monitor(await receive(Pid))
         self._source_exit = (await receive(Down)).reason
-
-    async def _receive_source(self) -> Pid:
-        """Runs in the stand-in."""
-        source: Pid = await receive(Pid)
-        return source
 
     async def _next_batch(self, source: Pid) -> tuple[list[Any], bool]:
         if self._is_complete:  # closed while it was being opened
             return [], True
         try:
-            batch: tuple[list[Any], bool] = await self._ask_for_batch(source)
+            batch: tuple[list[Any], bool] = await current_scheduler().call(source, NEXT, self._timeout_s)
         except (NoProcessError, ServerExited, CallTimeout) as error:
             if error.args[:1] != (source,):  # an error of the generator
                 raise
             raise self._about_stream(error, source) from None
         return batch
-
-    def _ask_for_batch(self, source: Pid) -> Call:
-        return current_scheduler().call(source, NEXT, self._timeout_s)
 
     def _about_stream(self, error: Exception, source: Pid) -> Exception:
         """Return the error of a call to the source, in terms that the reader knows."""

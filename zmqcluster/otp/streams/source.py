@@ -39,9 +39,6 @@ class Source:
     Args:
         raises: the errors that the generator declares.
         server: the GenServer that links to the source, if any. A durable one has a ``state``.
-
-    Attributes:
-        was_reader_waiting: whether the reader was waiting for an item when the stream ended.
     """
 
     def __init__(
@@ -51,7 +48,6 @@ class Source:
         server: Pid | None = None,
         state: StreamState | None = None,
     ) -> None:
-        self.was_reader_waiting = False
         self._scheduler = current_scheduler()
         self._server = server
         self._name = name
@@ -70,21 +66,12 @@ class Source:
         self._has_ended = False  # the generator has
         self._is_end_ready = False
 
-    @property
-    def is_reader_waiting(self) -> bool:
-        return self._request is not None
-
-    def room(self) -> tuple[int, int]:
-        """Return how many items and bytes the buffer takes before the generator has to wait."""
-        return BUFFERED_ITEMS_MAX - len(self._items), BUFFERED_BYTES_MAX - self._size_bytes
-
     async def run(self, items: AsyncGenerator[Any], stand_in: Pid) -> None:
         set_label(f"source of {self._name}")
         trap_exits()
         monitor(stand_in)
         try:
             reason = await self._serve(items)
-            self.was_reader_waiting = self.is_reader_waiting
             self._cut_off(self._name, reason)
             await self._stop_generator()
         finally:

@@ -184,12 +184,12 @@ class DetailCounts:
         finished_counts, _ = queue.durations()
         longest_s = queue.longest_s if any(finished_counts) else None
         for request in queue.running_requests():
-            age_s = self._now_s - request.busy_since_s
-            left_s = request.deadline_s - self._now_s
-            if request.is_stream:
-                evidence = evidence_of_stream(age_s, left_s)
+            if (writer := request.writer) is not None:
+                age_s = self._now_s - writer.busy_since_s
+                evidence = evidence_of_stream(age_s, writer.closed_s - self._now_s)
             else:
-                left_s = left_s if request.has_caller() else 0.0
+                age_s = self._now_s - request.began_s
+                left_s = request.deadline_s - self._now_s if request.has_caller() else 0.0
                 evidence = evidence_of_hang(
                     age_s, longest_s=longest_s, waiting_count=waiting_count, left_s=left_s, mean_s=queue.mean_s
                 )
