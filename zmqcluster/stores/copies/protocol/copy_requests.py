@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.network.protocol.effects import Effect, Send
-from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
+from zmqcluster.stores.copies.protocol.copy_holders import COPIES, CopyHolders
 from zmqcluster.stores.copies.protocol.copy_messages import CopyRequest, CopyResponse, FindRows, PutRows
 from zmqcluster.stores.copies.protocol.rows import Key, Row, keep_latest
 
@@ -48,10 +48,11 @@ class CopyRequests:
         """Send a request to all nodes; ``then`` gets the list of their answers.
 
         If each row has its two copies, the answers of all nodes but one are enough. Nobody waits for the slowest peer
-        then, so its requests would pile up: it is left out when it is far behind.
+        then, so its requests would pile up: it is left out when it is far behind. A sole holder has the only copies,
+        so its answer is always needed.
         """
         nodes = [self._me, *self._holders.visible]
-        spare_count = int(self._holders.are_settled())
+        spare_count = int(self._holders.are_settled() and len(self._holders.names()) >= COPIES)
         if spare_count and self._open_count(slowest := max(nodes, key=self._open_count)) >= OPEN_REQUESTS_MAX:
             nodes.remove(slowest)
             spare_count = 0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.protocols.core_network import CoreNetwork
-from zmqcluster.network.protocol.effects import Effect, Respond
+from zmqcluster.network.protocol.effects import Effect, Respond, Send
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.rows import REVISION, STATE, Key, Row
 
@@ -61,3 +61,29 @@ def test_kept_change_is_never_reported_unsaved_when_a_holder_is_lost() -> None:
     answers = [answer_after_a_loss(seed) for seed in range(SEEDS_COUNT)]
     assert ([False], b"2") not in answers
     assert ([None], b"2") in answers
+
+
+def test_node_without_copies_reads_the_rows_of_a_sole_holder() -> None:
+    """A command is such a node. Its own empty answer must not replace that of the holder."""
+    holder = ReplicatedCopies("a@h")
+    command = ReplicatedCopies("command@h", is_holder=False)
+    cores = {"a@h": holder, "command@h": command}
+    replies: dict[str, Any] = {}
+
+    def perform(*batches: tuple[str, list[Effect]]) -> None:
+        pending = [(node, effect) for node, effects in batches for effect in effects]
+        for node, effect in pending:
+            if isinstance(effect, Send):
+                pending += [(effect.peer, each) for each in cores[effect.peer].on_message(node, effect.message, 0)]
+            elif isinstance(effect, Respond):
+                replies[effect.ref] = effect.value
+
+    row = (*KEY, 1, "writer", 1, b"state", None)
+    holder.table.put([row])
+    perform(("a@h", holder.on_node_up("command@h", 0, is_holder=False)), ("command@h", command.on_node_up("a@h", 0)))
+    for now_ms in range(0, 60_000, 1_000):
+        perform(*((name, core.on_tick(now_ms)) for name, core in cores.items()))
+    assert command._holders.are_settled()
+    perform(("command@h", command.client.next_rows("all", KEY[0], "", 60_000)))
+    perform(("command@h", command.client.load("one", [KEY], 60_000)))
+    assert replies == {"all": ([row], None), "one": [row]}
