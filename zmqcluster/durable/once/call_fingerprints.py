@@ -49,6 +49,7 @@ __all__ = ["checksum_of", "hashes_of"]
 PLAIN = frozenset((type(None), int, str, bytes))  # their values are their own normal forms
 CACHED_MAX = 1_024  # methods, and classes
 EXPONENT_MAX = 400  # of a Decimal that is turned into a ratio. That of any float is smaller
+DIGITS_MAX = 4_300  # likewise, because the time grows with their square. It is Python's limit for the text of an int
 EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)  # other factories may return another default each time
 NO_DEFAULT = object()
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -60,7 +61,11 @@ Normalize = Callable[[Any], object]
 
 
 def hashes_of(cls: Any, method: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> tuple[int, int]:
-    """Return the checksum and the fingerprint of a call of a typed method. The fingerprint has 31 bits; 0 is none."""
+    """Return the checksum and the fingerprint of a call of a typed method. The fingerprint has 31 bits; 0 is none.
+
+    Raises:
+        FrameTooLarge: the arguments, or their normal form, exceed the size limit of a message.
+    """
     parameters = _parameters_of(cls, method)
     try:
         if keywords or len(arguments) > len(parameters.required) or not PLAIN.issuperset(map(type, arguments)):
@@ -210,10 +215,15 @@ def _normal_float(value: float) -> object:
 def _normal_decimal(value: Decimal) -> object:
     if not value.is_finite():
         return NUMBER, "nan" if value.is_nan() else str(float(value))
-    if not value or abs(value.adjusted()) <= EXPONENT_MAX:
-        return _normal_ratio(value)
-    sign, digits, _ = value.as_tuple()  # its ratio could fill the memory
-    return NUMBER, sign, bytes(digits).rstrip(b"\0"), value.adjusted()
+    if not value:
+        return 0
+    sign, all_digits, _ = value.as_tuple()
+    digits = bytes(all_digits).rstrip(b"\0")
+    if abs(value.adjusted()) > EXPONENT_MAX or len(digits) > DIGITS_MAX:
+        return NUMBER, sign, digits, value.adjusted()
+    if len(all_digits) > DIGITS_MAX:
+        value = Decimal((sign, tuple(digits), value.adjusted() + 1 - len(digits)))
+    return _normal_ratio(value)
 
 
 def _normal_complex(value: complex) -> object:

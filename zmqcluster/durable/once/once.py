@@ -56,6 +56,7 @@ from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
     EncodeError,
+    FrameTooLarge,
     KeyReused,
     NoSuchMethod,
     ProcessExit,
@@ -128,9 +129,12 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
         if key.startswith(STORED_KEY) and arguments[0].tries == 1 and not is_retry:
             new_message_id = arguments[0].id
     elif name in calls and not key.startswith(STORED_KEY):
-        checksum, fingerprint = hashes_of(type(server), name, arguments, keywords)
-        if not checksum:
-            _check_comparable(name, arguments, keywords)
+        try:
+            checksum, fingerprint = hashes_of(type(server), name, arguments, keywords)
+            if not checksum:
+                _check_comparable(name, arguments, keywords)
+        except FrameTooLarge as error:
+            raise Refusal(error.with_traceback(None)) from None
     call = OnceCall(name, key, checksum, fingerprint, stamp, new_message_id)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)

@@ -175,3 +175,14 @@ VALUES = st.recursive(
 @given(VALUES, VALUES)
 def test_fingerprints_are_equal_exactly_if_the_values_are(first, second):
     assert (of_value(first) == of_value(second)) == (first == second)
+
+
+def test_a_long_decimal_counts_by_its_value_without_becoming_a_ratio():
+    class Watched(Decimal):
+        def as_integer_ratio(self):
+            pytest.fail("this takes quadratic time")
+
+    long = "0." + "7" * 100_000
+    assert of_value(Watched(long)) == of_value(Watched(long + "00")) != of_value(Watched(long + "1"))
+    assert of_value(Watched("-12.5" + "0" * 100_000)) == of_value(-12.5)
+    assert of_value(Decimal("0." + "7" * 4_300)) == of_value(Fraction(7 * (10**4_300 // 9), 10**4_300))

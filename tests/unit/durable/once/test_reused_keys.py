@@ -12,6 +12,7 @@ from zmqcluster.durable.mail.letter import describe
 from zmqcluster.durable.once import once
 from zmqcluster.durable.once.call_fingerprints import checksum_of
 from zmqcluster.stores.row_store import Stage
+from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 
 pytestmark = both_layouts
 all_stages = pytest.mark.parametrize("stage", [Stage.NO_ROWS, Stage.SHARED, Stage.UPGRADED])
@@ -145,3 +146,11 @@ async def test_arguments_that_cannot_be_compared_are_refused_on_the_same_node(no
     with pytest.raises(zc.EncodeError, match="argument 'payments' of book"):
         await till.book.once("invoice")(payments=[Payment(25)])
     assert await till.book([Payment(1)]) == 1
+
+
+@pytest.mark.zmqcluster(copy_messages=False)
+async def test_an_argument_above_the_size_limit_is_refused_without_a_crash(store):
+    purse = await Purse.start_link(name="a")
+    with pytest.raises(zc.FrameTooLarge):
+        await purse.book.once("invoice")(10, bytes(MESSAGE_BYTES_MAX))
+    assert await purse.book.once("invoice")(10) == [10]
