@@ -4,11 +4,13 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from itertools import count
 from math import inf, nan
 from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
+from pydantic import BaseModel, Field
 
 from zmqcluster.bus.stored_queues.reused_ids import has_equal_value
 from zmqcluster.bus.values import encode_value
@@ -144,3 +146,15 @@ def test_class_may_have_gained_a_field():
 
 def test_damaged_value_is_different():
     assert not has_equal_value(b"\xc1", encode_value(1))
+
+
+def test_fields_that_a_factory_has_filled_do_not_count():
+    class Ticket(BaseModel):
+        seat: int
+        number: int = Field(default_factory=count().__next__)
+        notes: list[str] = Field(default_factory=list)
+
+    noted = Ticket(seat=1)
+    noted.notes.append("aisle")
+    assert are_equal([Ticket(seat=1)], [Ticket(seat=1)])
+    assert not any(are_equal(Ticket(seat=1), other) for other in (Ticket(seat=2), Ticket(seat=1, number=-1), noted))

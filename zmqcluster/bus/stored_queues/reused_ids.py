@@ -28,7 +28,7 @@ from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import split_enum_values
 from zmqcluster.errors import DecodeError, EncodeError, KeyReused
-from zmqcluster.native.shapes.model_shape import UNSET
+from zmqcluster.native.shapes.model_shape import UNSET, generated_fields
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.queues.appending import EarlierMessage
@@ -144,13 +144,17 @@ def _are_equal(one: Encoded, other: Encoded) -> bool:
     if one.content == other.content:
         return True
     given = plain(other)
+    generated: set[str] = set()  # the fields that a factory has filled in both, such as a timestamp
     with suppress(Exception):  # as from an array within a container, or a signalling NaN
-        if _compares_equal(plain(one), given):
+        stored = plain(one)
+        generated = generated_fields(stored) & generated_fields(given)
+        if _compares_equal(stored, given):
             return True
     one_parts, other_parts = _parts_of(one, type(given)), _parts_of(other, type(given))
     if not one_parts or type(opened(one)) is not type(opened(other)) or one_parts.keys() != other_parts.keys():
         return False
-    return all(_are_equal(part, other_parts[place]) for place, part in one_parts.items())
+    places = [place for place in one_parts if not (generated and isinstance(place, tuple) and place[1] in generated)]
+    return all(_are_equal(one_parts[place], other_parts[place]) for place in places)
 
 
 def _compares_equal(one: Any, other: Any) -> bool:

@@ -8,6 +8,10 @@ if either hash matches:
 - The *fingerprint* covers their *normal form*, which is the same for equal calls. Releases before 0.10 store none, and
   their checksum alone cannot show that two calls differ.
 
+A pydantic model may have *generated* fields, which the caller has not set and a factory has filled, such as a time.
+These differ in each retry, so such a call is stored with the *checksum as given*, which leaves them out, in place of
+the checksum. Its fingerprint still covers them.
+
 The normal form is a stored format, with these rules:
 
 - A required parameter counts by its position, and any other by its name, however the caller has passed it.
@@ -23,6 +27,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
+from contextvars import Context, ContextVar
 from dataclasses import MISSING
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
@@ -30,6 +35,7 @@ from enum import Enum
 from fractions import Fraction
 from functools import lru_cache, partial
 from math import isfinite
+from sys import modules
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -40,11 +46,11 @@ from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import without_field_classes
 from zmqcluster.native.shapes.custom_shape import CustomShape
 from zmqcluster.native.shapes.library_shape import library_shape
-from zmqcluster.native.shapes.model_shape import is_model
+from zmqcluster.native.shapes.model_shape import generated_fields, is_model
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.native.shapes.shape import Shape
 
-__all__ = ["checksum_of", "hashes_of"]
+__all__ = ["checksum_as_given", "checksum_of", "hashes_of"]
 
 PLAIN = frozenset((type(None), int, str, bytes))  # their values are their own normal forms
 CACHED_MAX = 1_024  # methods, and classes
@@ -53,6 +59,7 @@ DIGITS_MAX = 4_300  # likewise, because the time grows with their square. It is 
 EMPTY_FACTORIES = (list, dict, set, frozenset, tuple)  # other factories may return another default each time
 NO_DEFAULT = object()
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+LEFT_OUT: ContextVar[set[str]] = ContextVar("left_out")  # within ``checksum_as_given``: the generated fields so far
 
 # Any other normal form is a tuple that begins with one of these.
 SEQUENCE, MAPPING, SET, RATIO, NUMBER, INSTANT, TIME, RECORD, ENCODED, UNKNOWN = range(10)
@@ -81,6 +88,20 @@ def checksum_of(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
         return crc32(without_field_classes(encode, (arguments, sorted(keywords.items()))))
     except EncodeError:
         return 0
+
+
+def checksum_as_given(arguments: tuple[Any, ...], keywords: dict[str, Any]) -> int:
+    """Return the checksum without generated fields, or 0 if there are none. The call must have a fingerprint.
+
+    Like the plain checksum, it does not depend on the parameters of the method.
+    """
+    values = (*arguments, *(keywords[name] for name in sorted(keywords)))
+    if "pydantic.main" not in modules or PLAIN.issuperset(map(type, values)):
+        return 0
+    left_out: set[str] = set()
+    with LEFT_OUT.set(left_out):
+        normal = _normal_values(values)
+    return crc32(encode((normal, sorted(keywords)))) if left_out else 0
 
 
 def _fingerprint(crc: int) -> int:
@@ -175,7 +196,7 @@ def _field_defaults(cls: Any) -> dict[str, object] | None:
 def _normal_default(default: object, factory: Any) -> object:
     if factory in EMPTY_FACTORIES:
         return _normal(factory())
-    return NO_DEFAULT if default is MISSING else _normal(default)
+    return NO_DEFAULT if default is MISSING else Context().run(_normal, default)  # it is cached, so without LEFT_OUT
 
 
 def _normal_record(name: str, defaults: dict[str, object], value: Any) -> tuple[object, ...]:
@@ -190,6 +211,11 @@ def _normal_record(name: str, defaults: dict[str, object], value: Any) -> tuple[
 
 
 def _normal_model(name: str, defaults: dict[str, object], value: Any) -> object:
+    if (left_out := LEFT_OUT.get(None)) is not None:
+        generated = generated_fields(value)
+        left_out |= generated
+        given = value.model_fields_set  # these count even if they equal a default, which a deploy may change
+        defaults = {each: NO_DEFAULT if each in given else defaults[each] for each in defaults if each not in generated}
     record = _normal_record(name, defaults, value)
     return (*record, _normal_mapping(value.model_extra)) if value.model_extra else record
 

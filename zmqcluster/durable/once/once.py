@@ -39,7 +39,7 @@ from zmqcluster.core import (
     failure_error,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.durable.once.call_fingerprints import hashes_of
+from zmqcluster.durable.once.call_fingerprints import checksum_as_given, hashes_of
 from zmqcluster.durable.once.kept_replies import (
     MISSING,
     REFUSED,
@@ -112,7 +112,7 @@ class OnceCall(NamedTuple):
 
     method: str
     key: str
-    checksum: int
+    checksums: tuple[int, ...]  # the first is stored, and a stored one may equal any; none is 0
     fingerprint: int
     stamp: int
     new_message_id: str | None = None  # of a stored message that its queue passes on for the first time
@@ -123,24 +123,32 @@ def call_once(calls: dict[str, Any], server: Any, name: str, key: str, /, *argum
     state: SavedState = server._saved
     stamp, is_retry = keywords.pop(TRY, (0, FIRST_TRY))
     new_message_id = None
-    checksum = fingerprint = 0  # a stored message is not compared, because a redelivered one has another ``tries``
+    checksums: tuple[int, ...] = ()
+    fingerprint = 0  # a stored message is not compared, because a redelivered one has another ``tries``
     if name.startswith(HANDLER_PREFIX):
         name, arguments = name.removeprefix(HANDLER_PREFIX), unpacked_arguments(arguments)
         if key.startswith(STORED_KEY) and arguments[0].tries == 1 and not is_retry:
             new_message_id = arguments[0].id
     elif name in calls and not key.startswith(STORED_KEY):
-        try:
-            checksum, fingerprint = hashes_of(type(server), name, arguments, keywords)
-            if not checksum:
-                _check_comparable(name, arguments, keywords)
-        except FrameTooLarge as error:
-            raise Refusal(error.with_traceback(None)) from None
-    call = OnceCall(name, key, checksum, fingerprint, stamp, new_message_id)
+        checksums, fingerprint = _hashes(type(server), name, arguments, keywords)
+    call = OnceCall(name, key, checksums, fingerprint, stamp, new_message_id)
     found = KeptReplies(state.extra_fields).find(name, key)
     run = partial(_run, calls, server, call, arguments, keywords)
     if found[0] is MISSING and GENERATIONS in state.extra_fields and not state.feature(ReplyRows).is_new(key):
         return _answer_after_query(state, call, is_retry, run)
     return _answer(state, call, is_retry, run, found, NO_REPLY_ROWS)
+
+
+def _hashes(cls: type, name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> tuple[tuple[int, ...], int]:
+    """Return the checksums and the fingerprint of a call. Raise a Refusal if its arguments could not be sent."""
+    try:
+        checksum, fingerprint = hashes_of(cls, name, arguments, keywords)
+        if not checksum:
+            _check_comparable(name, arguments, keywords)
+        as_given = fingerprint and checksum_as_given(arguments, keywords)
+    except FrameTooLarge as error:
+        raise Refusal(error.with_traceback(None)) from None
+    return tuple(filter(None, (as_given, checksum))), fingerprint
 
 
 def _check_comparable(name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
@@ -206,7 +214,7 @@ def _check_reply(call: OnceCall, found: Found) -> None:
         raise Refusal(reply.error)
     if record is None or not (record.fingerprint and call.fingerprint):
         return
-    if record.fingerprint == call.fingerprint or (call.checksum and record.checksum == call.checksum):
+    if record.fingerprint == call.fingerprint or record.checksum in call.checksums:
         return
     raise Refusal(KeyReused(call.key, copy_value(reply, may_be_partial=True)))
 
@@ -345,7 +353,8 @@ def _keep_refusal(server: Any, call: OnceCall, refusal: Refusal) -> None:
 def _keep(state: SavedState, call: OnceCall, reply: Any) -> None:
     """Store a reply as a row, or in the state if the store has no rows."""
     in_state = KeptReplies(state.extra_fields)
-    record = ReplyRecord(0, hash_of_method(call.method), call.checksum, call.stamp, call.fingerprint)
+    checksum = call.checksums[0] if call.checksums else 0
+    record = ReplyRecord(0, hash_of_method(call.method), checksum, call.stamp, call.fingerprint)
     if state.writer.stage is Stage.NO_ROWS and GENERATIONS not in state.extra_fields:
         in_state.record_dropped(in_state.keep(call.method, call.key, record, reply))
     else:

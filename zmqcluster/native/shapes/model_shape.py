@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from datetime import date, time
 from typing import Any
 
 from zmqcluster.native.reachable_code import assigned_names
@@ -11,7 +12,7 @@ from zmqcluster.native.shapes.base64_fields import base64_pairs
 from zmqcluster.native.shapes.shape import Shape, excluded_pairs, not_set
 from zmqcluster.support.private_names import private_attribute
 
-__all__ = ["EXTRA", "FIELDS_SET", "PRIVATE", "UNSET", "ModelShape", "is_model"]
+__all__ = ["EXTRA", "FIELDS_SET", "PRIVATE", "UNSET", "ModelShape", "generated_fields", "is_model"]
 
 UNSET = "#unset"  # the fields that are not in model_fields_set
 # The slots of a model. Pydantic's only public way to set them, model_construct, runs the hooks of the class.
@@ -24,6 +25,20 @@ set_attribute = object.__setattr__
 def is_model(cls: type[Any]) -> bool:
     main = sys.modules.get("pydantic.main")
     return main is not None and issubclass(cls, main.BaseModel) and cls is not main.BaseModel
+
+
+def generated_fields(value: Any) -> set[str]:
+    """Return the fields of a model that a factory has filled with a time, an id or a similar value. Others have none.
+
+    A list or a nested model does not count, because its owner may have changed it without setting the field.
+    """
+    if not is_model(type(value)):
+        return set()
+    from uuid import UUID  # slow to import
+
+    fields = type(value).model_fields
+    unset = [name for name in fields.keys() - value.model_fields_set if fields[name].default_factory is not None]
+    return {name for name in unset if isinstance(vars(value).get(name), (str, bytes, int, float, date, time, UUID))}
 
 
 class ModelShape(Shape):

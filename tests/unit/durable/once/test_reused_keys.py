@@ -2,8 +2,10 @@
 
 import asyncio
 from decimal import Decimal
+from uuid import UUID, uuid4
 
 import pytest
+from pydantic import BaseModel, Field
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
@@ -154,3 +156,44 @@ async def test_an_argument_above_the_size_limit_is_refused_without_a_crash(store
     with pytest.raises(zc.FrameTooLarge):
         await purse.book.once("invoice")(10, bytes(MESSAGE_BYTES_MAX))
     assert await purse.book.once("invoice")(10) == [10]
+
+
+class Line(BaseModel):
+    cents: int = 0
+    id: UUID = Field(default_factory=uuid4)
+
+
+@zc.message
+class Invoice(BaseModel):
+    customer: str
+    id: UUID = Field(default_factory=uuid4)
+    fee: Line = Field(default_factory=Line)
+    lines: list[Line] = Field(default_factory=list)
+
+
+@all_stages
+async def test_fields_that_a_factory_has_filled_do_not_count(store, stage):
+    store.present_stage = stage
+    book = (await Purse.start_link(name="a")).book.once("invoice")
+    first = Invoice(customer="ada")
+    assert await book(10, {"for": first}) == [10]
+    assert await book(10, {"for": Invoice(customer="ada")}) == [10]
+    assert await book(10, {"for": Invoice.model_validate(first.model_dump())}) == [10]  # which sets all fields
+
+    with_line, with_fee = Invoice(customer="ada"), Invoice(customer="ada")
+    with_line.lines.append(Line())
+    with_fee.fee.cents = 5
+    for other in (Invoice(customer="bob"), Invoice(customer="ada", id=uuid4()), with_line, with_fee):
+        with pytest.raises(zc.KeyReused):
+            await book(10, {"for": other})
+
+
+@pytest.mark.parametrize("earlier_try", [0, 1])
+async def test_a_retry_with_generated_fields_matches_across_releases(store, monkeypatch, earlier_try):
+    book = (await Purse.start_link(name="a")).book.once("invoice")
+    invoice = Invoice(customer="ada")
+    for number in range(2):
+        with monkeypatch.context() as patch:
+            if number == earlier_try:
+                patch.setattr(once, "checksum_as_given", lambda *_: 0)
+            assert await book(10, invoice) == [10]
