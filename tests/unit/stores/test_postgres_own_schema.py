@@ -95,6 +95,22 @@ def test_role_that_may_not_create_a_schema_uses_public_or_the_one_it_is_given(ha
     assert schemas(url) == ["zmqcluster" if has_schema else "public"]
 
 
+def test_role_with_the_name_of_the_schema_hides_no_tables():
+    shared, empty = new_database(), new_database()
+    sql(shared, "CREATE ROLE zmqcluster LOGIN SUPERUSER")
+    shared, empty = (url.replace("//test@", "//zmqcluster@") for url in (shared, empty))
+    sql(shared, "CREATE TABLE orders (id int)")
+    with pytest.raises(zc.ConfigError, match="the role is named zmqcluster"):
+        enqueue(shared)
+    sql(shared, "CREATE SCHEMA actors")  # as the error advises
+    assert replace_state(with_path(shared, "actors")) is None
+    assert (schemas(shared), sql(shared, "SELECT current_schema()::text")) == (["actors"], [("public",)])
+
+    assert replace_state(empty) is None
+    sql(empty, "CREATE TABLE public.orders (id int)")
+    assert (replace_state(empty), schemas(empty)) == (b"500", ["zmqcluster"])
+
+
 @pytest.mark.parametrize("path", ["public", "zmqcluster", "public,zmqcluster", "actors,public"])
 def test_every_path_with_public_or_the_own_schema_finds_the_store(path):
     url = new_database()

@@ -39,12 +39,20 @@ HAS_GUARD = """EXISTS (
     SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
     WHERE nspname = 'public' AND relname = 'zmqcluster_store' AND relkind = 'v'
 )"""
+# The default path begins with "$user", so the new schema would become the current one of a role with the same name.
+WOULD_HIDE_TABLES = f"""current_user = '{OWN_SCHEMA}' AND strpos(current_setting('search_path'), '$user') > 0
+    AND has_database_privilege(current_database(), 'CREATE') AND EXISTS (
+    SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE nspname = 'public' AND relkind IN ('r', 'p')
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND deptype = 'e')
+)"""
 # One statement, so that its snapshot shows all or nothing of a store that another node is creating.
 LOCATE = f"""
 SELECT store.name::text, has_schema_privilege(store.name, 'USAGE'),
     {PATH_HAS_PUBLIC} AND coalesce(current_schema(), 'public') = 'public' AND NOT {SELECTS_PUBLIC},
     {PATH_HAS_PUBLIC} AND {HAS_GUARD},
     {HAS_OWN_SCHEMA},
+    {WOULD_HIDE_TABLES},
     array_to_string(ARRAY(SELECT quote_ident(unnest('{OWN_SCHEMA}'::name || current_schemas(false)))), ', ')
 FROM (SELECT) AS one LEFT JOIN (
     SELECT name
@@ -83,18 +91,26 @@ MISSING = (
     "would start without their data. Restore a backup of the database. To accept the loss instead, run the SQL "
     f"command 'DROP VIEW {GUARD}'"
 )
+SAME_NAME = (
+    f"the role is named {OWN_SCHEMA}, so the store's new schema {OWN_SCHEMA} would come first in its search_path, and "
+    "hide the tables in public. Nothing was created. Rename the role, or give the store another schema: run "
+    "'CREATE SCHEMA actors', and add ?options=-csearch_path%3Dactors to the store's URL"
+)
 
 
 def search_path_for(located: Row) -> str | None:
     """Return the ``search_path`` for the store's transactions, from the row of LOCATE; None if the session's is right.
 
     Raises:
-        Rejected: the database has a store that this connection cannot reach, so it must not create another.
+        Rejected: the database has a store that this connection cannot reach, so it must not create another. Or a
+            new store would hide the application's tables.
     """
-    schema, may_use_schema, defaults_to_public, has_guard, has_own_schema, own_path = located
+    schema, may_use_schema, defaults_to_public, has_guard, has_own_schema, would_hide_tables, own_path = located
     if schema is not None and not may_use_schema:
         raise Rejected(NO_USAGE.format(schema=schema), "")
     if schema is None and has_guard and not has_own_schema:
         raise Rejected(MISSING, "")
+    if schema is None and defaults_to_public and would_hide_tables and not has_own_schema:
+        raise Rejected(SAME_NAME, "")
     uses_own_schema = (defaults_to_public or has_guard) if schema is None else schema == OWN_SCHEMA
     return own_path if uses_own_schema else None
