@@ -65,10 +65,10 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     Reply,
     Stop,
     decode,
-    encode,
     message,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
+from zmqcluster.native.codec import encode_with_names as encode
 from zmqcluster.support import constants
 from zmqcluster.support.lazy_imports import IMPORTERS, import_name, is_common, make_slotted, names_in, use_slots
 

@@ -39,7 +39,6 @@ from zmqcluster.core import (
     Reply,
     Stop,
     decode,
-    encode,
     message,
 )
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
@@ -71,6 +70,7 @@ from zmqcluster.exits import (
     is_expected,
 )
 from zmqcluster.ids import NodeName, Pid, Ref
+from zmqcluster.native.codec import encode_with_names as encode
 from zmqcluster.network.discovery.discovery import Discovery
 from zmqcluster.network.discovery.dns import DNS, DNSSRV, KubernetesDNS, KubernetesDNSSRV
 from zmqcluster.network.discovery.etcd import EtcdDiscovery

@@ -64,9 +64,9 @@ from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 
 __all__ = [
     "ENUM_HEADER", "decode", "decode_stored", "decode_varint", "encode", "encode_declaring", "encode_noted",
-    "encode_payload", "encode_result", "encode_stored", "encode_varint", "find_decodable", "join_notes", "message",
-    "register_message", "register_str", "split_notes", "split_parts", "split_values", "viewable", "with_enum_header",
-    "without_notes",
+    "encode_payload", "encode_result", "encode_stored", "encode_varint", "encode_with_names", "find_decodable",
+    "join_notes", "message", "register_message", "register_str", "split_notes", "split_parts", "split_values",
+    "viewable", "with_enum_header", "without_notes",
 ]
 
 

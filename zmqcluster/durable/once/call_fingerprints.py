@@ -43,7 +43,7 @@ from zmqcluster.core import encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.message_types import MESSAGE_TYPES
-from zmqcluster.native.newer_types import without_field_classes
+from zmqcluster.native.newer_types import fingerprinting, without_field_classes
 from zmqcluster.native.shapes.custom_shape import CustomShape
 from zmqcluster.native.shapes.library_shape import library_shape
 from zmqcluster.native.shapes.model_shape import generated_fields, is_model
@@ -221,7 +221,7 @@ def _normal_model(name: str, defaults: dict[str, object], value: Any) -> object:
 
 
 def _normal_parts(name: str, shape: Shape, value: Any) -> object:
-    return (RECORD, name, *_normal_values(shape.values(value)))
+    return (RECORD, name, *_normal_values(fingerprinting(shape.values, value)))
 
 
 def _normal_mapping(value: Mapping[Any, Any]) -> object:

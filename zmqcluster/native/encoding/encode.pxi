@@ -30,10 +30,15 @@ cdef extern from *:
 
 
 def encode(value):
+    """Return the bytes of ``value`` without the notes of the rank LAYOUT, so fields count by their positions."""
+    return encoded(value, False)
+
+
+def encode_with_names(value):
     """Serialise a value to bytes in the format of messages between nodes. ``decode`` turns the bytes back into an equal
     value.
 
-    The fields of a plain ``@message`` class are written by position, without their names.
+    The bytes include the names of fields, so they can still be decoded after a class has reordered or gained fields.
 
     Args:
         value: Any value that can be sent to another node.
@@ -41,7 +46,8 @@ def encode(value):
         EncodeError: A part of the value cannot be encoded. The error names the path to that part.
         FrameTooLarge: The result exceeds the size limit of a message.
     """
-    return encoded(value, False)
+    # This is ``zc.encode``, which the ``encode`` function of a class may call. Fingerprints must stay without names.
+    return encoded(value, not (refusing_calls and is_fingerprinting()))
 
 
 def encode_noted(value):

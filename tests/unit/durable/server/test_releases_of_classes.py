@@ -10,6 +10,7 @@ import zmqcluster as zc
 from tests.support.program_releases import Releases
 from tests.support.program_releases import release as release
 from tests.unit.durable.slow_store import SlowStore
+from zmqcluster.native.codec import encode as without_names
 from zmqcluster.native.codec import split_parts
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.store import Change, Key
@@ -119,7 +120,7 @@ async def test_edit_that_cannot_load_names_class_field_and_worker(
 
 async def test_state_without_names_is_read_by_position_and_not_written(store: SlowStore, release: Releases) -> None:
     hook = "def __post_init__(self): object.__setattr__(self, 'cents', self.cents * 100)"
-    old = zc.encode({"last": release(source(FROZEN, "cents: int")).Entry(150), "count": 1})
+    old = without_names({"last": release(source(FROZEN, "cents: int")).Entry(150), "count": 1})
     await save(store, old)
     entry = await run(release(source(FROZEN, "cents: int", "note: str = ''", hook)), "read")
     assert (entry.cents, entry.note, state_of(store)) == (150, "", old)
@@ -128,13 +129,14 @@ async def test_state_without_names_is_read_by_position_and_not_written(store: Sl
 async def test_higher_version_gives_a_state_its_names(store: SlowStore, release: Releases) -> None:
     version = "    version: ClassVar = 2\n"
     program = release(source(FROZEN, "payer: str", "payee: str") + version)
-    await save(store, zc.encode({"last": program.Entry("ada", "bob"), "count": 1}))
+    await save(store, without_names({"last": program.Entry("ada", "bob"), "count": 1}))
     await run(program, "read")
     assert (await run(release(source(FROZEN, "payee: str", "payer: str") + version), "read")).payer == "ada"
 
 
 async def test_new_field_before_others_without_names_is_refused(store: SlowStore, release: Releases) -> None:
-    await save(store, zc.encode({"last": release(source(FROZEN, "cents: int", "note: str")).Entry(1, "a"), "count": 1}))
+    entry = release(source(FROZEN, "cents: int", "note: str")).Entry(1, "a")
+    await save(store, without_names({"last": entry, "count": 1}))
     with pytest.raises(zc.StartFailed, match=r"Entry\.fee would be a str: .* new fields must be the last"):
         await run(release(source(FROZEN, "cents: int", "fee: int = 0", "note: str = ''")), "read")
 
