@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections import Counter
 from collections.abc import Iterator
@@ -9,6 +10,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.layouts import SHARDS_COUNT, with_shards
+from zmqcluster.support.pytest_run import CLUSTER_VARIABLE
+
+os.environ.pop(CLUSTER_VARIABLE, None)  # the nodes of earlier releases would not join a cluster of this run
 
 
 @pytest.fixture(params=[None, SHARDS_COUNT], ids=lambda count: "shards" if count else "plain")

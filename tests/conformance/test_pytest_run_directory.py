@@ -1,11 +1,14 @@
-"""A run of pytest has its own run directory, so a test without our fixtures does not reach the host's programs."""
+"""A run of pytest has its own run directory and cluster, so a test without our fixtures reaches no real program."""
 
 import os
 from pathlib import Path
 
 import pytest
 
-from zmqcluster.support.pytest_run import own_run_directory
+import zmqcluster as zc
+from zmqcluster.network.transport.security import cookie
+from zmqcluster.program import settings
+from zmqcluster.support.pytest_run import NETWORK_VARIABLES, own_cluster, own_run_directory
 
 pytest_plugins = ["pytester"]
 
@@ -54,3 +57,37 @@ def test_directory_that_the_user_has_named_is_kept(monkeypatch, tmp_path):
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
     with own_run_directory():
         assert Path(os.environ["ZMQCLUSTER_RUN_DIR"]) == tmp_path
+
+
+@pytest.fixture
+def without_settings(monkeypatch, tmp_path):
+    for name in (*NETWORK_VARIABLES, "ZMQCLUSTER_RUN_DIR"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+
+
+def cluster_of_a_run():
+    with own_run_directory(), own_cluster():
+        name = zc.Node("a@127.0.0.1", cookie="of the plant", cluster="plant").cluster
+        assert zc.Node("b@127.0.0.1", cookie="of the plant", cluster=name).cluster == name  # as a command passes it on
+        return name
+
+
+@pytest.mark.parametrize("source", [cookie.VARIABLE, cookie.FILE_NAME, settings.FILE.name])
+def test_each_run_with_the_developers_settings_has_its_own_cluster(without_settings, monkeypatch, tmp_path, source):
+    assert cluster_of_a_run() == "plant"
+    if source == cookie.VARIABLE:
+        monkeypatch.setenv(source, "of the plant")
+    else:
+        Path(source).touch()
+    assert len({"plant", cluster_of_a_run(), cluster_of_a_run()}) == 3
+    monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
+    assert cluster_of_a_run() == "plant"
+
+
+def test_run_with_a_cookie_reaches_its_subprocesses_in_its_own_cluster(pytester, monkeypatch):
+    monkeypatch.delenv("ZMQCLUSTER_RUN_DIR", raising=False)
+    monkeypatch.setenv(cookie.VARIABLE, "of the developer")
+    pytester.makepyfile(test_shop=CASES + "        assert '-pytest-' in zc.Node('a@127.0.0.1').cluster")
+    pytester.runpytest_subprocess("-p", "no:django").assert_outcomes(passed=1)

@@ -71,6 +71,7 @@ from zmqcluster.stores.open_store import COPIES as COPIES_STORE
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Store
 from zmqcluster.support.constants import BUSY_POLL_NS
+from zmqcluster.support.pytest_run import cluster_in_run
 
 if TYPE_CHECKING:
     from zmqcluster.network.transport.zeromq.transport import ZmqTransport
@@ -142,7 +143,6 @@ class Node:
         self._options = options = checked_options(name, given)
         self.name = NO_NAME if name is None else NodeName.parse(name)
         self.incarnation = new_incarnation() if options["incarnation"] is None else options["incarnation"]
-        self.cluster = options["cluster"]
         self.inspect_values = options["inspect_values"]
         self.timing = options["timing"] or Timing.lan()
         seed = SystemRandom().getrandbits(128) if options["seed"] is None else options["seed"]
@@ -175,6 +175,7 @@ class Node:
             self._run_dirs.open()  # reports a mistake in the settings now, not at the start
         # The cookies, or None.
         self.keyring = find_keyring(options["cookie"]) if on_sockets else None
+        self.cluster = options["cluster"] if self.keyring is None else cluster_in_run(options["cluster"])
         self._transport = self._sockets(options) if on_sockets else options["transport"]
         self._scheduler: Scheduler | None = None
         self._subscriptions = NodeSubscriptions()

@@ -8,12 +8,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
-__all__ = ["PYTEST_RUNS", "STORE_VARIABLE", "PytestRun", "inherited_run", "own_run_directory", "running_tests"]
+__all__ = [
+    "PYTEST_RUNS",
+    "STORE_VARIABLE",
+    "PytestRun",
+    "cluster_in_run",
+    "inherited_run",
+    "own_cluster",
+    "own_run_directory",
+    "running_tests",
+]
 
 STORE_VARIABLE = "ZMQCLUSTER_STORE"
 RUN_VARIABLE = "ZMQCLUSTER_PYTEST_RUN"  # a PytestRun as JSON, for the subprocesses of tests
 RUN_DIR_VARIABLE = "ZMQCLUSTER_RUN_DIR"
 RUN_DIR_PREFIX = "zmqcluster-pytest-"
+CLUSTER_VARIABLE = "ZMQCLUSTER_PYTEST_CLUSTER"  # what the nodes of a run append to the name of their cluster
+# The places that can give a node a cookie or a topology. The modules that read them are too slow to import here.
+NETWORK_VARIABLES = ("ZMQCLUSTER_COOKIE", "ZMQCLUSTER_COOKIE_FILE", "ZMQCLUSTER_CONFIG", "ZMQCLUSTER_TOPOLOGIES")
+NETWORK_FILES = ("~/.zmqcluster.cookie", "zmqcluster.toml")
 
 
 class PytestRun(NamedTuple):
@@ -75,6 +88,31 @@ def own_run_directory() -> Iterator[None]:
         os.environ.pop(RUN_DIR_VARIABLE, None)
         if outer is not None:
             os.environ[RUN_DIR_VARIABLE] = outer
+
+
+@contextmanager
+def own_cluster() -> Iterator[None]:
+    """Keep a run that has its own run directory apart from the nodes that the developer's settings reach over TCP.
+
+    Without such settings, only the tests' own cookies open ports, as for a container that cannot know the run's name.
+    """
+    directory = os.path.basename(os.environ.get(RUN_DIR_VARIABLE, ""))
+    has_files = any(os.path.exists(os.path.expanduser(each)) for each in NETWORK_FILES)
+    outer = os.environ.get(CLUSTER_VARIABLE)
+    if directory.startswith(RUN_DIR_PREFIX) and (has_files or any(map(os.environ.get, NETWORK_VARIABLES))):
+        os.environ[CLUSTER_VARIABLE] = directory.removeprefix("zmqcluster")
+    try:
+        yield
+    finally:
+        os.environ.pop(CLUSTER_VARIABLE, None)
+        if outer is not None:
+            os.environ[CLUSTER_VARIABLE] = outer
+
+
+def cluster_in_run(cluster: str) -> str:
+    """Return the name that a cluster has in the current run, if any. A command may have read that name from a node."""
+    suffix = os.environ.get(CLUSTER_VARIABLE, "")
+    return cluster.removesuffix(suffix) + suffix
 
 
 def _remove_run_directory(directory: str, owner_pid: int) -> None:

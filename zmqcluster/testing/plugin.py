@@ -17,7 +17,7 @@ A plain ``def`` test may use the fixtures too, and advances the time itself: ``c
 
 Pytest loads this module in every run of an environment that has zmqcluster. Rule: until a test uses one of its fixtures
 or its mark, the plugin imports no more of the package, and changes nothing, except that a node refuses the
-program's real store, and gets another run directory. It only reads public names of pytest.
+program's real store, and gets another run directory and cluster name. It only reads public names of pytest.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from zmqcluster.support.private_names import changed_in
-from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, own_run_directory, running_tests
+from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, own_cluster, own_run_directory, running_tests
 
 if TYPE_CHECKING:
     from zmqcluster.otp.shared import Shared
@@ -68,9 +68,10 @@ CLOSURE_HAS_OVERRIDDEN = tuple(map(int, pytest.version_tuple[:2])) >= (9, 1)
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Choose the run directory before a conftest.py imports the application, whose import may start a Bus."""
+    """Choose the run directory and the cluster before a conftest.py imports the application, which may start a Bus."""
     stack = ExitStack()
     stack.enter_context(own_run_directory())
+    stack.enter_context(own_cluster())
     early_config.add_cleanup(stack.close)
 
 
