@@ -80,7 +80,10 @@ class Store(Protocol):
     """The methods of a store. Each call takes many rows, and may be retried after a lost answer."""
 
     async def identity(self) -> str:
-        """Return a unique identifier of this store. All nodes of a cluster must use the same one."""
+        """Return a unique identifier of this store. All nodes of a cluster must use the same one.
+
+        It should be random, because the key that encrypts the cursors of indexes is derived from it.
+        """
         ...
 
     async def load(self, keys: list[Key]) -> list[Saved]:

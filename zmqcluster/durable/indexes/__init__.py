@@ -4,6 +4,7 @@
                computed.py                     an index whose key is computed from attributes
     a commit   server_entries.py               the entries of a state, which are written with it
     a query    index.py, saved_attributes.py   reads entries, states and the catalog from one snapshot
+               cursors.py                      the encrypted position between two pages
                job_search.py                   the same for the built-in index of jobs
     a deploy   catalog.py, hosts.py            which indexes are complete, and which ones each node maintains
                backfill.py                     keeps the catalog true, and makes an index complete

@@ -16,15 +16,14 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, Self
-from zlib import crc32
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, Definition
+from zmqcluster.durable.indexes.cursors import Cursors, Position, secret_in, secret_of, with_secret
 from zmqcluster.durable.indexes.definition import Hints, IndexDefinition
 from zmqcluster.durable.indexes.hosts import ask_any_host, ask_hosts, hosted_classes
 from zmqcluster.durable.indexes.keys import VALUE_BYTES_MAX, EncodedValue, encode_value
@@ -42,7 +41,7 @@ from zmqcluster.errors import (
 from zmqcluster.native.brief_text import outline
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
-from zmqcluster.stores.index_store import Hit, IndexRange
+from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 
@@ -55,6 +54,7 @@ PAGE_HITS = 250
 GRACE_S = 3.0
 GRACE_PAUSE_S = 0.05
 GRACE_ENDS_S: NodeKey[dict[tuple[str, str], float]] = NodeKey("durable.indexes.grace")  # by kind and index
+CURSOR_SECRETS: NodeKey[dict[str, bytes]] = NodeKey("durable.indexes.secrets")  # by kind, from its first read on
 ROWS_TEXT = ROWS.encode()
 # By the tag of a datetime: the tag of those that it cannot be compared with, and the end of the error's text.
 OTHER_TIMES = {
@@ -209,6 +209,10 @@ class Query:
         self.equal_values = None if has_bounds else list(values)
         self.range = IndexRange(kind, name, self._prefix + first, self._prefix + end)
 
+    @property
+    def cursors(self) -> Cursors:
+        return Cursors((self._kind, self._name, self._definition["attributes"]), self._prefix)
+
     def _encoded(self, position: int, value: object) -> bytes:
         """Return the bytes of a value of the attribute at ``position``. A datetime also adds to ``misfits``."""
         attribute, types = self._definition["attributes"][position]
@@ -244,34 +248,6 @@ class Query:
             is_other = name in catalog.names_with("complete")
             raise IndexNotReady(self._kind, name, OTHER_PROGRAM if is_other else catalog.describe(name))
 
-    # --- cursors: checksum | length of the key's rest | that rest | name
-
-    def cursor_after(self, key: bytes, name: str) -> str:
-        """Return the position after a hit, as a text for a URL.
-
-        Its checksum covers the values but not the bounds, which may differ on the next page: one may be the time.
-        """
-        rest = key[len(self._prefix) :]
-        body = len(rest).to_bytes(2) + rest + name.encode("utf-8", "surrogatepass")
-        return urlsafe_b64encode(self._checksum(body) + body).rstrip(b"=").decode()
-
-    def position_of(self, cursor: object) -> tuple[bytes, str]:
-        """Return what ``cursor_after`` was given. Raises UsageError."""
-        try:
-            decoded = urlsafe_b64decode(cursor + "==") if isinstance(cursor, str) else b""
-            checksum = decoded[:4]
-            body = decoded[4:]
-            if checksum == self._checksum(body):
-                end = 2 + int.from_bytes(body[:2])
-                return self._prefix + body[2:end], body[end:].decode("utf-8", "surrogatepass")
-        except ValueError:
-            pass
-        raise UsageError(f"after ({outline(cursor)}) is no cursor of the index {self._name} with these values")
-
-    def _checksum(self, body: bytes) -> bytes:
-        index = ascii((self._kind, self._name, self._definition["attributes"]))
-        return crc32(index.encode() + self._prefix + body).to_bytes(4)
-
 
 def _next_tag(encoded: bytes) -> bytes:
     return bytes([encoded[0] + 1])
@@ -290,9 +266,10 @@ class Hits:
         self._reader = IndexReader(index, query)
         self._is_reversed = bool(reverse)
         self._left_count = limit
-        # A position is the key and the name of a hit.
-        self._read_to = None if after in (None, "") else query.position_of(after)
-        self._yielded_to = self._read_to
+        self._after = after
+        self._is_after_plain = after not in (None, "") and query.cursors.is_plain(after)
+        self._read_to: Position | None = None
+        self._yielded_to: Position | None = None
         self._page: list[tuple[bytes, str, dict[str, Any]]] = []  # in reverse, so that the next hit is popped
         self._has_more = True
         self._has_read = False
@@ -304,7 +281,7 @@ class Hits:
             raise UsageError("cursor is known after the loop: write `async for key, state in hits` first")
         if not (self._page or self._has_more):
             return None
-        return "" if self._yielded_to is None else self._query.cursor_after(*self._yielded_to)
+        return "" if self._yielded_to is None else self._query.cursors.after(self._yielded_to, self._reader.secret)
 
     def __aiter__(self) -> Self:
         return self
@@ -324,6 +301,8 @@ class Hits:
         """Read the next page, and leave out the hits whose state is gone or does not match."""
         if not self._has_read and self._query.misfits:
             await self._reader.check_times()
+        if not self._has_read and self._after:
+            self._read_to = self._yielded_to = await self._first_position()
         count_max = PAGE_HITS if self._left_count is None else min(PAGE_HITS, self._left_count + 1)
         wanted = self._query.range._replace(count_max=count_max, is_reversed=self._is_reversed, after=self._read_to)
         found, self._has_more = await self._reader.page(wanted)
@@ -332,6 +311,15 @@ class Hits:
             self._read_to = found[-1][:2]
         page: list[Any] = [hit for hit in reversed(found) if hit[2] is not None]
         self._page = page if self._are_equal(page) else [hit for hit in page if self._fits(hit[2])]
+
+    async def _first_position(self) -> Position:
+        reader, cursors = self._reader, self._query.cursors
+        await reader.learn_secret()
+        position = cursors.position_of(self._after, reader.secret)
+        # Anybody can write a plain cursor. With arbitrary positions, a binary search would find the name of a hit.
+        if self._is_after_plain and reader.secret is not None and not await reader.has_entry(position):
+            raise cursors.error_for(self._after)
+        return position
 
     def _are_equal(self, page: list[Any]) -> bool:
         """Whether all hits have the values of a query without bounds. This check is far quicker than ``_fits``."""
@@ -362,12 +350,29 @@ class Hits:
 
 
 class IndexReader:
-    """The reads of one query. They raise IndexNotReady, and OSError if the store is unreachable."""
+    """The reads of one query. They raise IndexNotReady, and OSError if the store is unreachable.
+
+    Attributes:
+        secret: that of the cursors. It is known once a page has been read, unless a host of release 0.10 has read it.
+    """
 
     def __init__(self, index: IndexDefinition, query: Query) -> None:
         self._index = index
         self._query = query
         self._kind: str = index.fields.kind
+        self.secret: bytes | None = None
+
+    async def learn_secret(self) -> None:
+        self.secret = _known_secrets().get(self._kind)
+        if self.secret is None:
+            await self.page(self._query.range)
+
+    async def has_entry(self, position: Position) -> bool:
+        """Whether the entry at a position exists: it is the one before the next. The store chooses their order."""
+        of_key = self._query.range._replace(start=position[0], end=position[0] + b"\0")
+        later, _ = await self.page(of_key._replace(after=position))
+        found, _ = await self.page(of_key._replace(is_reversed=True, after=later[0][:2] if later else None))
+        return [hit[:2] for hit in found] == [position]
 
     async def check_times(self) -> None:
         """Raise UsageError if a datetime of the query cannot be compared with the saved ones."""
@@ -412,12 +417,16 @@ class IndexReader:
         if node().store is None:
             catalog, sent, has_more = await self._ask_host(read_for_client, wanted)
             await self._check(catalog)
+            if (secret := secret_in(catalog)) is not None:
+                _known_secrets()[self._kind] = secret
+            self.secret = _known_secrets().get(self._kind)
             defaults = self._index.fields.defaults
             found = [(key, name, each and deepcopy(defaults) | decode_state(each)) for key, name, each in sent]
             return found, has_more
         store = current_writer().indexes.store_for(self._index.place)
         catalog, (hits, has_more) = await store.read_index(wanted)
         await self._check(catalog)
+        self.secret = await _own_secret(store, self._kind)
         found = await _with_attributes(self._index.fields, hits)
         if ROWS_TEXT not in b"".join([hit.saved.state or b"" for hit in hits]):
             return found, has_more
@@ -458,6 +467,17 @@ class IndexReader:
         return await ask_any_host(self._kind, self._index.name, function, tuple(wanted))
 
 
+def _known_secrets() -> dict[str, bytes]:
+    return current_scheduler().node_local.setdefault(CURSOR_SECRETS, {})
+
+
+async def _own_secret(store: IndexStore, kind: str) -> bytes:
+    secrets = _known_secrets()
+    if kind not in secrets:
+        secrets[kind] = secret_of(await store.identity())
+    return secrets[kind]
+
+
 async def _with_attributes(fields: Any, hits: list[Hit]) -> list[Found]:
     """Return the hits with the attributes that their servers would have after loading their states."""
     stored = [(name, saved) for _, name, saved in hits if saved.state is not None]
@@ -473,7 +493,9 @@ async def read_for_client(query: tuple[Any, ...]) -> tuple[str | None, list[tupl
     if not classes:
         return None
     try:
-        catalog, (hits, has_more) = await current_writer().indexes.store_for(wanted.index_name).read_index(wanted)
+        store = current_writer().indexes.store_for(wanted.index_name)
+        catalog, (hits, has_more) = await store.read_index(wanted)
+        catalog = with_secret(catalog, await _own_secret(store, wanted.kind))
     except OSError as problem:
         return str(problem)
     found = await _with_attributes(classes[-1], hits)

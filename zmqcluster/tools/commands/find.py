@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from zmqcluster.durable.indexes.catalog import Catalog, Definition, read_catalog
+from zmqcluster.durable.indexes.cursors import secret_of
 from zmqcluster.durable.indexes.index import Query
 from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.errors import ConfigError, UsageError
@@ -117,13 +118,14 @@ async def _check_no_lost_value(
 
 
 async def _print_hits(store: IndexStore, query: Query, options: Options) -> None:
-    position, printed_count = query.position_of(options.after) if options.after else None, 0
+    secret = secret_of(await store.identity())
+    position, printed_count = query.cursors.position_of(options.after, secret) if options.after else None, 0
     count_max = PAGE_HITS if options.limit is None else min(PAGE_HITS, options.limit + 1)
     wanted = query.range._replace(count_max=count_max, is_reversed=options.reverse, after=position)
     async with aclosing(_hits(store, query, wanted)) as hits:
         async for key, name, saved in hits:
             if printed_count == options.limit:
-                advice = "" if position is None else f": continue with --after={query.cursor_after(*position)}"
+                advice = "" if position is None else f": continue with --after={query.cursors.after(position, secret)}"
                 print_remark(f"zmqcluster: more states match{advice}")
                 return
             line = state_line(options.kind, name, saved)

@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+from base64 import urlsafe_b64decode
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from urllib.parse import quote
@@ -124,6 +125,30 @@ async def test_pages_have_each_hit_once_and_the_last_has_no_cursor(store, monkey
         cursor = page.cursor
     wanted = sorted((f"o{day}" for day in range(6)), reverse=reverse)
     assert pages == [wanted[first : first + limit] for first in range(0, 6, limit)]
+
+
+async def test_a_cursor_hides_its_hit_and_outlasts_it(store):
+    await place(3)
+    assert await keys(page := Order.by_status.find("open", limit=2)) == ["o0", "o1"]
+    assert b"\0\0o1" not in urlsafe_b64decode(page.cursor + "==")
+    await orders["o1"].set(status=Status.PAID)
+    assert await keys(Order.by_status.find("open", after=page.cursor)) == ["o2"]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+async def test_a_plain_cursor_must_name_an_entry_and_another_secret_is_refused(store, reverse):
+    await place(3)
+    _, query = Order.by_status._query(["open"], None, None)
+
+    def page_after(name, secret=None):
+        cursor = query.cursors.after((query.range.start, name), secret)
+        return keys(Order.by_status.find("open", reverse=reverse, after=cursor))
+
+    pages = [await page_after(name) for name in ("o0", "o1", "o2")]
+    assert pages == ([[], ["o0"], ["o1", "o0"]] if reverse else [["o1", "o2"], ["o2"], []])
+    for forged in (("a",), ("o11",), ("z",), ("o1", b"of another store")):
+        with pytest.raises(zc.UsageError, match="no cursor"):
+            await page_after(*forged)
 
 
 async def test_a_cursor_of_other_values_is_refused(store):
