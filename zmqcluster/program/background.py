@@ -130,10 +130,12 @@ class Background:
             *arguments: The positional arguments for the function.
             **keywords: The keyword arguments for the function.
         Raises:
+            NoMember: The function has cast to a worker through a client, and no node with such workers has come up
+                within 5 seconds. The cast is dropped.
             UsageError: The caller is on the node's own event loop, where the call would deadlock, or threads are
                 greenlets.
         """
-        call = self._bound_to_node("run", function, arguments, keywords)
+        call = self._with_casts(self._bound_to_node("run", function, arguments, keywords))
         loop = self._other_loop("run", "await there, as in await arun(...)")
         try:
             result, end = asyncio.run_coroutine_threadsafe(_called(call), loop).result()
@@ -160,8 +162,10 @@ class Background:
             function: A plain or async function, or a method of a server's handle.
             *arguments: The positional arguments for the function.
             **keywords: The keyword arguments for the function.
+        Raises:
+            NoMember: As for ``run``, a cast has found no node.
         """
-        call = self._bound_to_node("arun", function, arguments, keywords)
+        call = self._with_casts(self._bound_to_node("arun", function, arguments, keywords))
         loop = await self._loop_soon()
         try:
             result, end = await _called_on(loop, call)
@@ -326,6 +330,14 @@ class Background:
             return call()
 
         return call_on_node
+
+    def _with_casts(self, call: Callable[[], Any]) -> Callable[[], Any]:
+        """Let the caller of a client learn of casts that find no node."""
+        if not (kinds := self._client_kinds()):
+            return call
+        from zmqcluster.durable.workers.send_queue import call_and_send_casts
+
+        return partial(call_and_send_casts, call, kinds)
 
     def _client_kinds(self) -> list[str] | None:
         """Return the kinds of workers that a client lists; None if this is no client."""

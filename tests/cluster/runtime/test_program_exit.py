@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -90,9 +89,12 @@ def test_child_that_imports_the_package_after_the_fork(program: Program) -> None
     assert (ran.stderr, program.total()) == ALL_DELIVERED
 
 
-def test_child_without_a_cluster_logs_each_loss(program: Program) -> None:
-    lost = re.findall(r"(\d+) casts to donors '\w+' are lost", program.log_of("pool", "client"))
-    assert sum(map(int, lost)) == CASTS_COUNT
+def test_child_without_a_cluster_learns_that_its_cast_is_not_sent(program: Program) -> None:
+    environment = program.environment | {"ROLE": "client"}
+    ran = subprocess.run((*PROGRAM, "pool"), cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100)
+    assert ran.returncode == 1
+    assert "NoMember: no node that runs the workers 'donors' is up" in ran.stderr
+    assert "are lost" not in ran.stderr
 
 
 def test_child_delivers_the_casts_of_another_thread(program: Program) -> None:

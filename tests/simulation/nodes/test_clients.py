@@ -10,6 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, only_without_shards
+from zmqcluster.durable.workers.send_queue import call_and_send_casts
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing.simulation import Simulation
 
@@ -59,6 +60,52 @@ def web(request: pytest.FixtureRequest) -> Iterator[WithClients]:
         simulation.start("x", client)
         simulation.start("y", client)
         yield simulation
+
+
+async def tip_in_run(amount: int) -> float:
+    """Cast as ``client.run`` does, and return how long that took."""
+    time = asyncio.get_running_loop().time
+    began_s = time()
+    await call_and_send_casts(partial(tabs["ada"].tip, amount), [tabs.names.scope])
+    return time() - began_s
+
+
+@pytest.mark.parametrize("has_other_peer", [False, True])
+def test_without_a_host_run_drops_its_own_casts_and_raises(web: WithClients, has_other_peer: bool) -> None:
+    if has_other_peer:
+        web.start("b")
+    web.run_on("x", lambda: tabs["ada"].tip(10))
+    with pytest.raises(zc.NoMember, match="no node that runs the workers"):
+        web.run_on("x", partial(tip_in_run, 100))
+    web.start("a", Host)
+    web.run_ms(5_000)
+    assert web.add("ada") == (11, "a")
+
+
+@pytest.mark.parametrize("end", ["stop", "crash"])
+def test_run_raises_after_the_last_host_has_gone(web: WithClients, end: str) -> None:
+    web.start("a", Host)
+    web.add("ada")
+    getattr(web, end)("a")
+    while web.node("x").nodes_without_clients():
+        web.run_ms(10)
+    with pytest.raises(zc.NoMember):
+        web.run_on("x", partial(tip_in_run, 100))
+
+
+def test_run_waits_only_until_its_cast_has_left_the_client(web: WithClients) -> None:
+    waits_s = []
+
+    async def request() -> None:
+        waits_s.append(await tip_in_run(10))
+
+    web.spawn("x", request)
+    web.run_ms(1_000)
+    web.start("a", Host)
+    web.run_ms(3_000)
+    assert web.run_on("x", partial(tip_in_run, 100)) == 0
+    assert waits_s[0] > 1
+    assert web.add("ada") == (111, "a")
 
 
 def test_without_a_host_calls_fail_and_messages_wait_for_one(web: WithClients) -> None:

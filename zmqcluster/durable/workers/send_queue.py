@@ -22,15 +22,17 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import copy
+import inspect
 import itertools
 import math
 import time
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
+from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.core import (
     STATE_WRITER,
     Call,
@@ -49,7 +51,7 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.state_writer import END_S_MAX, current_writer
 from zmqcluster.durable.state.workers_interface import SENT_CASTS
-from zmqcluster.durable.workers.starter import Place, WorkerStarter, WorkerVia, node_at
+from zmqcluster.durable.workers.starter import START_S_MAX, Place, WorkerStarter, WorkerVia, node_at
 from zmqcluster.errors import (
     CallTimeout,
     LinkBusy,
@@ -83,11 +85,13 @@ __all__ = [
     "Outgoing",
     "WorkerRoute",
     "bytes_of",
+    "call_and_send_casts",
     "current_send_queue",
 ]
 
 
 SEND_QUEUE: NodeKey[SendQueue] = NodeKey("workers.send_queue")
+CALLER: contextvars.ContextVar[object] = contextvars.ContextVar("workers.caller")  # a ``call_and_send_casts``
 
 
 def current_send_queue() -> SendQueue:
@@ -98,6 +102,26 @@ def current_send_queue() -> SendQueue:
         node_local[SEND_QUEUE] = queue
         node_local[SENT_CASTS] = queue  # for ``forget``, which is in a lower layer
     return queue
+
+
+async def call_and_send_casts(function: Callable[[], Any], kinds: Sequence[str]) -> Any:
+    """Return the result of a client's ``run``, but not while its casts could only wait for a host in this memory.
+
+    The caller may answer a web request, and its process may then exit without a hook. If a worker of the kind is
+    registered, a host is up, and nothing waits. Otherwise the casts wait until they are sent, as a call would.
+
+    Raises:
+        NoMember: no host has come up in time. Those casts are dropped, so the caller can repeat them.
+    """
+    caller = object()
+    CALLER.set(caller)
+    result = function()
+    if inspect.isawaitable(result):
+        result = await result
+    queue = current_scheduler().node_local.get(SEND_QUEUE)
+    if queue is not None and node().is_client():
+        await queue.send_casts_of(caller, kinds)
+    return result
 
 
 class SendQueue:
@@ -158,6 +182,23 @@ class SendQueue:
         """Wait until a worker has confirmed the casts of this node, for at most END_S_MAX."""
         route = self.routes.get(WorkerVia(kind, name))
         await wait_until(lambda: route is None or not route.casts_count, END_S_MAX)
+
+    async def send_casts_of(self, caller: object, kinds: Sequence[str]) -> None:
+        """See ``call_and_send_casts``."""
+        with_casts = [kind for kind in kinds if self.casts_counts[kind] and kind not in self.closed]
+        without_host = [kind for kind in with_casts if not ClusterRegistry(kind).count()]
+        if not without_host:
+            return
+        casts = [
+            (route, number)
+            for via, route in self.routes.items()
+            if via.scope in without_host
+            for number in route.waiting_casts_of(caller)
+        ]
+        await wait_until(lambda: not any(route.is_held_up(number) for route, number in casts), START_S_MAX)
+        problems = [route.withdraw(number) for route, number in casts]
+        if problem := next(filter(None, problems), None):
+            raise problem
 
     def abandon(self, kind: str) -> None:
         """Fail the pending messages to all workers of a kind."""
@@ -306,6 +347,21 @@ class WorkerRoute:
         finally:
             self._waiting.pop(outgoing.number, None)
 
+    def waiting_casts_of(self, caller: object) -> list[int]:
+        waiting = self._waiting.values()
+        return [each.number for each in waiting if each.turn is None and each.context.get(CALLER) is caller]
+
+    def is_held_up(self, number: int) -> bool:
+        """Whether this cast waits for the start of the worker, and not only behind casts that the worker has."""
+        return number in self._waiting and not self._sent
+
+    def withdraw(self, number: int) -> NoMember | None:
+        """Drop a cast if it waits because no node can start the worker, and return that error."""
+        if self._no_member is None or not self.is_held_up(number):
+            return None
+        self._count(self._waiting.pop(number), -1)
+        return copy.copy(self._no_member)
+
     def abandon(self, problem: BaseException) -> None:
         """Drop all casts, because nothing will start the worker or take its receipts any more."""
         self._fail_waiting(problem)
@@ -435,17 +491,18 @@ class WorkerRoute:
     async def _start_worker(self) -> None:
         if not self._waiting:
             return
+        no_member = None
         try:
-            self._no_member = None
             await self._start_in_slot()
         except NoMember as error:
-            self._no_member = error
+            no_member = error
         except (*NOT_DONE, NoConnectionError, LinkBusy, UnsendableReply):
             pass  # the next try may succeed
         except (NoQuorum, StateUnreachable) as error:
             self._fail_waiting(error, keeps_casts=True)
         except Exception as error:
             self._fail_waiting(error)
+        self._no_member = no_member
 
     async def _start_in_slot(self) -> None:
         """Ask for the start of the worker when a slot is free. If it is refused, calls fail and casts keep waiting."""
