@@ -49,8 +49,7 @@ def main(
     """
     _replace_closed_streams()
     arguments = sys.argv[1:] if arguments is None else arguments
-    commands = _commands(arguments[0] if arguments else None)
-    parser = _parser(commands)
+    parser = _parser(_groups(arguments[0] if arguments else None))
     if not arguments:
         parser.exit(WRONG, parser.format_help())
     options, unknown = parse_words(parser, arguments)
@@ -61,12 +60,12 @@ def main(
     options.command_line = arguments  # for a command that runs itself again, and for selection.py
     try:
         with run_dir_of(options), around(options), _without_own_stalls(options.command):
-            return commands[options.command].perform(options) or DONE
+            return _command(options.command).perform(options) or DONE
     except ClusterError as error:
         print_remark(f"zmqcluster: {error}")
         return WRONG if isinstance(error, ConfigError) else FAILED
     except KeyboardInterrupt:
-        return DONE if commands[options.command].is_endless(options) else INTERRUPTED
+        return DONE if _command(options.command).is_endless(options) else INTERRUPTED
     except BrokenPipeError:  # the reader, such as `head`, has closed the pipe
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return DONE
@@ -89,7 +88,7 @@ def run_dir_of(options: Options) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         if options.run_dir is not None:
             os.environ[RUN_DIR] = str(options.run_dir)
-        elif before is None and _commands(options.command)[options.command].has_own_cluster:
+        elif before is None and _command(options.command).has_own_cluster:
             parent = TEMPORARY_DIRECTORY if os.access(TEMPORARY_DIRECTORY, os.W_OK) else None  # $TMPDIR may be too long
             os.environ[RUN_DIR] = stack.enter_context(tempfile.TemporaryDirectory(prefix="zmqcluster-run-", dir=parent))
         try:
@@ -115,29 +114,42 @@ def _without_own_stalls(command: str) -> Iterator[None]:
         log.removeFilter(is_shown)
 
 
-def _commands(first_word: str | None) -> Mapping[str, Command]:
-    """Return the commands that a command line can mean.
+def _groups(first_word: str | None) -> Mapping[str, Mapping[str, Command]]:
+    """Return the commands that a command line can mean, by the titles of their groups.
 
     ``node`` and ``up`` do without the others, because those import durable workers, which a program may not use.
     """
     if first_word == "node":
-        return {"node": NODE}
+        return {"": {"node": NODE}}
     if first_word == "up":
         from zmqcluster.tools.commands.up import UP
 
-        return {"up": UP}
-    from zmqcluster.tools.commands.all_commands import COMMANDS
+        return {"": {"up": UP}}
+    from zmqcluster.tools.commands.all_commands import GROUPS
 
-    return COMMANDS
+    return GROUPS
 
 
-def _parser(commands: Mapping[str, Command]) -> argparse.ArgumentParser:
-    about = "Runs and inspects nodes of zmqcluster."
-    parser = argparse.ArgumentParser(prog="zmqcluster", description=about, allow_abbrev=False)
+def _command(name: str) -> Command:
+    return next(group[name] for group in _groups(name).values() if name in group)
+
+
+def _parser(groups: Mapping[str, Mapping[str, Command]]) -> argparse.ArgumentParser:
+    lists = (
+        "\n".join([f"{title}:", *(f"  {name:<11}{command.about}" for name, command in group.items())])
+        for title, group in groups.items()
+    )
+    parser = argparse.ArgumentParser(
+        prog="zmqcluster",
+        description="Runs and inspects the programs and nodes of zmqcluster.",
+        epilog="\n\n".join(lists),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
     parser.add_argument("--version", action="version", version=f"zmqcluster {VERSION}")
-    subparsers = parser.add_subparsers(dest="command", required=True, metavar="command")
-    for name, command in commands.items():
-        options = subparsers.add_parser(name, help=command.about, allow_abbrev=False)
+    subparsers = parser.add_subparsers(dest="command", required=True, metavar="command", help="one of those below")
+    for name, command in (each for group in groups.values() for each in group.items()):
+        options = subparsers.add_parser(name, allow_abbrev=False)
         options.add_argument("--run-dir", type=Path, metavar="FOLDER", help="run directory, instead of the default")
         command.configure(options)
     return parser

@@ -1,4 +1,4 @@
-"""All commands by name, in the order in which the help lists them."""
+"""All commands by name, in the groups in which the help lists them."""
 
 from __future__ import annotations
 
@@ -35,37 +35,30 @@ from zmqcluster.tools.commands.topics import TOPICS
 from zmqcluster.tools.commands.up import UP
 from zmqcluster.tools.commands.upgrade import UPGRADE
 
-__all__ = ["COMMANDS"]
+__all__ = ["COMMANDS", "GROUPS"]
 
-COMMANDS: Mapping[str, Command] = {
-    "node": NODE,
-    "up": UP,
-    "ls": LS,
-    "ping": PING,
-    "call": CALL,
-    "pub": PUB,
-    "request": REQUEST,
-    "spawn": SPAWN,
-    "top": TOP,
-    "topics": TOPICS,
-    "tap": TAP,
-    "queues": QUEUES,
-    "states": STATES,
-    "find": FIND,
-    "indexes": INDEXES,
-    "forget": FORGET,
-    "jobs": JOBS,
-    "limits": LIMITS,
-    "mail": MAIL,
-    "backup": BACKUP,
-    "restore": RESTORE,
-    "upgrade": UPGRADE,
-    "gateway": GATEWAY,
-    "cookie": COOKIE,
-    "config": CONFIG,
-    "doctor": DOCTOR,
-    "demo": DEMO,
-    "dashboard": DASHBOARD,
-    "lab": LAB,
-    "chaos": CHAOS,
+GROUPS: Mapping[str, Mapping[str, Command]] = {
+    "running programs": {"up": UP, "node": NODE, "config": CONFIG, "cookie": COOKIE, "demo": DEMO},
+    "the Bus": {"topics": TOPICS, "tap": TAP, "pub": PUB, "request": REQUEST, "queues": QUEUES, "gateway": GATEWAY},
+    "nodes and their processes": {
+        "ls": LS,
+        "ping": PING,
+        "top": TOP,
+        "call": CALL,
+        "spawn": SPAWN,
+        "doctor": DOCTOR,
+        "dashboard": DASHBOARD,
+    },
+    "durable workers": {
+        "states": STATES,
+        "find": FIND,
+        "indexes": INDEXES,
+        "forget": FORGET,
+        "jobs": JOBS,
+        "limits": LIMITS,
+        "mail": MAIL,
+    },
+    "the store": {"backup": BACKUP, "restore": RESTORE, "upgrade": UPGRADE},
+    "trying failures": {"lab": LAB, "chaos": CHAOS},
 }
+COMMANDS: Mapping[str, Command] = {name: command for group in GROUPS.values() for name, command in group.items()}
