@@ -69,7 +69,7 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
 from zmqcluster.native.codec import encode_with_names as encode
-from zmqcluster.support import constants
+from zmqcluster.support import constants, up_channel
 from zmqcluster.support.lazy_imports import IMPORTERS, import_name, is_common, make_slotted, names_in, use_slots
 
 __version__ = constants.VERSION
@@ -213,5 +213,6 @@ def _load(everything: bool) -> None:
     use_slots(__name__)
 
 
+up_channel.report_import()
 IMPORTERS.append(_load)
 make_slotted(__name__, __all__)  # last, because it copies what is defined above

@@ -1,23 +1,29 @@
 """The channel between the launcher ``up`` and its programs: one file, to which all of them append lines.
 
-``up`` names the file in the environment of its programs. A line is ``PROGRAM EVENT``, and may end with a key that
-stands for one Bus. Only ``ABANDONED`` is written outside of a *job*, which is a run of ``up --until``.
+``up`` names the file in the environment of its programs. A line is ``PROGRAM EVENT KEY``, where the key has no
+spaces, and may be empty. Outside of a *job*, which is a run of ``up --until``, a program reports only its processes and
+the messages that it abandons.
 """
 
 from __future__ import annotations
 
+import atexit
 import os
+import sys
 from contextlib import suppress
 from enum import StrEnum
 
 __all__ = [
     "CHANNEL_VARIABLE",
     "ChannelEvent",
+    "LossCause",
     "UpChannel",
     "channel_of_job",
     "is_under_up",
     "name_under_up",
     "report_abandoned",
+    "report_import",
+    "report_loss",
     "report_to_job",
 ]
 
@@ -25,16 +31,31 @@ CHANNEL_VARIABLE = "_ZMQCLUSTER_UP"  # the program's name, "job" or nothing, and
 
 
 class ChannelEvent(StrEnum):
-    ABANDONED = "abandoned"  # the program has given up on messages, although it may still exit with 0
+    IMPORTED = "imported"  # the process whose pid is the key has imported zmqcluster
+    LOST = "lost"  # the program has lost messages, although it may still exit with 0. The key is a ``LossCause``
+    PUBLISHED = "published"  # to the topic of the key, which is URL-encoded, for the first time
+    SUBSCRIBING = "subscribing"  # to all messages of a pattern. The key has the pattern, a comma and the queue group
     ACTIVE = "active"  # it publishes, or waits for other programs
     READY = "ready"  # it has a subscription, handler, service or consumer, or its supervision tree has started
     READING = "reading"  # the Bus of this key can hold unread messages
     DRAIN = "drain"  # from the launcher: the entries above the program have ended
     DRAINING = "draining"  # the program is still finishing the messages that it held then
-    DRAINED = "drained"  # the Bus of this key has finished those messages, or has closed
+    DRAINED = "drained"  # the Bus of this key has finished those messages, and waits for further ones
+    CLOSED = "closed"  # the Bus of this key has closed
 
 
-_reported: set[ChannelEvent] = set()
+class LossCause(StrEnum):
+    ABANDONED = "abandoned"
+    GAP = "gap"
+    REJECTED = "rejected"
+    RAISED = "raised"
+    DEAD_LETTER = "dead_letter"
+    CRASHED = "crashed"
+    KILLED = "killed"
+    LATE = "late"
+
+
+_reported: set[tuple[ChannelEvent, str]] = set()
 
 
 class UpChannel:
@@ -90,17 +111,34 @@ def channel_of_job() -> UpChannel | None:
 
 def report_abandoned() -> None:
     """Call it where the loss is logged. Only the first call in a process that ``up`` has started has an effect."""
-    _report_once(ChannelEvent.ABANDONED)
+    _report_once(ChannelEvent.LOST, LossCause.ABANDONED)
 
 
-def report_to_job(event: ChannelEvent) -> None:
-    """Only the first call with each event in a process of a job has an effect."""
-    if _setting()[1]:
-        _report_once(event)
+def report_loss(cause: LossCause) -> None:
+    """A message was not handled, which fails a job."""
+    report_to_job(ChannelEvent.LOST, cause)
 
 
-def _report_once(event: ChannelEvent) -> None:
+def report_to_job(event: ChannelEvent, key: str = "") -> None:
+    """Only the first call with each event and key in a process of a job has an effect."""
+    if (event, key) not in _reported and _setting()[1]:
+        _report_once(event, key)
+
+
+def report_import() -> None:
+    """Tell the launcher that this process is a program, and not a wrapper or a filter."""
+    _report_once(ChannelEvent.IMPORTED, str(os.getpid()))
+    if _setting()[1] and os.getpid() != os.getsid(0):  # a pipe or a wrapper may hide its exit code
+        atexit.register(_report_crash)
+
+
+def _report_crash() -> None:
+    if isinstance(getattr(sys, "last_exc", None), Exception):
+        report_loss(LossCause.CRASHED)
+
+
+def _report_once(event: ChannelEvent, key: str) -> None:
     name, _, path = _setting()
-    if path and event not in _reported:
-        _reported.add(event)
-        UpChannel(path).write(name, event)
+    if path and (event, key) not in _reported:
+        _reported.add((event, key))
+        UpChannel(path).write(name, event, key)

@@ -253,7 +253,7 @@ def test_shell_waits_for_its_command_and_children_end_with_their_program(folder)
     here = folder("a: cd . && python polite.py a; touch continued\nb: sh -c 'sleep 600 & exec \"$0\" polite.py b' $PY")
     with up(here, PY=UP[0]) as system:
         system.expect("(?s)ready.*ready")
-        assert len(living(system.pids())) == 4
+        assert len(living(system.pids())) == 5
         system.interrupt()
         assert system.wait() == 0
     assert signals_in(here) == ["a SIGTERM", "b SIGTERM"] and not (here / "continued").exists()
@@ -267,8 +267,8 @@ def test_filters_write_all_that_their_program_has_printed(folder):
     assert gzip.decompress((here / "out.gz").read_bytes()).split() == [b"%d" % number for number in range(20)]
 
 
-def test_python_after_a_pipe_gets_sigterm(folder):
-    here = folder("a: true | python -c 'import time; print(\"ready\"); time.sleep(600)'")
+def test_user_of_the_package_after_a_pipe_gets_sigterm(folder):
+    here = folder("a: true | python -c 'import time, zmqcluster; print(\"ready\"); time.sleep(600)'")
     with up(here) as system:
         system.expect("ready")
         system.interrupt()
@@ -328,7 +328,7 @@ def test_second_ctrl_c_kills_all_programs(folder):
 
 @pytest.mark.always
 def test_no_process_outlives_a_killed_launcher(folder):
-    here = folder("a: python stubborn.py\nb: sleep 600 | python polite.py b")
+    here = folder("a: python stubborn.py\nb: python polite.py b | cat")
     with up(here, TMPDIR=str(here)) as system:
         system.expect("(?s)ready.*ready")
         system.expect("b.1 started")

@@ -236,3 +236,65 @@ def test_ctrl_c_ends_the_drain(job):
 def test_client_gets_the_server_that_is_listed_above_it(job, call):
     with job(f'server: python server.py\nclient: python client.py "{call}"', until="client") as system:
         assert system.wait() == 0, system.output()
+
+
+STAGE = """
+import os, time
+import zmqcluster as zc
+
+def refuse(message):
+    raise zc.Refusal(ValueError("unwanted"))
+
+def retried(message):
+    assert message.tries > 1
+
+with zc.Bus("job", store="job.db") as bus:
+    {}
+    bus.wait()
+"""
+ENQUEUE = "bus.consume('tasks', {}, queue='q', retries={}); bus.enqueue('tasks', 1); bus.stored_queue('q').join()"
+OUTCOMES = {
+    "exception": ("bus.on('rows', lambda row: 1 / 0)", "had an exception in a handler"),
+    "type": ("bus.on('rows', print, str)", "rejected a value"),
+    "dead letter": (ENQUEUE.format("retried", 0), "left a dead letter"),
+    "late": ("bus.publish('status', 0); time.sleep(600)", "subscribed too late"),
+    "crash in a pipe": ("next(iter(bus.subscribe('rows').__enter__())); 1 / 0", "ended with an exception"),
+    "kill in a pipe": ("bus.on('rows', lambda row: os._exit(9))", "lost a process"),
+    "refusal": ("bus.on('rows', refuse)", None),
+    "retry": (ENQUEUE.format("retried", 1), None),
+    "viewer": ("bus.on('rows', print, str, latest=True); bus.on('rows', print, backlog_max=1)", None),
+    "service": ("bus.serve('s', lambda: 1 / 0); bus.request_all('s', min_count=0)", None),
+}
+
+
+@pytest.mark.parametrize("case", OUTCOMES)
+def test_status_says_whether_every_message_was_handled(job, tmp_path, case):
+    line, problem = OUTCOMES[case]
+    (tmp_path / "stage.py").write_text(STAGE.format(line), encoding="utf-8")
+    with job("stage: python stage.py" + " | cat" * ("pipe" in case)) as system:
+        assert system.wait() == bool(problem), system.output()
+        assert problem is None or any(problem in each and "stage.1" in each for each in system.lines_of("up"))
+
+
+SAVES = f"""
+import time
+import zmqcluster as zc
+
+def save():
+    time.sleep(1)
+    print("saved")
+
+with zc.Bus("job") as bus:
+    with bus.subscribe("rows") as rows:
+        for row in rows:
+            if row.value == {COUNT - 1}:
+                break
+{{}}save()
+"""
+
+
+@pytest.mark.parametrize("indent", [0, 4, 8], ids=["after the Bus", "after the subscription", "after the loop"])
+def test_stage_that_has_ended_its_loop_may_finish_its_work(job, tmp_path, indent):
+    (tmp_path / "saves.py").write_text(SAVES.format(" " * indent), encoding="utf-8")
+    with job("saves: python saves.py") as system:
+        assert system.wait() == 0 and system.lines_of("saves.1") == ["saved"], system.output()

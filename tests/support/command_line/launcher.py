@@ -25,15 +25,20 @@ def await_true(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
-def living(groups: list[int]) -> list[int]:
-    """Return the processes of these process groups, without zombies."""
-    rows = map(str.split, subprocess.check_output(["ps", "-A", "-o", "pid=,pgid=,stat="], text=True).splitlines())
-    return [int(pid) for pid, group, state in rows if int(group) in groups and not state.startswith("Z")]
+def living(sessions: list[int]) -> list[int]:
+    """Return the processes of these sessions, without zombies."""
+    rows = map(str.split, subprocess.check_output(["ps", "-A", "-o", "pid=,stat="], text=True).splitlines())
+    found = []
+    for pid, state in rows:
+        with suppress(ProcessLookupError, PermissionError):
+            if os.getsid(int(pid)) in sessions and not state.startswith("Z"):
+                found.append(int(pid))
+    return found
 
 
 class Up(Program):
     def pids(self, name: str = r"\S+") -> list[int]:
-        """Return the pids of all starts so far, of one program or of all. Each is also a process group."""
+        """Return the pids of all starts so far, of one program or of all. Each is also a session."""
         return [int(pid) for pid in re.findall(rf"\| {name} started with pid (\d+)\n", self.output())]
 
     def lines_of(self, name: str) -> list[str]:

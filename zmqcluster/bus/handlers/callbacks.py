@@ -18,10 +18,10 @@ from typing import Any, NamedTuple
 from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseCallback, current_scheduler
-from zmqcluster.errors import NoConnectionError
+from zmqcluster.errors import NoConnectionError, Refusal
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
-from zmqcluster.support.up_channel import report_abandoned
+from zmqcluster.support.up_channel import LossCause, report_abandoned, report_loss
 
 __all__ = ["BusCallback", "Running"]
 
@@ -59,6 +59,11 @@ class BusCallback(BaseCallback):
         self._portal = portal
         self._give_up: Callable[[], int] = lambda: 0
         self._failures = FailureLimit(name, REPEATS_MAX, scheduler.loop)
+        self._refusals: tuple[type[Exception], ...] = (Refusal,)
+
+    def declare(self, errors: tuple[type[Exception], ...]) -> None:
+        """The function refuses a message with these errors, which fails no job."""
+        self._refusals = (Refusal, *errors)
 
     def call_at_giving_up(self, give_up: Callable[[], int]) -> None:
         """``give_up`` ends the calls, and returns how many messages were still to be handled."""
@@ -109,6 +114,8 @@ class BusCallback(BaseCallback):
             log.warning(GIVES_UP, self.name, self._give_up(), error)
             report_abandoned()
             return
+        if not isinstance(error, self._refusals):
+            report_loss(LossCause.RAISED)
         places = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
         if not self._failures.allows((type(error).__qualname__, *places[-1:])):
             return

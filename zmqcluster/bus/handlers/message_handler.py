@@ -92,6 +92,7 @@ class MessageHandler(BackgroundCalls):
         """Call this function from now on."""
         method = binding.method
         binding.on_created(self)
+        self._callback.declare(() if method is None else method.raises)
         self._plan = plan
         self._function = function
         self._is_async = inspect.iscoroutinefunction(function)

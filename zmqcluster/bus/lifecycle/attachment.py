@@ -235,7 +235,7 @@ class BusAttachment:
             if not self.portal.is_virtual and (channel := channel_of_job()) is not None:
                 from zmqcluster.bus.lifecycle.job_reporter import JobReporter  # other scripts are spared this import
 
-                self._job_reporter = JobReporter(channel, self.endpoint.subscriptions, self._is_active)
+                self._job_reporter = JobReporter(channel, self.endpoint, self._is_active)
         self.portal.open(self.endpoint.topics)
         settle(self.opened)
 

@@ -5,19 +5,23 @@ A timer on the node's loop watches the Bus and the channel, so a message costs n
 A *drain* waits until the readers have finished the messages that had arrived when the launcher asked. None is still on
 its way then, because a publisher's close waits for the acknowledgements. Later messages do not count, so that an
 endless stream or a cycle holds no job. A reader may publish to another subscription of its program, so a drain
-covers all Buses of the node, and the wait is repeated once for each subscription.
+covers all Buses of the node, and the wait is repeated once for each subscription. The drain goes on while a thread or
+task that has ended its subscription is still at work, unless the node has something else that waits for messages.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+from collections import deque
 from collections.abc import Callable
 from math import inf
+from urllib.parse import quote
 from weakref import WeakSet
 
+from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions
+from zmqcluster.bus.subscriptions.readers import Readers
 from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import GROUP_UNREAD_S, IdleTime, WaitTime
@@ -28,38 +32,63 @@ __all__ = ["JobReporter"]
 
 log = logging.getLogger("zmqcluster.bus")
 
-SUBSCRIPTIONS: NodeKey[WeakSet[OpenSubscriptions]] = NodeKey("bus.job_subscriptions")  # of each Bus
+ENDPOINTS: NodeKey[WeakSet[Endpoint]] = NodeKey("bus.job_endpoints")  # of each Bus
 
 UNREAD = "the job no longer waits for the subscription to %r, which has not been read for %.0f s"
 
 REVIEW_S = 0.05
 DRAINING_S = 1.0  # between two reports that tell the launcher that this node is not frozen
 ROUNDS_MAX = 10  # a longer chain of readers is taken for a cycle
+TOPICS_MAX = 1000  # a Bus reports no further topics and subscriptions
 
 
 class JobReporter:
     """Create it on the node's loop. ``is_active`` returns whether the Bus has sent or served anything."""
 
-    def __init__(self, channel: UpChannel, subscriptions: OpenSubscriptions, is_active: Callable[[], bool]) -> None:
+    def __init__(self, channel: UpChannel, endpoint: Endpoint, is_active: Callable[[], bool]) -> None:
         self._channel = channel
         self._is_active = is_active
         self._scheduler = current_scheduler()
-        self._subscriptions = self._scheduler.node_local.setdefault(SUBSCRIPTIONS, WeakSet())
-        self._subscriptions.add(subscriptions)
+        self._endpoint = endpoint
+        self._endpoints = self._scheduler.node_local.setdefault(ENDPOINTS, WeakSet())
+        self._endpoints.add(endpoint)
+        self._blocks: deque[Readers] = deque(maxlen=TOPICS_MAX)  # of its latest subscriptions
+        self._topics_count = 0
         self._name = name_under_up() or ""
         self._key = f"{os.getpid()}.{id(self)}"
         self._is_reading = False
         self._has_ended = False
         self._drain: BacklogDrain | None = None
         self._reported_s = 0.0
-        subscriptions.call_at_subscription(self._on_subscribed)
+        endpoint.subscriptions.call_at_subscription(self._on_subscribing, self._on_subscribed)
         self._review()
 
-    def end(self) -> None:
+    def end(self, event: ChannelEvent = ChannelEvent.CLOSED) -> None:
         """In any thread: the launcher need not wait for this Bus any longer."""
+        self._report_topics()
         if self._is_reading and not self._has_ended:
-            self._channel.write(self._name, ChannelEvent.DRAINED, self._key)
+            self._channel.write(self._name, event, self._key)
         self._has_ended = True
+
+    def _report_topics(self) -> None:
+        published = self._endpoint.topics.published
+        if self._topics_count < min(len(published), TOPICS_MAX):
+            self._topics_count = len(published)
+            for tally in published.busiest(TOPICS_MAX):
+                report_to_job(ChannelEvent.PUBLISHED, quote(tally.name))
+
+    def _on_subscribing(self, backlog: Backlog) -> None:
+        """Report it before a publisher can learn of it, so that a publisher that has waited does not seem early."""
+        backlog.gaps.fail_job_at_loss()
+        if len(self._blocks) < TOPICS_MAX and not backlog.past_s:
+            for each in backlog.filters:
+                report_to_job(ChannelEvent.SUBSCRIBING, f"{quote(each.text)},{quote(backlog.queue or '')}")
+        if backlog.readers is not None:
+            self._blocks.append(backlog.readers)
+
+    def _is_at_work(self) -> bool:
+        """Return whether the program continues after its subscriptions."""
+        return not any(map(_waits_for_messages, self._endpoints)) and any(map(Readers.is_owner_running, self._blocks))
 
     def _on_subscribed(self) -> None:
         if not (self._is_reading or self._has_ended):
@@ -73,17 +102,30 @@ class JobReporter:
         now_s = self._scheduler.loop.time()
         if self._is_active():
             report_to_job(ChannelEvent.ACTIVE)
+        if not self._is_reading and self._endpoint.has_state and _has_callbacks(self._endpoint):
+            self._on_subscribed()
+        self._report_topics()
         if self._drain is None and (self._name, ChannelEvent.DRAIN, "") in self._channel.read():
-            backlogs = [backlog for each in self._subscriptions for backlog in each.protecting_backlogs()]
+            backlogs = [backlog for each in self._endpoints for backlog in each.subscriptions.protecting_backlogs()]
             self._drain = BacklogDrain(backlogs, addressing_of(self._scheduler).holders.waits, now_s)
             self._reported_s = now_s
-        if self._drain is not None and self._drain.is_over(now_s):
-            self.end()
+        if self._drain is not None and self._drain.is_over(now_s) and not self._is_at_work():
+            self.end(ChannelEvent.DRAINED)
             return
         if self._drain is not None and now_s >= self._reported_s + DRAINING_S:
             self._reported_s = now_s
             self._channel.write(self._name, ChannelEvent.DRAINING)
         self._scheduler.loop.call_later(REVIEW_S, self._review, context=self._scheduler.context.copy())
+
+
+def _has_callbacks(endpoint: Endpoint) -> bool:
+    """Return whether it has a service, a handler or a consumer."""
+    has_services = endpoint.services is not None and bool(endpoint.services.servers())
+    return has_services or (endpoint.handlers is not None and bool(endpoint.handlers.running()))
+
+
+def _waits_for_messages(endpoint: Endpoint) -> bool:
+    return endpoint.subscriptions.has_any() or _has_callbacks(endpoint)
 
 
 class BacklogDrain:
@@ -99,7 +141,7 @@ class BacklogDrain:
         for backlog, arrived_count in list(self._targets.items()):
             if _has_finished(backlog, arrived_count):
                 del self._targets[backlog]
-            elif self._idle[backlog].review(now_s) >= GROUP_UNREAD_S:
+            elif self._idle[backlog].review(now_s) >= GROUP_UNREAD_S and not _is_past_its_loop(backlog):
                 del self._targets[backlog], self._idle[backlog]
                 log.warning(UNREAD, backlog.topic, GROUP_UNREAD_S)
         if not self._targets and self._rounds_left > 0:  # the next review sees what the readers have just published
@@ -108,6 +150,11 @@ class BacklogDrain:
             self._targets = {each: each.put_count for each in self._idle}
             return False
         return not self._targets
+
+
+def _is_past_its_loop(backlog: Backlog) -> bool:
+    """Its reader has left the loop at the last message, and works on inside the block."""
+    return backlog.readers is not None and backlog.readers.has_had_loop and len(backlog) == 0
 
 
 def _has_finished(backlog: Backlog, arrived_count: int) -> bool:

@@ -39,6 +39,7 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.secret_text import masked_text
+from zmqcluster.support.up_channel import LossCause, report_loss
 
 __all__ = ["RetryPolicy"]
 
@@ -121,6 +122,8 @@ class RetryPolicy:
 
     def _log(self, outcome: TaskOutcome, kind: str, error: BaseException | None) -> None:
         """``error`` has no secret, so tools such as Sentry may have it."""
+        if outcome.state == FAILED:
+            report_loss(LossCause.DEAD_LETTER)
         if not self._limit.allows((kind, outcome.state)):
             return
         arguments: list[object] = [self._subject, outcome.lease.failed_count + 1, outcome.lease.id]

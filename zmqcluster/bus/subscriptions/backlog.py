@@ -8,7 +8,7 @@ import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
-from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
+from zmqcluster.bus.subscriptions.consumers import Consumer
 from zmqcluster.bus.subscriptions.readers import Readers
 from zmqcluster.core import Delivery, Gap, ReentrantLock
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import HoldingBacklog
@@ -16,6 +16,7 @@ from zmqcluster.support.constants import REPLAY_S
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.callbacks import BusCallback
+from zmqcluster.support.up_channel import LossCause, report_loss
 
 __all__ = ["BACKLOG_MAX", "Backlog"]
 
@@ -44,6 +45,15 @@ class GapCounts:
 
     def __init__(self) -> None:
         self.by_cause: dict[str, GapsOfCause] = {}
+        self._fails_job = False
+
+    def fail_job_at_loss(self) -> None:
+        """The subscription wants every message."""
+        self._fails_job = True
+
+    def report(self, cause: str) -> None:
+        if self._fails_job:
+            report_loss(LossCause.REJECTED if cause == "invalid" else LossCause.GAP)
 
     def add(self, gap: Gap, now_s: float) -> None:
         """Count messages that did not arrive."""
@@ -64,6 +74,7 @@ class GapCounts:
 
     def _of(self, cause: str) -> GapsOfCause:
         if cause not in self.by_cause:
+            self.report(cause)
             self.by_cause[cause] = GapsOfCause()
         return self.by_cause[cause]
 
@@ -143,7 +154,7 @@ class Backlog(HoldingBacklog):
         """The calling thread or task begins a loop, which lasts as long as the object ``loop``."""
         if self.readers is not None:
             with self.lock:
-                self.readers.loops[loop] = current_consumer()
+                self.readers.add_loop(loop)
                 self.resume_holding(at_once=True)
 
     def possible_readers(self) -> list[Consumer]:
@@ -173,4 +184,5 @@ class Backlog(HoldingBacklog):
     def on_rejected(self, delivery: Delivery, problem: str) -> None:
         """A reader cannot decode a message."""
         self.last_rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
+        self.gaps.report("invalid")
         self.reject(delivery)

@@ -47,10 +47,14 @@ class OpenSubscriptions:
         self._consumers: dict[Backlog, Consumers] = {}  # the threads and tasks that read each queue
         self._drains: dict[Backlog, asyncio.Task[None]] = {}
         self._joined = RememberedGroups()
+        self._on_subscribing: Callable[[Backlog], None] = lambda _: None
         self._on_subscribed: Callable[[], None] = lambda: None
 
-    def call_at_subscription(self, on_subscribed: Callable[[], None]) -> None:
-        """Call ``on_subscribed`` whenever a subscription has taken effect."""
+    def call_at_subscription(
+        self, on_subscribing: Callable[[Backlog], None], on_subscribed: Callable[[], None]
+    ) -> None:
+        """Call the first before a subscription that wants every message, and the second when any has taken effect."""
+        self._on_subscribing = on_subscribing
         self._on_subscribed = on_subscribed
 
     def protecting_backlogs(self) -> list[Backlog]:
@@ -74,6 +78,7 @@ class OpenSubscriptions:
             backlog.protect()
             if not backlog.has_own_bound:
                 backlog.hold(self._topics.now_s())
+                self._on_subscribing(backlog)
         receiver: TopicReceiver | QueueReceiver
         if backlog.queue is None:
             receiver = TopicReceiver(self._topics, backlog, self._retainer, min(DRAIN_S_MAX, self._shutdown_s / 4))

@@ -36,6 +36,7 @@ class Readers:
 
     def __init__(self) -> None:
         self.loops: WeakKeyDictionary[object, Consumer] = WeakKeyDictionary()
+        self.has_had_loop = False
         self._callers: WeakSet[Consumer] = WeakSet()
         self._owner = current_consumer()
         self._number = next(BLOCK_NUMBERS)
@@ -44,6 +45,15 @@ class Readers:
             self._earlier_threads = threading.enumerate()
         else:
             LAST_BLOCK.set((id(self._owner), self._number))
+
+    def add_loop(self, loop: object) -> None:
+        """The calling thread or task begins a loop, which lasts as long as the object ``loop``."""
+        self.loops[loop] = current_consumer()
+        self.has_had_loop = True
+
+    def is_owner_running(self) -> bool:
+        """Return whether the thread or task that has begun the block still runs."""
+        return _is_running(self._owner)
 
     def add_caller(self) -> None:
         """The calling thread or task reads the subscription."""

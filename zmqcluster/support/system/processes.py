@@ -15,7 +15,6 @@ __all__ = [
     "PID_NAMESPACE",
     "ProcessStatus",
     "has_cpu_quota",
-    "has_only_zombies",
     "is_host_overloaded",
     "process_status",
     "program_name",
@@ -38,7 +37,6 @@ class ProcessStatus:
         fields = content.rpartition(b")")[2].split()  # from the third on: the second is a name, which may have spaces
         self.is_zombie = fields[0] == b"Z"
         self.is_stopped = fields[0] in (b"T", b"t")  # by a signal, or by a debugger
-        self.group = int(fields[2])
         self.is_forked = bool(int(fields[6]) & FORKED_WITHOUT_EXEC)
         self.age_s = lease_clock_ms() / 1000 - int(fields[19]) / os.sysconf("SC_CLK_TCK")  # both count from the boot
 
@@ -57,16 +55,6 @@ def process_status(pid: int | None = None) -> ProcessStatus | None:
         return ProcessStatus(Path(f"/proc/{pid or 'self'}/stat").read_bytes())
     except (OSError, IndexError, ValueError):
         return None
-
-
-def has_only_zombies(group: int) -> bool:
-    """Return whether all processes of a process group are zombies; False if the system does not tell.
-
-    An orphan stays a zombie for good in a container whose first process does not reap it.
-    """
-    statuses = (process_status(int(path.name)) for path in Path("/proc").glob("[0-9]*"))
-    members = [status for status in statuses if status is not None and status.group == group]
-    return bool(members) and all(member.is_zombie for member in members)
 
 
 def is_host_overloaded() -> bool:

@@ -11,8 +11,9 @@ import argparse
 import asyncio
 import errno
 import os
+import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import chdir, closing, suppress
 from pathlib import Path
 
@@ -22,8 +23,8 @@ from zmqcluster.tools.commands.command import DONE, FAILED, INTERRUPTED, Command
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
 from zmqcluster.tools.launcher.output import MergedOutput
-from zmqcluster.tools.launcher.process_group import ProgramSpec
 from zmqcluster.tools.launcher.procfile import read_procfile
+from zmqcluster.tools.launcher.program_run import ProgramSpec
 from zmqcluster.tools.launcher.protocol import LaunchPolicy, ProgramNote
 from zmqcluster.tools.launcher.shell import search_path, shell_arguments
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
@@ -61,18 +62,22 @@ def _perform(options: Options) -> int:
         policy = LaunchPolicy(stop_ms=stop_time_ms(), failures_max=FAILURES_MAX, until=until, reloads=options.reload)
         try:
             output = MergedOutput([name for copies in names.values() for name in copies])
-            descriptor, path = tempfile.mkstemp(prefix="zmqcluster-up-")
-            os.close(descriptor)
-            guardian = Guardian(ORPHAN_S, [path])
+            folder = tempfile.mkdtemp(prefix="zmqcluster-up-")
+            guardian = Guardian(ORPHAN_S, [folder])
+            path = os.path.join(folder, "reports")
+            Path(path).touch()
+            variables = {"PATH": search_path(folder), "PYTHONUNBUFFERED": "1", **run_dir}
         except OSError as error:
             advice = ". Each program takes two descriptors: raise `ulimit -n`" if error.errno == errno.EMFILE else ""
             raise ConfigError(f"no program was started: {error}{advice}") from None
         with closing(guardian):
             channel = f"{'job' if until else ''}:{path}"
             stages = [
-                [_spec(name, commands[entry], output, channel, run_dir) for name in copies]
+                [_spec(name, commands[entry], output, channel, variables) for name in copies]
                 for entry, copies in names.items()
             ]
+            for text in _differences_from_foreman([commands[entry] for entry in names], is_job=bool(until)):
+                output.add_note(ProgramNote(None, text))
             launcher = Launcher(stages, policy, guardian, output.add_note, UpChannel(path))
             asyncio.run(_supervise(launcher, output))
     return _conclude(launcher, output)
@@ -102,15 +107,18 @@ def _program_names(commands: Mapping[str, str], options: Options) -> dict[str, l
     return {entry: [f"{entry}.{number + 1}" for number in range(count)] for entry, count in counts.items()}
 
 
+def _differences_from_foreman(commands: Sequence[str], *, is_job: bool) -> Iterator[str]:
+    if os.path.isfile(".env"):
+        yield ".env is not read. To use it, run `set -a; . ./.env; set +a` first"
+    if "PORT" not in os.environ and any("$PORT" in each or "${PORT}" in each for each in commands):
+        yield "$PORT is not set. To set it, write PORT=8000 before this command"
+    if not is_job and sys.stdin is not None and sys.stdin.isatty():
+        yield "the programs get no input, so a watcher that reads its input ends at once"
+
+
 def _spec(name: str, command: str, output: MergedOutput, channel: str, further: Mapping[str, str]) -> ProgramSpec:
     arguments, is_shell = shell_arguments(command)
-    environment = {
-        "PS": name,
-        "PATH": search_path(),
-        "PYTHONUNBUFFERED": "1",
-        CHANNEL_VARIABLE: f"{name}:{channel}",
-        **further,
-    }
+    environment = {"PS": name, CHANNEL_VARIABLE: f"{name}:{channel}", **further}
     return ProgramSpec(name, arguments, environment, output.descriptor_of(name), is_shell)
 
 
@@ -131,8 +139,7 @@ def _conclude(launcher: Launcher, output: MergedOutput) -> int:
     problems = []
     if supervision.failed:
         problems.append(f"these programs have failed or were killed: {', '.join(supervision.failed)}")
-    if supervision.abandoning:
-        problems.append(f"these programs have abandoned messages: {', '.join(sorted(supervision.abandoning))}")
+    problems += supervision.audit.problems()
     for problem in problems:
         output.add_note(ProgramNote(None, problem, is_failure=True))
     output.finish(LAST_OUTPUT_S if launcher.was_signalled else None)

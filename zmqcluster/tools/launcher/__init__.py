@@ -4,8 +4,10 @@ A *program* is one supervised command, together with the processes that it start
 are stopped together, such as the copies of one entry of a Procfile.
 
     protocol.py       the rules: when a program is restarted, and in which order the programs start and stop
+    audit.py          decides from the programs' reports whether messages were lost
     launcher.py       applies the rules to real processes, signals and timers
-    process_group.py  starts and signals the processes of one program
+    program_run.py    starts one program
+    sessions.py       finds the processes of a program, and signals them in order
     guardian.py       ends the programs if the launcher is killed
     source_files.py   notices that a Python file has changed
     procfile.py       reads a Procfile

@@ -7,12 +7,13 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
+from math import inf
 
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel
 from zmqcluster.tools.launcher.guardian import Guardian
-from zmqcluster.tools.launcher.process_group import STOP_SIGNALS, ProcessGroup, ProgramSpec
+from zmqcluster.tools.launcher.program_run import STOP_SIGNALS, ProgramRun, ProgramSpec
 from zmqcluster.tools.launcher.protocol import (
     DrainProgram,
     KillProgram,
@@ -23,14 +24,16 @@ from zmqcluster.tools.launcher.protocol import (
     Supervision,
     TerminateProgram,
 )
+from zmqcluster.tools.launcher.sessions import members_of
 from zmqcluster.tools.launcher.source_files import changed_files
 
 __all__ = ["Launcher", "stop_time_ms"]
 
 EXIT_S = 5.0  # for the interpreter to exit, after a program has used all of its ``shutdown_s``
 STOP_S_MAX = 7 * 86_400.0  # in place of an infinite ``shutdown_s``
-LEFTOVER_POLL_MS = 100  # no signal tells of the end of a grandchild
+STOP_POLL_MS = 100  # no signal tells of the end of a grandchild
 CHANNEL_POLL_MS = 25  # in a job
+IDLE_POLL_MS = 1_000  # outside of a job, the reports matter only to the guardian and to a stop
 CANNOT_EXECUTE = 126  # as in a shell
 
 
@@ -64,8 +67,8 @@ class Launcher:
         self._channel = channel
         self._guardian = guardian
         self._report = report
-        self._running: dict[str, ProcessGroup] = {}
-        self._exited: dict[str, ProcessGroup] = {}  # their main process has exited, and others may be left
+        self._running: dict[str, ProgramRun] = {}
+        self._exited: dict[str, ProgramRun] = {}  # their main process has exited, and others may be left
         self._woken = asyncio.Event()
 
     async def run(self) -> None:
@@ -83,6 +86,7 @@ class Launcher:
                 await self._sleep()
                 self._collect_reports()
                 self._collect_exits()
+                self._continue_stops()
                 self._perform(self.supervision.on_tick(_now_ms()))
             if watcher is not None:
                 watcher.cancel()
@@ -104,9 +108,11 @@ class Launcher:
             self._perform(self.supervision.on_change(path, _now_ms()))
 
     async def _sleep(self) -> None:
-        due_ms = _now_ms() + LEFTOVER_POLL_MS if self._exited else self.supervision.deadline_ms()
-        if self._is_job:
-            due_ms = _now_ms() + CHANNEL_POLL_MS
+        due_ms: float | None = self.supervision.deadline_ms()
+        if self._is_job or self._stopping():
+            due_ms = _now_ms() + (CHANNEL_POLL_MS if self._is_job else STOP_POLL_MS)
+        elif self._channel is not None:
+            due_ms = min(due_ms or inf, _now_ms() + IDLE_POLL_MS)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if due_ms is None else (due_ms - _now_ms()) / 1000):
                 await self._woken.wait()
@@ -114,17 +120,26 @@ class Launcher:
 
     def _collect_reports(self) -> None:
         for name, event, key in [] if self._channel is None else self._channel.read():
+            if event == ChannelEvent.IMPORTED and name in self._running and key.isdecimal():
+                self._running[name].add_importer(int(key))
             self._perform(self.supervision.on_report(name, event, key, _now_ms()))
 
     def _collect_exits(self) -> None:
-        for name, group in list(self._running.items()):
-            if (code := group.poll()) is not None:
+        for name, run in list(self._running.items()):
+            if (code := run.poll()) is not None:
                 self._exited[name] = self._running.pop(name)
                 self._perform(self.supervision.on_exit(name, code, _now_ms()))
-        for name, group in list(self._exited.items()):
-            if group.is_gone():
+
+    def _stopping(self) -> dict[str, ProgramRun]:
+        return {name: run for name, run in (self._running | self._exited).items() if run.is_stopping}
+
+    def _continue_stops(self) -> None:
+        stopping = self._stopping()
+        sessions = members_of({run.pid for run in stopping.values()}) if stopping else {}
+        for name, run in stopping.items():
+            if not run.continue_stop(sessions[run.pid]) and name in self._exited:
                 del self._exited[name]
-                self._guardian.forget(name)
+                self._guardian.watch(name, None)
                 self._perform(self.supervision.on_gone(name, _now_ms()))
 
     def _perform(self, effects: Sequence[LaunchEffect]) -> None:
@@ -152,10 +167,10 @@ class Launcher:
 
     def _start(self, name: str) -> bool:
         try:
-            group = self._running[name] = ProcessGroup(self._specs[name], self._guardian)
+            run = self._running[name] = ProgramRun(self._specs[name], self._guardian)
         except OSError as error:
-            self._guardian.forget(name)
+            self._guardian.watch(name, None)
             self._report(ProgramNote(name, f"cannot be started: {error}", is_failure=True))
             return False
-        self._report(ProgramNote(name, f"started with pid {group.pid}"))
+        self._report(ProgramNote(name, f"started with pid {run.pid}"))
         return True

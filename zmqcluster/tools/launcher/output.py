@@ -38,7 +38,7 @@ NOTES_MAX = 10_000  # while stdout takes nothing, older notes are dropped
 COLOURS = ("36", "33", "32", "35", "34", "96", "93", "92", "95", "94")  # red is for failures
 BOLD, BOLD_RED, RESET = "\x1b[1m", "\x1b[1;31m", "\x1b[0m"
 COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
-CONTROL_CHARACTER = re.compile(rf"(?!{COLOUR_CODE.pattern})[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+UNESCAPED = re.compile(rf"({COLOUR_CODE.pattern}|\t)")
 
 
 class LineSplitter:
@@ -73,7 +73,9 @@ class LineSplitter:
 
 
 def _escaped(line: str) -> str:
-    return line if line.isprintable() else CONTROL_CHARACTER.sub(lambda found: printable(found[0]), line)
+    if line.isprintable():
+        return line
+    return "".join(part if number % 2 else printable(part) for number, part in enumerate(UNESCAPED.split(line)))
 
 
 class _Source:

@@ -11,6 +11,7 @@ a new start of all programs.
 A *job* has programs in ``until``. It starts one stage at a time, from the last, and waits until that stage is ready.
 When a job ends by itself, each stage after those programs *drains* before it gets SIGTERM: its programs finish the
 messages that they hold. Both waits rest on the reports of support/up_channel.py, and end if a program stays silent.
+A program that has closed all its Buses by itself is *finishing* its work, and gets no SIGTERM then.
 
 An exit code is negative if a signal has ended the process, as in ``subprocess``.
 """
@@ -23,6 +24,7 @@ from enum import Enum, auto
 from signal import SIGINT, SIGTERM
 
 from zmqcluster.support.up_channel import ChannelEvent
+from zmqcluster.tools.launcher.audit import LossAudit
 
 __all__ = [
     "DrainProgram",
@@ -45,6 +47,7 @@ SLOW_START_MS = 3_000  # after this time, the user is told which program holds u
 ACTIVE_START_MS = 1_000  # for one that uses its Bus without subscribing, and may need the earlier stages
 FROZEN_MS = 60_000  # a drain waits so long for the next report. An async reader may block its node for one message
 TERMINATED_CODES = (0, -SIGTERM, 128 + SIGTERM)
+FINISHING = "has ended its subscriptions, so the job waits until it exits"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,9 +118,17 @@ class _Supervised:
     is_start_noted: bool = False
     is_active: bool = False
     readers: set[str] = field(default_factory=set)  # the keys of its Buses that have yet to drain
+    has_closed_bus: bool = False
+    has_idle_bus: bool = False  # which has drained, and waits for further messages
     was_asked: bool = False  # to drain
     is_drain_noted: bool = False
     frozen_ms: int | None = None  # its drain ends then, unless it reports again
+
+    @property
+    def holds_up_stop(self) -> bool:
+        """In a drain: whether the program has work left."""
+        is_finishing = self.has_closed_bus and not (self.readers or self.has_idle_bus)
+        return self.status is _Status.RUNNING and (self.frozen_ms is not None or is_finishing)
 
     @property
     def slow_start_ms(self) -> int | None:
@@ -139,7 +150,7 @@ class Supervision:
         self._unfinished = set(policy.until)
         self._unstarted: list[list[_Supervised]] = []  # the stages of a job
         self._may_drain = bool(policy.until)
-        self.abandoning: set[str] = set()  # the programs that have abandoned messages
+        self.audit = LossAudit(stages)
         self.failed: dict[str, None] = {}  # the programs that have failed or been killed since the last reload
         self.final_codes: list[int] = []  # of the failures that no restart has followed
 
@@ -184,6 +195,7 @@ class Supervision:
                 effects.append(ProgramNote(program.name, text))
             elif program.ready_ms is not None and program.ready_ms <= now_ms:
                 program.ready_ms = None
+                self.audit.on_skipped(program.name)
                 text = f"has not subscribed within {(now_ms - program.started_ms) / 1000:.0f} s"
                 effects.append(ProgramNote(program.name, f"{text}; starting the next entry without it"))
             elif program.slow_start_ms is not None and program.slow_start_ms <= now_ms:
@@ -198,8 +210,7 @@ class Supervision:
 
     def on_report(self, name: str, event: str, key: str, now_ms: int) -> list[LaunchEffect]:
         """A line has appeared in the channel. ``event`` is a ``ChannelEvent``."""
-        if event == ChannelEvent.ABANDONED:
-            self.abandoning.add(name)
+        self.audit.on_report(name, event, key)
         program = self._programs.get(name)
         if program is None or program.status is not _Status.RUNNING:
             return []
@@ -217,11 +228,14 @@ class Supervision:
                 if not program.is_drain_noted:
                     program.is_drain_noted = True
                     return [ProgramNote(name, "is finishing its messages")]
-            case ChannelEvent.DRAINED:
+            case ChannelEvent.DRAINED | ChannelEvent.CLOSED:
                 program.readers.discard(key)
+                program.has_closed_bus |= event == ChannelEvent.CLOSED
+                program.has_idle_bus |= event == ChannelEvent.DRAINED
                 if program.frozen_ms is not None and not program.readers:
                     program.frozen_ms = None
-                    return self._continue_stop(now_ms)
+                    notes = [ProgramNote(name, FINISHING)] if program.holds_up_stop else []
+                    return [*notes, *self._continue_stop(now_ms)]
         return []
 
     def on_exit(self, name: str, code: int, now_ms: int) -> list[LaunchEffect]:
@@ -231,6 +245,7 @@ class Supervision:
         program.code = code
         program.ready_ms = program.frozen_ms = None
         program.readers.clear()
+        program.has_closed_bus = program.has_idle_bus = False
         program.lived_ms = now_ms - program.started_ms
         if not program.is_stopping:
             program.kill_ms = now_ms + LEFTOVER_MS
@@ -243,6 +258,7 @@ class Supervision:
             effects: list[LaunchEffect] = [ProgramNote(name, "has stopped", is_end=True)]
         elif program.code == self._policy.done_code:
             effects = [ProgramNote(name, "has finished", is_end=True)]
+            self.audit.on_finished(name)
         else:
             effects = self._on_failure(program, now_ms)
         if name in self._unfinished and not program.is_stopping:
@@ -325,7 +341,7 @@ class Supervision:
         drains = False  # the earlier stages feed one that has ended
         for stage in self._stages:
             effects = [effect for program in stage if drains for effect in self._drain(program, now_ms)]
-            if not (drains and any(program.frozen_ms is not None for program in stage)):
+            if not (drains and any(program.holds_up_stop for program in stage)):
                 effects += [effect for program in stage for effect in self._stop(program, now_ms)]
             if any(program.status is not _Status.ENDED for program in stage):
                 return effects
@@ -342,8 +358,10 @@ class Supervision:
 
     def _drain(self, program: _Supervised, now_ms: int) -> list[LaunchEffect]:
         was_asked, program.was_asked = program.was_asked, True
-        if was_asked or not program.readers:
+        if was_asked:
             return []
+        if not program.readers:
+            return [ProgramNote(program.name, FINISHING)] if program.holds_up_stop else []
         program.frozen_ms = now_ms + FROZEN_MS
         return [DrainProgram(program.name)]
 

@@ -12,6 +12,7 @@ from zmqcluster.tools.launcher.output import LINE_LENGTH_MAX, LineSplitter
         (b"a\r\n\r\nb\r\n", ["a", "", "b"]),
         (b"\r10%\r20%\n", ["10%", "20%"]),
         (b"a\xffb\n", ["a\\xffb"]),
+        ("a\u202eb\u2028c\td\n".encode(), ["a\\u202eb\\u2028c\td"]),
         (b"\x1b[2J\x1b[31mred\x08\n", ["\\u001b[2J\x1b[31mred\\b"]),
     ],
 )

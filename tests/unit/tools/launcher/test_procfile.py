@@ -1,5 +1,7 @@
 """Procfiles as people save them, their commands in a real shell, and the options that name their entries."""
 
+import os
+import shutil
 import subprocess
 import sys
 
@@ -8,7 +10,7 @@ import pytest
 from zmqcluster.__main__ import main
 from zmqcluster.errors import ConfigError
 from zmqcluster.tools.launcher.procfile import read_procfile
-from zmqcluster.tools.launcher.shell import shell_arguments
+from zmqcluster.tools.launcher.shell import search_path, shell_arguments
 
 PLAIN = "web: python -m uvicorn shop:app\nwork-2: python work.py é\n"
 
@@ -77,20 +79,27 @@ def test_bad_option_starts_nothing(tmp_path, monkeypatch, capsys, arguments, mes
 @pytest.mark.parametrize(
     ("command", "printed", "is_shell"),
     [
-        ("python -S -c 'import sys; print(sys.executable)'", sys.executable, False),
-        ("cd / && python -S -c 'import sys; print(sys.executable)' | cat", sys.executable, True),
-        ("exec python -S -c 'import sys; print(sys.executable)'", sys.executable, True),
-        ("A='x; y' B=\"$PS\" printenv A B 2>&1  # a comment", "x; y\nwork.3", False),
-        ('echo python "a|b" ${MISSING:-default}', "python a|b default", False),
+        ("python -c 'import sys; print(sys.prefix)'", sys.prefix, True),
+        ("cd / && python -c 'import sys; print(sys.prefix)' | cat", sys.prefix, True),
+        ("PATH=/nowhere; command -v python || echo none", "none", True),
+        ("A=b printenv A", "b", False),
+        ("source /dev/null && printf a &>/dev/stdout; echo '\\tb'", "a\tb", True),
+        ("A='x; y' B=\"$PS\" printenv A B 2>&1  # a comment", "x; y\nwork.3", True),
+        ('echo python "a|b" ${MISSING:-default}', "python a|b default", True),
         ("echo one; echo $(echo two)", "one\ntwo", True),
         ("for each in a b; do echo $each; done", "a\nb", True),
-        ("exit 0", "", True),
+        ("exit 0", "", False),
         ("echo 'a | cat' \\| cat | tr a b || echo no  # | cat", "b | cbt | cbt", True),
         ('echo a | while read each; do echo "$(echo "$each|cat")"; done | A=b cat', "a|cat", True),
         ("case cat in ls|cat) echo found;; esac", "found", True),
     ],
 )
-def test_command_means_what_it_means_in_a_shell(command, printed, is_shell):
+def test_command_means_what_it_means_in_a_shell(tmp_path, command, printed, is_shell):
     arguments, stays = shell_arguments(command)
-    output = subprocess.check_output(arguments, env={"PATH": "/usr/bin:/bin", "PS": "work.3"}, text=True)
+    output = subprocess.check_output(arguments, env={"PATH": search_path(str(tmp_path)), "PS": "work.3"}, text=True)
     assert (output.strip(), stays) == (printed, is_shell)
+
+
+def test_python_is_the_launchers_also_without_a_virtual_environment(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "base_prefix", sys.prefix)
+    assert os.path.samefile(shutil.which("python", path=search_path(str(tmp_path))), sys.executable)

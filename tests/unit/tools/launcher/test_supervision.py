@@ -224,6 +224,21 @@ def test_stage_gets_sigterm_when_all_of_its_buses_have_drained():
     assert system.report("write", "drained", "c") == ["term write"]
 
 
+def test_stage_that_has_closed_its_buses_may_finish_its_work():
+    system = draining_job()
+    assert system.report("write", "closed", "c") == []
+    assert system.report("w1", "closed", "a") + system.report("w1", "closed", "b") == []
+    assert system.rules.deadline_ms() is None
+    assert system.end("w1") == ["term w2"]
+    assert system.end("w2") == [] and system.notes[-1].startswith("write has ended its subscriptions")
+    assert system.tell("signal", SIGINT) == ["term write"]
+
+
+def test_stage_with_one_idle_bus_gets_sigterm():
+    system = draining_job()
+    assert system.report("w1", "closed", "a") + system.report("w1", "drained", "b") == ["term w1", "term w2"]
+
+
 def test_drain_lasts_while_the_program_reports():
     system = draining_job()
     for _ in range(10):

@@ -1,0 +1,36 @@
+"""The losses of a job that follow from the reports of several programs."""
+
+import pytest
+
+from zmqcluster.tools.launcher.audit import LossAudit
+
+LATE, KILLED = "subscribed too late", "lost a process"
+SKIPPED = "w1 imported 7; w1 skipped"
+
+
+@pytest.mark.parametrize(
+    ("history", "problem"),
+    [
+        (f"{SKIPPED}; read published rows.a; w1 subscribing rows.%2A,; w1 ready", LATE),
+        (f"{SKIPPED}; read published rows", LATE),
+        (f"{SKIPPED}; w2 subscribing rows,; read published rows; w1 subscribing rows,; w1 ready", LATE),
+        (f"{SKIPPED}; w1 subscribing rows,; w1 ready; read published rows", None),
+        (f"{SKIPPED}; read published status; w1 subscribing rows,; w1 ready", None),
+        (f"{SKIPPED}; w2 published rows; write published rows; w1 subscribing rows,; w1 ready", None),
+        (f"{SKIPPED}; w2 subscribing rows,q; read published rows; w1 subscribing rows,q; w1 ready", None),
+        (f"{SKIPPED}; write subscribing rows,; read published rows", None),  # w1 only publishes
+        ("w1 skipped; read published status", None),  # w1 is a database server
+        ("w1 ready; read published rows; w1 subscribing rows,", None),  # it takes a sample
+        ("w1 reading 7.1; w1 finished", KILLED),
+        ("w1 reading 7.1; w1 closed 7.1; w1 finished", None),
+        ("w1 lost nonsense; stranger lost gap", None),
+    ],
+)
+def test_history_of_reports(history, problem):
+    audit = LossAudit([["read"], ["w1", "w2"], ["write"]])
+    for name, event, *key in map(str.split, history.split(";")):
+        if event in ("skipped", "finished"):
+            getattr(audit, f"on_{event}")(name)
+        else:
+            audit.on_report(name, event, "".join(key))
+    assert [problem in line and line.endswith(": w1") for line in audit.problems()] == [True] * bool(problem)

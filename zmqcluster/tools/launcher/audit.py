@@ -1,0 +1,94 @@
+"""The audit of a run: what its programs have lost, although they may all exit with 0. A protocol core.
+
+A program reports most losses itself. Two follow only from the reports of several programs of a job:
+
+    late     the job has started without the program, and an earlier stage has published what the program missed
+    killed   the program has exited with 0, but one of its Buses has vanished, as in ``python work.py | tee log``
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from urllib.parse import unquote
+
+from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.support.up_channel import ChannelEvent, LossCause
+
+LATE_ADVICE = "let the publisher wait, with wait=True or bus.subscribers"
+DESCRIPTIONS: dict[str, str] = {
+    LossCause.ABANDONED: "have abandoned messages",
+    LossCause.GAP: "have had a gap in a subscription",
+    LossCause.REJECTED: "have rejected a value that does not fit its type",
+    LossCause.RAISED: "have had an exception in a handler",
+    LossCause.DEAD_LETTER: "have left a dead letter",
+    LossCause.CRASHED: "have ended with an exception",
+    LossCause.KILLED: "have lost a process with an open subscription",
+    LossCause.LATE: f"have subscribed too late ({LATE_ADVICE})",
+}
+
+
+class LossAudit:
+    """``stages`` has the names of the programs of each stage, from the first."""
+
+    def __init__(self, stages: Sequence[Sequence[str]]) -> None:
+        self._stage_of = {name: number for number, stage in enumerate(stages) for name in stage}
+        self._losses: defaultdict[str, set[str]] = defaultdict(set)  # the names of the programs, by cause
+        self._topics: dict[str, int] = {}  # that were published, each with the earliest stage that has done so
+        self._patterns: set[str] = set()  # that were subscribed to
+        self._joined: set[str] = set()  # the keys of the subscriptions that a queue group has
+        self._importers: set[str] = set()
+        self._skipped: set[str] = set()  # the programs without which the job has started
+        self._ready: set[str] = set()
+        self._open: set[tuple[str, str]] = set()  # the programs and keys of the Buses that have subscribed
+        self._finished: set[str] = set()
+
+    def on_report(self, name: str, event: str, key: str) -> None:
+        if name not in self._stage_of:
+            return
+        match event:
+            case ChannelEvent.LOST if key in DESCRIPTIONS:
+                self._losses[key].add(name)
+            case ChannelEvent.IMPORTED:
+                self._importers.add(name)
+            case ChannelEvent.READY:
+                self._ready.add(name)
+            case ChannelEvent.READING:
+                self._open.add((name, key))
+            case ChannelEvent.DRAINED | ChannelEvent.CLOSED:
+                self._open.discard((name, key))
+            case ChannelEvent.PUBLISHED:
+                topic = unquote(key)
+                self._topics[topic] = min(self._stage_of[name], self._topics.get(topic, self._stage_of[name]))
+            case ChannelEvent.SUBSCRIBING:
+                self._on_subscribing(name, key)
+
+    def on_skipped(self, name: str) -> None:
+        """The job starts its next stage, although this program is not ready."""
+        self._skipped.add(name)
+
+    def on_finished(self, name: str) -> None:
+        """The program has exited with 0, without having been stopped."""
+        self._finished.add(name)
+
+    def problems(self) -> list[str]:
+        """Return a line for each cause of a loss, when all programs have ended."""
+        self._losses[LossCause.KILLED] |= {name for name, _ in self._open} & self._finished
+        for name in (self._skipped & self._importers) - self._ready - self._finished:
+            if any(not any(matches(each, topic) for each in self._patterns) for topic in self._topics_before(name)):
+                self._losses[LossCause.LATE].add(name)
+        return [
+            f"these programs {description}: {', '.join(sorted(names))}"
+            for cause, description in DESCRIPTIONS.items()
+            if (names := self._losses[cause])
+        ]
+
+    def _on_subscribing(self, name: str, key: str) -> None:
+        pattern, queue = map(unquote, key.partition(",")[::2])
+        may_have_missed = name in self._skipped and key not in self._joined
+        if may_have_missed and any(matches(pattern, topic) for topic in self._topics_before(name)):
+            self._losses[LossCause.LATE].add(name)
+        self._patterns.add(pattern)
+        if queue:
+            self._joined.add(key)
+
+    def _topics_before(self, name: str) -> list[str]:
+        return [topic for topic, stage in self._topics.items() if stage < self._stage_of[name]]
