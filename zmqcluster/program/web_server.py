@@ -24,6 +24,7 @@ import time
 import traceback
 from functools import cache, cached_property
 from types import FrameType
+from typing import Any
 
 from zmqcluster.support.private_names import changed_in, private_attribute
 from zmqcluster.support.system.descriptors import PEER_HAS_CLOSED
@@ -120,7 +121,7 @@ class WaitingClient:
             return None
         scopes = {id(frame.f_locals["scope"]) for frame in _frames_of("") if "scope" in frame.f_locals}
         for task in private_attribute("uvicorn", private_attribute("uvicorn", server, "server_state"), "tasks"):
-            request = inspect.getcoroutinelocals(task.get_coro()).get("self")
+            request: Any = inspect.getcoroutinelocals(task.get_coro()).get("self")
             if hasattr(request, "scope") and id(request.scope) in scopes:
                 return request
         return None
