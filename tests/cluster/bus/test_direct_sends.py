@@ -285,6 +285,7 @@ def test_no_interpreted_code_runs_in_a_direct_send(program):
             partial(bus.publish, "unheard", 1),
             partial(bus.request, "echo", large),
             partial(bus.request, "echo", 1, timeout_s=None),
+            partial(bus.proxy("echo", lambda value: None), value=1),
             partial(bus.request, "rest"),
         ]
         def send_all():

@@ -64,6 +64,8 @@ def test_request_prints_the_result_or_the_error(shell: Shell) -> None:
     assert shell.run("request market price --timeout 30 bolt 0.1 -3") == Result(0, '{"bolt": "-0.3"}\n', "")
     refused = shell.run("request market price 7 0.1 3")
     assert refused.code == 1 and "argument 1" in refused.err and "looks like a number" in refused.err
+    refused = shell.run("request market stock gold")
+    assert refused.code == 1 and "raised KeyError: 'gold'" in refused.err
 
 
 def test_request_prints_the_name_of_a_member(shell: Shell) -> None:

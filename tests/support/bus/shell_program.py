@@ -25,6 +25,7 @@ def price(item: str, each: Decimal, count: int) -> dict[str, Decimal]:
 if __name__ == "__main__":
     with zc.Bus("market", name="shop") as bus, bus.subscribe("in.>") as messages:
         bus.serve("price", price)
+        bus.serve("stock", lambda item: {"bolt": 500}[item], raises=KeyError)
         bus.serve("emit", lambda: bus.publish("in.frame", Frame(np.ones(200_000), b"\xff")))
         bus.serve("status", lambda: HTTPStatus.OK)
         bus.serve("emit_status", lambda: bus.publish("in.status", HTTPStatus.OK))

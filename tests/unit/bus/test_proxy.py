@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
 
 if TYPE_CHECKING:
     from fractions import Fraction as OnlyForCheckers
@@ -289,7 +290,8 @@ def test_an_error_that_both_declare_arrives_as_itself(bus, caplog, function, how
 )
 def test_any_other_refusal_is_also_a_remote_error(bus, caplog, function, how, raises, cls, kind, text):
     raised = error_of(bus, function, how, raises)
-    for error in (raised, copy.copy(raised), pickle.loads(pickle.dumps(raised))):
+    saved_by_a_job = decode_error(encode_error(raised, Shop))
+    for error in (raised, copy.copy(raised), pickle.loads(pickle.dumps(raised)), saved_by_a_job):
         assert isinstance(error, cls) and isinstance(error, zc.RemoteError) and isinstance(error, zc.CallRefused)
         assert isinstance(error, UnknownItem) == (cls is UnknownItem)  # although ``serve`` has declared the class
         assert (error.kind, error.text, error.function, error.error) == (kind, text, "fail", None)

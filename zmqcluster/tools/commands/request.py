@@ -49,7 +49,8 @@ def _perform(options: Options) -> None:
         except RemoteError as error:
             if error.kind.endswith("DecodeError") and "must be str" in error.text:
                 raise UsageError(f"""{error}. Write a text that looks like a number as '"42"'""") from None
-            raise
+            fields = (getattr(error, name) for name in RemoteError.FIELDS)
+            raise RemoteError(*fields) from None  # the copy of a refusal would show only its own text
         print(_json_of(result), flush=True)
 
 
