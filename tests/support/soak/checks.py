@@ -223,7 +223,7 @@ class Accounts:
                     outcome = "error during a fault"
                 elif each.outcome != "wrong" and each.began < self._settled_at:
                     outcome = "error in the crowd's start"
-                elif each.outcome.startswith("CallTimeout") and self._load_at(each.at) > LOAD_MAX:
+                elif each.outcome.startswith(("CallTimeout", "Overloaded")) and self._load_at(each.at) > LOAD_MAX:
                     outcome = "timeout on an overloaded host"
                 self._count("requests", outcome, each.began, f"{caller.id} got {each.outcome}")
         timeouts = self.figures["requests: timeout on an overloaded host"]
