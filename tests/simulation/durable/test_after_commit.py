@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -61,6 +62,30 @@ async def test_it_runs_once_for_a_key_and_for_a_letter(node):
         await pay(5)
         await asyncio.sleep(2)
     assert receipts == [5, 10]
+
+
+@pytest.mark.parametrize("how", ["argument", "keyword", "partial"])
+async def test_it_gets_the_data_as_it_was_and_other_objects_as_they_are(node, how):
+    def send(client: object, items: dict[str, list[str]]) -> None:
+        sent.append((client, items))
+
+    class Cart(zc.GenServer, durable="after commit.carts"):
+        items: dict[str, list[str]] = {"paid": ["tea"]}
+
+        @zc.call
+        def pay(self) -> None:
+            if how == "argument":
+                zc.after_commit(send, client, self.items)
+            elif how == "keyword":
+                zc.after_commit(send, client, items=self.items)
+            else:
+                zc.after_commit(partial(send, client, self.items))
+            self.items["paid"].append("cake")
+
+    sent, client = [], object()
+    await (await Cart.start_link(name="x")).pay()
+    await asyncio.sleep(1)
+    assert sent == [(client, {"paid": ["tea"]})]
 
 
 async def test_a_crash_discards_it(node):

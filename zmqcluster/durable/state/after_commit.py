@@ -32,7 +32,6 @@ log = logging.getLogger("zmqcluster.durable")
 RUNNING_MAX = 50_000  # callbacks on a node; one that already waits for its commit starts in any case
 CALLBACK_BYTES = 2_048  # of its process; it counts towards the bound of one commit
 RUNNING: NodeKey[set[Pid]] = NodeKey("durable.commit_callbacks")
-BUS_SENDS = ("publish", "enqueue", "enqueue_many", "request")
 FAILED = "%s %r: after_commit(%s) has failed, and is not retried. Such errors are not logged again for a minute"
 INTERRUPTED = "%s %r: after_commit(%s) was interrupted, and is not retried. Others are not logged for a minute"
 
@@ -48,8 +47,8 @@ def after_commit[**P](function: Callable[P, object], /, *arguments: P.args, **ke
     write ``after_commit(asyncio.to_thread, send_mail, address)``. The reply does not wait for the function. A node that
     shuts down gives it 5 seconds after the servers have stopped.
 
-    The arguments of a broadcast, and of a Bus's ``publish``, ``enqueue`` and ``request``, are copied at once. Any other
-    function gets its arguments as they are by then, so pass it a copy of a value that a later handler may change.
+    The data among the arguments is copied at once: lists, dicts, sets, arrays, dataclasses and models, at any depth. A
+    later handler cannot change what the function gets. Other objects, such as a client, are passed as they are.
 
     The functions of one server start in the order of its commits, and what they send or broadcast arrives in the order
     of sending. A function that first awaits something may be overtaken by the next one.
@@ -72,10 +71,9 @@ def after_commit[**P](function: Callable[P, object], /, *arguments: P.args, **ke
         return
     state = own_state("after_commit()")
     name = getattr(function, "__qualname__", type(function).__name__)
-    if _sends_arguments(function):  # a later handler may change the message, if that is a part of the state
-        arguments = copy_data(arguments)
-        keywords = copy_data(keywords)
-    callback = CommitCallback(state.writer, state.store_key, name, partial(function, *arguments, **keywords))
+    bound = partial(function, *arguments, **keywords)  # which takes over the arguments of another ``partial``
+    arguments_now, keywords_now = copy_data((bound.args, bound.keywords))
+    callback = CommitCallback(state.writer, state.store_key, name, partial(bound.func, *arguments_now, **keywords_now))
     if state.has_forgotten_itself:  # that was its last commit
         callback()
     elif len(_running()) >= RUNNING_MAX:
@@ -83,14 +81,6 @@ def after_commit[**P](function: Callable[P, object], /, *arguments: P.args, **ke
         raise TooManyCallbacks(RUNNING_MAX)
     else:
         state.pending_rows().reserve(CALLBACK_BYTES, "the callback", name).callbacks.append(callback)
-
-
-def _sends_arguments(function: object) -> bool:
-    """Return whether this is a method of PubSub, Groups or a Bus that sends a value. None of them may be imported."""
-    if not inspect.ismethod(function) or not inspect.isfunction(function.__func__):
-        return False
-    is_sending = "broadcast" in function.__name__ or function.__name__ in BUS_SENDS
-    return is_sending and function.__module__.startswith("zmqcluster.")
 
 
 def start_after_deletion(state: SavedState) -> None:
