@@ -103,6 +103,8 @@ class SubscriberRestarts:
         topics: Topics | None = self._scheduler.routes.get(self._name)
         if topics is None or topics.subscribers is None or topics.subscribers.is_routed:
             return None
+        if topics.driver is None:  # a node without a name does not count its broadcasts
+            return None
         received = [link.account.received.copy().get(self._name) for link in topics.addressing.links.values()]
-        links_version = None if topics.driver is None else topics.driver.publishing.links_version
+        links_version = topics.driver.publishing.links_version
         return ref(topics.subscribers), topics.published.totals(), links_version, *received
