@@ -38,7 +38,11 @@ def figures() -> dict[str, list[float]]:
             of("runtime.subscribers.READING_BYTES_MAX") / KIB,
             of("runtime.subscribers.CROWD_PERCENT"),
         ],
-        "postponed events": [postponed, round(budget * postponed / 100)],
+        "postponed events": [
+            postponed,
+            round(budget * postponed / 100),
+            of("otp.postponed_events.SAVED_BYTES_MAX") / MIB,
+        ],
         "functions that run": [of("support.constants.REMOTE_CALLS_MAX"), budget],
         "requests that wait at one caller": [of("bus.services.waiting_line.REQUESTS_PER_INSTANCE_MAX")],
         "requests that wait for one": [

@@ -340,9 +340,9 @@ class GenServer(Starter):
         """Whether an alarm would reach a handler."""
         return getattr(self.handle_info, "__func__", None) is not GenServer.handle_info
 
-    def _count_postponed_casts(self) -> int:
-        """Return how many casts a StateMachine has received and not handled. They are lost when it exits."""
-        return 0
+    def _unhandled_messages(self) -> list[Any]:
+        """Return the plain messages that a StateMachine has taken from its mailbox, and not handled."""
+        return []
 
     # --- clients
     if not TYPE_CHECKING:  # type checkers know them from Starter

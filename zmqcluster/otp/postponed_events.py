@@ -23,10 +23,12 @@ from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.state_machine_events import Called, Event, Received, Told
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.subscribers import Lagged, Subscription, gap_notice
+from zmqcluster.support.constants import STATE_BYTES_MAX
 
 __all__ = ["POSTPONED_PERCENT", "PostponedEvents"]
 
 POSTPONED_PERCENT = 80  # the same limit as for one mailbox
+SAVED_BYTES_MAX = STATE_BYTES_MAX // 2  # of the casts of a durable machine, which are a part of its state
 EVENT_BYTES, CALL_BYTES = 56, 256  # overhead in addition to the request
 
 UNDROPPABLE = (Exit, Down, Alarm, UndroppableMessage)
@@ -35,12 +37,14 @@ UNDROPPABLE = (Exit, Down, Alarm, UndroppableMessage)
 class PostponedEvents:
     """The postponed events of one machine of the class ``subject``, the oldest first."""
 
-    __slots__ = ("_losses", "_origins", "_size_bytes", "_subject", "events")
+    __slots__ = ("_is_saved", "_losses", "_origins", "_saved_bytes", "_size_bytes", "_subject", "events")
 
-    def __init__(self, subject: str) -> None:
+    def __init__(self, subject: str, *, is_saved: bool = False) -> None:
         self.events: list[Event] = []
         self._subject = subject
+        self._is_saved = is_saved
         self._size_bytes = 0
+        self._saved_bytes = 0  # of the casts, if they are saved
         self._origins: dict[int, Subscription] = {}  # by the id of an event that is not handled yet
         self._losses: dict[Subscription, int] = {}
         keep_origins()
@@ -53,20 +57,25 @@ class PostponedEvents:
         """Call this when ``event`` was handled, and not postponed."""
         self._origins.pop(id(event), None)
 
-    def add(self, event: Event) -> None:
-        """Keep ``event``, or refuse it if too much is postponed already."""
+    def add(self, event: Event) -> bool:
+        """Keep ``event``, or refuse it if too much is postponed already. Return whether it is kept."""
         scheduler = current_scheduler()
         size_bytes = _droppable_bytes(event)
         is_full = self._size_bytes * 100 > scheduler.mailbox_bytes_max * POSTPONED_PERCENT
+        if self._is_saved and isinstance(event, Told):
+            is_full = is_full or self._saved_bytes + size_bytes > SAVED_BYTES_MAX
+            self._saved_bytes += 0 if is_full else size_bytes
         if is_full and id(event) in self._origins:
             self._count_loss(event)
         elif not is_full or not size_bytes:
             self.events.append(event)
             self._size_bytes += size_bytes
+            return True
         else:
             report_overload(scheduler, "mailbox_full", self._subject)
             if isinstance(event, Called):
                 event.caller.fail(MailboxFull(current_pid(), len(self.events)))
+        return False
 
     def take(self) -> list[Event]:
         """Remove and return all events."""
@@ -74,7 +83,7 @@ class PostponedEvents:
         for subscription, count in self._losses.items():
             events.append(self._event_of(gap_notice(subscription, Gap(count, "slow")), subscription))
         self.events = []
-        self._size_bytes = 0
+        self._size_bytes = self._saved_bytes = 0
         self._losses.clear()
         return events
 

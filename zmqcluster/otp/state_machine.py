@@ -20,6 +20,7 @@ A class that defines ``handle_event(event, state)`` has one method for all state
 ``Next(("open", visitors))``. They are compared with ``==`` and by type.
 
 Order of events: inserted by an action, postponed before the state changed, zero timeouts, the mailbox.
+A reply commits the state of a durable machine. Such a machine therefore answers when the inserted events are done.
 Source: OTP gen_statem, callback modes state_functions and handle_event_function.
 """
 
@@ -31,7 +32,7 @@ import logging
 from collections import deque
 from typing import Any, ClassVar
 
-from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop
+from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop, copy_value
 from zmqcluster.errors import ConfigError, Refusal, UsageError
 from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.gen_server import GenServer, reply
@@ -116,7 +117,7 @@ class StateMachine(GenServer):
             False.
     """
 
-    __slots__ = ("__event", "__postponed", "__queue", "__timers")  # all other attributes are the data of the machine
+    __slots__ = ("__answers", "__event", "__postponed", "__queue", "__saved_events", "__timers")  # the rest is data
 
     state_enter: ClassVar[bool] = False
 
@@ -171,8 +172,10 @@ class StateMachine(GenServer):
 
     # --- callbacks of GenServer: each message becomes an event
     async def init(self, *arguments: Any, **keywords: Any) -> Any:
-        self.__queue: deque[Event | TimeoutFired] = deque()
-        self.__postponed = PostponedEvents(type(self).__name__)
+        self.__queue: deque[Event | TimeoutFired | list[Answer]] = deque()
+        self.__answers: list[Answer] | None = None  # in the queue too, behind the inserted events that they wait for
+        self.__postponed = PostponedEvents(type(self).__name__, is_saved=self._durable is not None)
+        self.__saved_events = None if self._durable is None else self._durable.events_of(self)
         self.__event: Event | None = None  # the event being handled
         self.__timers = StateTimers() if self._durable is None else self._durable.timers_of(self)
         if not callable(self.initial):
@@ -186,6 +189,9 @@ class StateMachine(GenServer):
             _log.warning("%s: self._state is the state of the machine, and replaces yours", type(self).__name__)
         if has_state:  # an earlier process has already entered it
             self.__check_state()
+            for state, event in self.__saved_events.resume() if self.__saved_events is not None else ():
+                if _is_other_state(state, self._state) or not self.__postponed.add(event):
+                    self.__queue.append(event)
             self.__queue.extend(self.__timers.resume())
             return Continue(None)
         result = first if isinstance(first, Next) else Next(first)
@@ -212,8 +218,9 @@ class StateMachine(GenServer):
     def _may_sleep(self) -> bool:
         return not self.__postponed.events and super()._may_sleep()
 
-    def _count_postponed_casts(self) -> int:
-        return sum(isinstance(event, Told) for event in self.__postponed.events)
+    def _unhandled_messages(self) -> list[Any]:
+        messages = [event.message for event in (*self.__postponed.take(), *self.__queue) if isinstance(event, Received)]
+        return [each for each in messages if not isinstance(each, Alarm)]  # an alarm stays saved
 
     @property
     def __has_methods(self) -> bool:
@@ -260,7 +267,12 @@ class StateMachine(GenServer):
             count += 1
             if count % EVENTS_MAX == 0:
                 await asyncio.sleep(0)
+            if durable is not None and self.__answers is None and durable.is_restarting(self):
+                break
             event = self.__queue.popleft()
+            if isinstance(event, list):
+                self.__release_answers()
+                continue
             timer = event.name if isinstance(event, TimeoutFired) else None
             found = self.__timers.find(event) if isinstance(event, TimeoutFired) else event
             if found is None:
@@ -270,6 +282,8 @@ class StateMachine(GenServer):
             if timer != "event":
                 self.__timers.cancel("event")
             self.__event = found
+            if self.__saved_events is not None and self.__answers is None:
+                self.__saved_events.on_event(found)
             result = await self.__call_state(found)
             if timer is not None:
                 self.__timers.cancel(timer)  # not earlier: a durable machine that exits in between gets the event again
@@ -279,6 +293,7 @@ class StateMachine(GenServer):
         if self._durable is not None:
             for alarm in handled_alarms:
                 self._durable.release_alarm(self, alarm)
+        self.__release_answers()
         if stop is None:
             self.__event = None
         return stop
@@ -292,6 +307,8 @@ class StateMachine(GenServer):
     @staticmethod
     async def _on_exception(server: Any, message: Any, error: BaseException) -> None:
         event = server.__event
+        if server.__saved_events is not None:
+            server.__saved_events.on_failed()
         await end_with_error(server, event.caller if isinstance(event, Called) else event or message, error)
 
     async def __call_state(self, event: Event) -> Keep | Stop:
@@ -326,18 +343,15 @@ class StateMachine(GenServer):
 
         A durable machine replies last, after it has entered the new state, so the reply waits until that is committed.
         """
+        if self._durable is None and isinstance(result, Keep):
+            self.__send_answers(result.actions)
+        self.__finish(event, is_postponed=_postpones(result))
         if isinstance(result, Stop):
             return result
-        if self._durable is None:
-            self.__send_answers(result.actions)
-        if _postpones(result):
-            self.__postponed.add(event)
-        else:
-            self.__postponed.forget(event)
         previous = self._state
         if isinstance(result, Next):
             self._state = self.__state_of(result)
-        has_changed = type(self._state) is not type(previous) or self._state != previous
+        has_changed = _is_other_state(self._state, previous)
         if has_changed:
             self.__timers.cancel("state")
             self.__queue.extendleft(reversed(self.__postponed.take()))
@@ -347,6 +361,17 @@ class StateMachine(GenServer):
         if self._durable is not None:
             self.__send_answers(result.actions)
         return stop
+
+    def __finish(self, event: Event, *, is_postponed: bool) -> None:
+        is_kept = is_postponed and self.__postponed.add(event)
+        if not is_kept:
+            self.__postponed.forget(event)
+        if self.__saved_events is None:
+            return
+        if is_kept:
+            self.__saved_events.add(event, self._state)
+        else:
+            self.__saved_events.remove(event)
 
     async def __enter(self, previous: Any) -> Stop | None:
         if not self.state_enter:
@@ -362,11 +387,23 @@ class StateMachine(GenServer):
 
     def __send_answers(self, actions: tuple[Action, ...]) -> None:
         for action in actions:
-            if isinstance(action, Answer):
+            if not isinstance(action, Answer):
+                continue
+            if self.__answers is None or isinstance(action.value, Refusal):  # which must undo only its own event
                 reply(action.caller, action.value)
+            else:
+                self.__answers.append(Answer(action.caller, copy_value(action.value)))
+
+    def __release_answers(self) -> None:
+        answers, self.__answers = self.__answers, None
+        if answers:
+            self.__send_answers(tuple(answers))
 
     def __insert(self, actions: tuple[Action, ...]) -> None:
         inserted = [action.content for action in actions if isinstance(action, Insert)]
+        if inserted and self._durable is not None and self.__answers is None:
+            self.__answers = []
+            self.__queue.appendleft(self.__answers)
         for content in reversed(inserted):
             self.__queue.appendleft(content if isinstance(content, Event) else Internal(content))
 
@@ -384,6 +421,10 @@ class StateMachine(GenServer):
         if not name or getattr(self, name, None) != result.state:
             raise UsageError(f"{result.state!r} is not a state of {type(self).__name__}: give one of its methods")
         return name
+
+
+def _is_other_state(one: object, other: object) -> bool:
+    return type(one) is not type(other) or one != other
 
 
 def _postpones(result: Keep | Stop) -> bool:

@@ -1,4 +1,7 @@
-"""A worker whose calls make random changes and then may refuse, and a plain model of the calls that were accepted."""
+"""A worker whose calls make random changes and then may refuse, and a plain model of the calls that were accepted.
+
+A worker whose key begins with "cached" computes with a cache, and has a task. Such a worker restarts after a refusal.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,7 @@ ACTIONS = (
     *("start", "start limited", "signal", "cancel"),
 )
 callbacks: list[int] = []
+tasks: Counter[str] = Counter()  # those that run, by key
 permits = zc.Limit("refusal_model", running=500, rate=(50, 1.0))
 
 
@@ -26,6 +30,16 @@ class Till(zc.GenServer, durable="refusal model.tills"):
     entries: zc.Log[int]
     slots: zc.Table[int, int]
     by_total = zc.Index("total")
+
+    def init(self) -> None:
+        if zc.own_key().startswith("cached"):
+            self._total = self.total
+            self._accepted = self.accepted
+            zc.spawn_link(keep_pinging, zc.own_key(), Till.at(zc.self()))
+
+    @zc.cast
+    def ping(self) -> None:
+        assert self._total == self.total
 
     @zc.call(raises=ValueError)
     def run(self, number: int, actions: list[str], refuses: bool) -> None:
@@ -41,12 +55,14 @@ class Till(zc.GenServer, durable="refusal model.tills"):
         self._end(number, refuses)
 
     def _end(self, number: int, refuses: bool) -> None:
-        self.accepted.append(number)
+        getattr(self, "_accepted", self.accepted).append(number)
         if refuses:
             raise ValueError("refused")
 
     def _act(self, number: int, action: str) -> None:
         match action:
+            case "add" if hasattr(self, "_total"):
+                self.total = self._total = self._total + number
             case "add":
                 self.total += number
             case "append":
@@ -102,6 +118,16 @@ class Till(zc.GenServer, durable="refusal model.tills"):
         return self.accepted, self.started, (self.total, await self.entries.slice(), slots, alarms, self.received)
 
 
+async def keep_pinging(key: str, till: Till) -> None:
+    tasks[key] += 1
+    try:
+        while True:
+            await asyncio.sleep(0.05)
+            till.ping()
+    finally:
+        tasks[key] -= 1
+
+
 tills = zc.Workers(Till)
 
 
@@ -153,9 +179,9 @@ async def call_quietly(method, number: int, actions: list[str], refuses: bool) -
         assert not refuses
 
 
-async def make_calls(seed: int, count: int, ways=("plain", "once", "step")) -> dict[int, list[str]]:
+async def make_calls(key: str, count: int, ways=("plain", "once", "step")) -> dict[int, list[str]]:
     """Return the actions of the calls that do not refuse, by number."""
-    random, till, calls, accepted = Random(seed), tills[str(seed)], [], {}
+    random, till, calls, accepted = Random(key), tills[key], [], {}
     for number in range(count):
         actions, refuses = random.choices(ACTIONS, k=random.randrange(6)), random.random() < 0.5
         name, way = random.choice(["run", "run_slowly"]), random.choice(ways)
@@ -173,15 +199,15 @@ async def make_calls(seed: int, count: int, ways=("plain", "once", "step")) -> d
     return accepted
 
 
-async def check(seed: int, accepted: dict[int, list[str]]) -> Model:
-    till, model = tills[str(seed)], Model()
+async def check(key: str, accepted: dict[int, list[str]]) -> Model:
+    till, model = tills[key], Model()
     order, jobs, state = await till.read()
     assert sorted(order) == sorted(accepted)
     for number in order:
         for action in accepted[number]:
             model.act(number, action)
     assert state == (model.total, model.entries, model.slots, model.alarms, model.received)
-    assert str(seed) in [key async for key, _ in Till.by_total.find(model.total)]
+    assert key in [each async for each, _ in Till.by_total.find(model.total)]
     for job, (start, outcome) in zip(jobs, model.outcomes, strict=True):
         try:
             method = till.work if start == "start" else till.limited
@@ -189,7 +215,7 @@ async def check(seed: int, accepted: dict[int, list[str]]) -> Model:
         except zc.JobCancelled:
             assert outcome == "cancel"
     waiting = {job for job, (_, outcome) in zip(jobs, model.outcomes, strict=True) if outcome is None}
-    listed = [job async for key, job in tills.jobs() if key == str(seed)]
+    listed = [job async for each, job in tills.jobs() if each == key]
     assert {job.id for job in listed} == waiting
     assert all(job.signals for job in listed), listed
     return model

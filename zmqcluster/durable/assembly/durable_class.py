@@ -39,6 +39,7 @@ from zmqcluster.durable.server.server_state import (
 )
 from zmqcluster.durable.server.settled_state import SettledState
 from zmqcluster.durable.state.fields import DurableFields, check_annotations_in_init, claim_kind
+from zmqcluster.durable.state.saved_events import SavedEvents
 from zmqcluster.durable.state.state_writer import StateWriter, current_writer
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.durable.workers.waker import WAKERS
@@ -84,7 +85,9 @@ def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope
             f"{cls.__qualname__} is durable and has nothing to save: annotate its state, as in `total: int = 0`"
         )
     has_init = hasattr(cls, "initial") or cls.init is not base.init
-    durable = DurableClass(cls, kind, hints, has_init, collections)
+    annotated = {name for each in cls.__mro__ for name in annotations_of(each)}
+    unannotated = tuple(name for name in _variables(cls, base) if name not in annotated | indexes_in(cls).keys())
+    durable = DurableClass(cls, kind, hints, has_init, collections, unannotated)
     add_durable_methods(cls)
     setattr(cls, GRANT_METHOD.name, GRANT_METHOD)
     keep_s_of(durable)  # raises ConfigError if the setting is invalid
@@ -131,15 +134,14 @@ def _remove_indexes(cls: type[Any], hints: dict[str, tuple[Any, Scope]]) -> None
 
 def _has_only_alarms(cls: type[Any], base: type[Any]) -> bool:
     """Return whether the class handles alarms, and has nothing like ``total = 0``, which may lack its annotation."""
-    if cls.handle_info is base.handle_info:
-        return False
-    variables = {
-        name
-        for each in _own_classes(cls, base)
-        for name, value in vars(each).items()
-        if name[:1].islower() and not hasattr(value, "__get__")
-    }
-    return variables <= {*SETTINGS, *DURABLE_SETTINGS}
+    return cls.handle_info is not base.handle_info and not any(name[0].islower() for name in _variables(cls, base))
+
+
+def _variables(cls: type[Any], base: type[Any]) -> list[str]:
+    """Return the public attributes of a class that are neither methods nor settings."""
+    values = {name: value for each in reversed(_own_classes(cls, base)) for name, value in vars(each).items()}
+    public = (name for name, value in values.items() if name[0] != "_" and not hasattr(value, "__get__"))
+    return [name for name in public if name not in SETTINGS and name not in DURABLE_SETTINGS]
 
 
 class DurableClass(DurableFields):
@@ -148,10 +150,17 @@ class DurableClass(DurableFields):
     __slots__ = ()
 
     def __init__(
-        self, cls: type[Any], kind: str, hints: Hints, has_init: bool, collections: dict[str, CollectionAttribute]
+        self,
+        cls: type[Any],
+        kind: str,
+        hints: Hints,
+        has_init: bool,
+        collections: dict[str, CollectionAttribute],
+        unannotated: tuple[str, ...],
     ) -> None:
         names = tuple(name for name in hints if name not in collections)
         super().__init__(cls, kind, names, has_init, collections)
+        self.unannotated = unannotated
         self.indexes = install_indexes(self, hints)
         self.indexed_names = tuple(dict.fromkeys(name for index in self.indexes for name in index.names))
 
@@ -253,6 +262,14 @@ class DurableClass(DurableFields):
     def timers_of(self, machine: Any) -> SavedTimers:
         state: ServerState = machine._saved
         return state.feature(SavedTimers)
+
+    def events_of(self, machine: Any) -> SavedEvents:
+        state: ServerState = machine._saved
+        return state.feature(SavedEvents)
+
+    def is_restarting(self, machine: Any) -> bool:
+        state: ServerState = machine._saved
+        return state.is_restarting
 
     def admit_timeout(self, machine: Any, name: str) -> Awaitable[bool]:
         return self.timers_of(machine).admit(machine, name)

@@ -16,13 +16,13 @@ Rules:
 - Loading takes no lock. Conflicts are detected at the write (optimistic concurrency): if another instance has committed
   a later change, the store refuses this one, this instance stops, and its held calls fail with NotSaved.
 - A handler that raises leaves the last settled state.
-- So does a call that is refused, unless the class sets ``roll_back_refusals`` to False: see rollback.py.
+- So does a call that is refused, unless the class sets ``roll_back_refusals`` to False: see rollback.py and restart.py.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import (
@@ -49,9 +49,11 @@ from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
+from zmqcluster.durable.server.kept_objects import keep_fields
 from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
-from zmqcluster.durable.server.rollback import roll_back, set_settled_savepoint
-from zmqcluster.durable.server.task_changes import keep_task_changes
+from zmqcluster.durable.server.renamed import check_not_renamed
+from zmqcluster.durable.server.restart import RestartDue, hand_over, restart, should_restart
+from zmqcluster.durable.server.rollback import roll_back
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
 from zmqcluster.durable.state.lost_casts import report_lost_casts, report_lost_messages
@@ -67,6 +69,7 @@ from zmqcluster.durable.state.state_format import (
     split_entries,
 )
 from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
+from zmqcluster.durable.state.unannotated import UnannotatedAttributes
 from zmqcluster.durable.state.workers_interface import handlers_time_left_s
 from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
@@ -74,7 +77,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM
 from zmqcluster.runtime.scheduler_hooks import reason_of
@@ -103,17 +105,12 @@ FEATURES: dict[str, Callable[[SavedState], Feature]] = {
 }
 
 # What a handler cannot receive. The prefixes are those of the library's methods, such as a job's, and of system calls.
-RESERVED_MESSAGES = (AgendaDue, AttemptEnded, Forgotten, InboxTurn, MailHint, SweepDue, TimeoutFired)
+RESERVED_MESSAGES = (AgendaDue, AttemptEnded, Forgotten, InboxTurn, MailHint, RestartDue, SweepDue, TimeoutFired)
 RESERVED_METHODS = ("@", "$")
 
 # Exit reasons with which a cluster supervisor stops an instance that has, or may have, a duplicate. It must not drain.
 
 LAST_COMMIT_S = 4.0  # for a worker whose slow handler has delayed its stop, from the end of that handler
-
-TASK_LEFT_BEHIND = (
-    "%s %r restarts to roll back a stored message that it has refused. What its task has changed since the last commit "
-    "is dropped too: let the task change the state by a call or cast. This is not logged again for a minute"
-)
 
 # A state that was loaded before its server has a process. The last item is the time at which the load began.
 LoadedState = tuple[StateWriter, Key, Saved, float]
@@ -220,6 +217,8 @@ class ServerState(IndexingState):
         if version > fields.version:
             raise StateTooNew(self.store_key.kind, self.store_key.name, version, fields.version)
         self.extra_fields = fields.load(server, state, self.store_key.name)
+        if self.extra_fields and version == fields.version:
+            check_not_renamed(fields, server, state, self.extra_fields, self.store_key.name)
         self.start_from(revision, fields.unchanged(server, self.extra_fields, state))
         if version == fields.version:  # else ``convert`` follows
             if fields.collections or ROWS in self.extra_fields:
@@ -257,17 +256,19 @@ class ServerState(IndexingState):
             self.fields.warn_of_unknown(saved_names, self.store_key.name)
         self.writer.add(self)
         self.hide(server)  # from the garbage collector
+        if self.writer.orphaned_messages:  # these were left in the mailboxes of earlier instances
+            messages = self.writer.orphaned_messages.pop(self.store_key, None)
+            if messages:
+                put_first(messages)
         if self.extra_fields or self._agenda is not None:
             self._begin_features()
         self.settle(server, None, None)
         self.has_begun = True
+        if self.fields.unannotated:
+            self.unannotated = UnannotatedAttributes(server, self.fields.unannotated)
         # This node has forgotten a state since this one was loaded, and it may have been this one.
         if self.is_stored and self.confirmed_s <= self.writer.forgotten_s:
             self.check_now()
-        if self.writer.orphaned_casts:  # these were left in the mailboxes of servers that have crashed
-            casts = self.writer.orphaned_casts.pop(self.store_key, None)
-            if casts:
-                put_first(casts)
 
     def check_init(self, server: Any) -> None:
         """Raise UsageError if ``init`` has erased a saved field. It does nothing once the server has begun."""
@@ -293,6 +294,7 @@ class ServerState(IndexingState):
         fields: DurableFields = server._durable
         self._host_indexes(fields)
         fields.restore_unknown(server, self.extra_fields)
+        self.unannotated = UnannotatedAttributes(server, fields.unannotated) if fields.unannotated else None
         awake_servers(self.store_key.kind).classes[fields] = None
 
     def is_reserved(self, message: object) -> bool:
@@ -308,18 +310,17 @@ class ServerState(IndexingState):
 
     # --- a call that is refused; the core calls these methods
 
-    def on_refusal(self, server: Any, refusal: Refusal) -> None:
+    def on_refusal(self, server: Any, call: Call | None, refusal: Refusal) -> None:
         was_raised = refusal.__traceback__ is not None  # else the handler has failed some other call, which waited
-        if was_raised and self.fields.roll_back_refusals and not self.has_crashed:
-            roll_back(self, server)
+        if not was_raised or not self.fields.roll_back_refusals or self.has_crashed:
+            return
+        if roll_back(self, server) and not self.is_restarting and should_restart(self, server, call):
+            self.is_restarting = True
+            put_first([RestartDue()], self.pid)
 
     def on_shared_call(self, server: Any) -> None:
         """A call begins while something besides the process refers to the server, or to the value of a field."""
-        set_settled_savepoint(self, server)
-
-    def watch_call(self, server: Any, handler: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
-        """Return the coroutine to run in place of an async handler, beside which a task may change the state."""
-        return keep_task_changes(handler, server)
+        self.kept_objects = keep_fields(server)
 
     # --- the store's answers
 
@@ -370,9 +371,13 @@ class ServerState(IndexingState):
     def on_casts_left(self, casts: list[Any], reason: Any) -> None:
         """Keep or report the plain casts left in the mailbox at exit. Their senders do not retry them."""
         if isinstance(reason, Crashed | BadReturn):
-            self.writer.orphaned_casts.keep(self.store_key, casts)
+            self.writer.orphaned_messages.keep(self.store_key, casts)
         else:
             report_lost_casts(self.store_key.kind, self.key, len(casts), f"it has exited with {reason!r}")
+
+    def on_messages_left(self, messages: list[Any]) -> None:
+        """Take the mailbox of a worker that restarts after a refusal."""
+        hand_over(self.writer, self.store_key, messages)
 
     def on_exit(self) -> None:
         """Clean up after the process has exited, if ``begin`` was called."""
@@ -448,6 +453,8 @@ def handle_info(server: Any, message: Any) -> Any:
     if isinstance(message, Exit) and message.pid == state.writer.pid:
         # The server is idle, or its state was refused. It must stop even though it traps exits.
         return Stop(message.reason)
+    if isinstance(message, RestartDue):
+        return restart(state, server)
     if isinstance(message, Forgotten):
         return _stop_after_check(state) if state.has_unsaved() else state.on_answer(False)
     return server.handle_info(message)
@@ -463,8 +470,7 @@ async def _stop_after_check(state: ServerState) -> None:
 def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     """Note why a server ends, and return its exit reason. Called before ``terminate``, with the last message."""
     state: ServerState = server._saved
-    if isinstance(message, InboxTurn) and isinstance(reason, Crashed) and isinstance(reason.exception, Refusal):
-        _warn_of_refused_letter(server, state)
+    state.unannotated = None  # ``terminate`` may assign them
     if state._agenda is not None:
         reason = state._agenda.on_end(server, reason)
     if not is_expected(reason):
@@ -475,26 +481,17 @@ def begin_to_end(server: Any, message: Any, reason: Any) -> Any:
     return reason
 
 
-def _warn_of_refused_letter(server: Any, state: ServerState) -> None:
-    """Log if a refused letter restarts a server that a task uses. Unlike a crash, that restart has no report."""
-    # The search visits all tasks of the node, so it is as rare as the warning.
-    may_search = state.writer.may_log((state.store_key.kind, TASK_LEFT_BEHIND))
-    if may_search and id(server) in ids_used_by_tasks():
-        log.warning(TASK_LEFT_BEHIND, *state.store_key)
-
-
 async def wait_until_saved(server: Any, reason: Any) -> None:
     """Commit the last changes of a durable server that is stopping."""
     state: ServerState | None = getattr(server, "_saved", None)
     if state is None:  # it has ended before its load began
         return
-    postponed_count = server._count_postponed_casts() if state.has_begun else 0
-    if postponed_count:
-        why = f"it had postponed them, and has exited with {reason!r}"
-        report_lost_casts(state.store_key.kind, state.key, postponed_count, why)
+    state.unannotated = None  # ``terminate`` may have assigned them
     is_duplicate = reason == DUPLICATE or isinstance(reason, NameConflict)
     if is_expected(reason) and reason != FORGOTTEN:  # a crash leaves the last settled state
         state.check_init(server)  # ``begin`` was not called if ``init`` has returned Ignore or Stop
+        if state.is_restarting:  # a stop has come first, and ``terminate`` may have saved what was refused
+            roll_back(state, server)
         # If another instance may be running, a change by a feature would make that instance stale.
         may_have_rival = is_duplicate or reason == NO_QUORUM
         if state._agenda is not None and not may_have_rival:

@@ -6,15 +6,17 @@ The *state writer* is the one object of a node that commits for its servers. Thi
 
     saved_state.py         the state of one server, as its features and its handlers see it
     fields.py              which attributes of a class are saved, and their defaults
+    unannotated.py         refuses an assignment to a class attribute that is not saved
     state_format.py        the stored form of a state
     feature.py             the interface of a feature
     agenda.py              the timer for a server's later work, and the rules by which that work is retried
     rivals.py              when an instance leaves work to its rival across a partition, and the signs of life between
                            rivals
     after_commit.py        functions that run once the change of a handler is committed
+    saved_events.py        the postponed events of a state machine
     tracing.py             the trace context of stored work
     state_writer.py        the state writer, the servers that are awake on a node, and the gate of the servers' starts
-    orphans.py             what a crashed server leaves for its restart
+    orphans.py             what a server leaves for its restart
     lost_casts.py          counts and logs the casts that no server has confirmed
     walker.py              a slow walk over the stored states of a kind
     peer_requests.py       asks all other nodes, or finds a node that can answer

@@ -69,6 +69,7 @@ class DurableFields:
         names: the fields.
         collections: the descriptors of its Logs and Tables, by name. They are not among ``names``.
         indexes, indexed_names: the definitions of its indexes, and the fields that they read. A subclass sets them.
+        unannotated: its public class attributes without an annotation, which are not saved. A subclass sets them.
         has_init: whether the class has an ``init`` of its own, or the ``initial`` of a state machine.
         defaults, factories: for each field that has a default, its value or the function that makes it.
         first_state: the state of a new server; empty unless each field has a fixed default.
@@ -94,6 +95,7 @@ class DurableFields:
         "names_set",
         "roll_back_refusals",
         "sleep_after_s",
+        "unannotated",
         "version",
     )
 
@@ -107,6 +109,7 @@ class DurableFields:
         self.collections = collections
         self.indexes: tuple[Any, ...] = ()
         self.indexed_names: tuple[str, ...] = ()
+        self.unannotated: tuple[str, ...] = ()
         self.encode = encode_state  # the core calls it after each handler
         self.has_init = has_init
         self.has_jobs: bool = getattr(cls, "_has_jobs", False)

@@ -141,10 +141,6 @@ class SavedState(CommitTracker):
     def replace_extra_fields(self, entries: dict[str, Any]) -> None:
         self.extra_fields = entries
 
-    def set_savepoint(self, savepoint: object) -> None:
-        """Set what a rollback restores until the state is next settled: see server/rollback.py."""
-        self.savepoint = savepoint
-
     def take_settled(self, settled: object, entries: dict[str, Any]) -> None:
         """Queue the last settled attributes with these entries, and leave out what a running handler has changed since.
 

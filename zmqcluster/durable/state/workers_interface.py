@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from zmqcluster.core import current_scheduler
+from zmqcluster.ids import Pid
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
@@ -35,6 +36,13 @@ class NodeWorkers(Protocol):
 
     def leave_stopped(self, worker: Key) -> None:
         """Undo ``start_again``."""
+
+    def would_restart(self, worker: Key, pid: Pid) -> bool:
+        """Return whether a server of this node is a worker that is started again after a crash."""
+        ...
+
+    async def start(self, worker: Key) -> Pid | None:
+        """Start a worker unless it runs, and wait for its ``init``. Raises ClusterError."""
 
 
 NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")

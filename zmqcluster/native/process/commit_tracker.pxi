@@ -39,8 +39,10 @@ cdef class CommitTracker(UseEntry):
     cdef public dict indexed            # the attributes from which its index entries were made; None without an index
     cdef public dict entries            # of indexes, for the next commit: see durable/indexes/server_entries.py
     cdef readonly bytes encoded         # the last settled state
-    cdef public object savepoint        # None, or a later state for a rollback: see durable/server/rollback.py
+    cdef public dict kept_objects       # None, or what a rollback restores in place: see durable/server/rollback.py
     cdef public list undo_log           # None, or functions that the rollback calls
+    cdef public object unannotated      # None, or what checks assignments: see durable/state/unannotated.py
+    cdef list timer_messages            # None, or those in its mailbox: see ``note_timer_message``
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
     cdef uint64_t sent_number
@@ -63,6 +65,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
     cdef readonly Flag has_served       # it has taken a call or a cast
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
+    cdef public Flag is_restarting      # after a refusal: see durable/server/restart.py
     cdef Flag has_notes                 # a state had some, which durable/state/state_format.py must move
     cdef Flag is_hurried                # see draining.pxi, also for the next two
     cdef int unretried_count            # messages with unsaved changes that no sender would retry, such as broadcasts
@@ -116,10 +119,15 @@ cdef class CommitTracker(UseEntry):
         self.mark_used()
         self.fields = server._durable              # of another class after ``sys.change_code``
         if type(reply) is Refusal:
-            self.on_refusal(server, reply)
+            self.on_refusal(server, call, reply)
         if not (self.has_crashed or self.is_in_once):
+            if self.unannotated is not None:
+                self.unannotated.check(server)
             self.take_state(server)
-            self.savepoint = self.undo_log = None
+            self.undo_log = None
+            if self.kept_objects is not None:       # the call goes on, and may be refused later
+                self.kept_objects = None
+                self.on_shared_call(server)
             if self.withheld is not None:
                 self.release_withheld()
         return call is not None and self.hold(call, reply)
@@ -253,6 +261,15 @@ cdef class CommitTracker(UseEntry):
         """Reply to ``promise`` when the store has confirmed this instance; it fails if that is stale."""
         self.check_revision()
         self.hold(promise, None)
+
+    def count_owed_replies(self, Call refused):
+        """Return how many other calls the server has taken without giving their replies yet."""
+        cdef Process process = require_scheduler("count_owed_replies()").find_pid(self.pid)
+        cdef Py_ssize_t count = 0
+        cdef Call call
+        for call in (deferred_calls(self.pid) | {running_call(process, self)}) - {None, refused, self.receipt}:
+            count += call.state == OPEN and not call.is_held
+        return count
 
     def is_running_now(self):
         """Whether the caller is a handler of this server."""

@@ -60,6 +60,8 @@ cdef bint settle_result(Process process, object message, object value) except -1
         is_scalar(value) or not (isinstance(value, ServerAction) or is_action_class(value)))
     if has_reply and (<Call>message).state == OPEN and not (<Call>message).is_held:
         call = message
+    if type(value) is not Refusal:
+        state.kept_objects = None
     try:
         if state.rows is not None and state.rows.reads is not None:
             state.rows.reads.check(value)       # see durable/rows/collection.py
@@ -80,6 +82,7 @@ cdef bint settle_result(Process process, object message, object value) except -1
         return 1
     if call is not None:
         call.is_held = is_held
+    state.kept_objects = None
     state.is_exclusive = is_settled and has_exclusive_state(process, state)
     if holds_too_much(state):
         pause_until_saved(process, state)
@@ -258,19 +261,12 @@ cdef int prepare_rollback(Process process, CommitTracker state) except -1:
     This is a second encoding for the call, which a server avoids if its state was exclusive after its last message,
     and has no shared parts now.
     """
+    state.kept_objects = None
     state.settle(process.server, None, None)
     state.is_exclusive = has_exclusive_state(process, state) and not has_shared_parts(process, state)
     if not state.is_exclusive:
         state.on_shared_call(process.server)
     return 0
-
-
-cdef object watched_if_shared(Process process, Call call, object handler):
-    """Return the coroutine to run for the async ``handler`` of a call: see durable/server/task_changes.py."""
-    cdef CommitTracker state = state_of(process.server)
-    if state.is_exclusive or not may_roll_back(process, state, call):
-        return handler
-    return state.watch_call(process.server, handler)
 
 
 cdef bint settle_read(Process process, CommitTracker state, Call call, object value) except -1:

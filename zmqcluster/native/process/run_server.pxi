@@ -279,8 +279,6 @@ cdef int handle_result(Process process, object message, object value) except -1:
             value.close()
         return 0
     if PyCoro_CheckExact(value):
-        if process.behaviour.is_durable and type(message) is Call:
-            value = watched_if_shared(process, <Call>message, value)
         return await_handler(process, value, message)
     if process.flags & (OBSERVED | TRACED):
         after_handler(process, message, value)

@@ -148,8 +148,14 @@ cdef class SendAfter(Runnable):
         disarm(self)
 
     cdef int on_timer(self) except -1:
+        cdef bint is_local = type(self.dest) is Pid and self.scheduler.is_local(<Pid>self.dest)
+        cdef Process process = self.scheduler.find_pid(<Pid>self.dest) if is_local else None
+        cdef uint32_t count = 0 if process is None else process.mailbox.used
         self.scheduler.timers.pop(self.ref, None)
-        return send_or_drop(self.scheduler, self.dest, self.message)
+        send_or_drop(self.scheduler, self.dest, self.message)
+        if is_durable(process) and process.mailbox.used > count and not isinstance(self.message, LocalMessage):
+            note_timer_message(process)
+        return 0
 
 
 cdef Ref send_after(Scheduler scheduler, double delay_s, object dest, object message):

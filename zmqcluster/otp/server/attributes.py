@@ -11,7 +11,8 @@ __all__ = ["attributes_of", "set_attributes"]
 
 CLASSES_MAX = 256
 # Slots of GenServer and StateMachine, which are not part of the state. Python mangles names that begin with ``__``.
-OWN_SLOTS = ("_dest", "_saved", *(f"_StateMachine__{name}" for name in ("event", "postponed", "queue", "timers")))
+MACHINE_SLOTS = ("answers", "event", "postponed", "queue", "saved_events", "timers")
+OWN_SLOTS = ("_dest", "_saved", *(f"_StateMachine__{name}" for name in MACHINE_SLOTS))
 
 
 def attributes_of(server: Any) -> dict[str, Any]:

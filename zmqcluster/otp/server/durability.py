@@ -21,12 +21,13 @@ if TYPE_CHECKING:
     from zmqcluster.errors import UsageError
     from zmqcluster.ids import Pid
     from zmqcluster.otp.server.callback_arguments import Alarm
-    from zmqcluster.otp.state_machine_events import StateTimers
+    from zmqcluster.otp.state_machine_events import Event, StateTimers
 
 __all__ = [
     "OF_HANDLES",
     "Durability",
     "DurableHandlers",
+    "EventStore",
     "LoadedState",
     "StateReceiver",
     "StreamState",
@@ -91,6 +92,16 @@ class StreamState(Protocol):
 
     def confirm(self, confirmed: Call) -> None:
         """Reply to ``confirmed`` when the store has confirmed the present state."""
+
+
+class EventStore(Protocol):
+    """The postponed casts and inserted events of a durable state machine: see durable/state/saved_events.py."""
+
+    def resume(self) -> list[tuple[Any, Event]]: ...
+    def add(self, event: Event, state: Any) -> None: ...
+    def remove(self, event: Event) -> None: ...
+    def on_event(self, event: Event) -> None: ...
+    def on_failed(self) -> None: ...
 
 
 class Durability(Protocol):
@@ -202,6 +213,14 @@ class Durability(Protocol):
 
     def timers_of(self, machine: Any) -> StateTimers:
         """Return timers that are saved with the machine's state."""
+        ...
+
+    def events_of(self, machine: Any) -> EventStore:
+        """Return what saves the machine's postponed events with its state."""
+        ...
+
+    def is_restarting(self, machine: Any) -> bool:
+        """Return whether the machine has refused a call, and must leave its further events to its next instance."""
         ...
 
     def admit_timeout(self, machine: Any, name: str) -> Awaitable[bool]:

@@ -17,6 +17,7 @@ from zmqcluster.otp.state_machine import (
     Entered,
     Event,
     Insert,
+    Internal,
     Keep,
     Next,
     Postpone,
@@ -469,8 +470,6 @@ async def test_state_that_a_gen_server_has_saved_is_taken_over(store: SlowStore)
 
 
 class Sale(zc.StateMachine, durable="test sales"):
-    """The reply commits the state ``paid`` before the inserted events are handled."""
-
     declines: ClassVar[list[str]] = []
     handled: list[str] = []
 
@@ -491,15 +490,109 @@ class Sale(zc.StateMachine, durable="test sales"):
         return None
 
 
-async def test_inserted_event_is_never_handled_after_later_events(store: SlowStore) -> None:
-    """A retry after a pause, as for a timeout, would ship before the charge."""
-    Sale.declines[:] = ["declined", "declined"]
-    sale = await Sale.start(name="x")
-    assert await zc.call(sale, "pay") == "thanks"
-    for _ in range(3):
-        await asyncio.sleep(0.1)
-        if not zc.is_alive(sale.pid):
-            sale = await Sale.start(name="x")
-    zc.link(sale.pid)
-    await asyncio.sleep(10)
-    assert await zc.call(sale, "handled") == []
+async def test_transition_and_its_inserted_events_are_saved_together_or_not_at_all(store: SlowStore) -> None:
+    Sale.declines[:] = ["declined"]
+    with pytest.raises(zc.ServerExited, match="declined"):
+        await zc.call(await Sale.start(name="x"), "pay")
+    assert saved_fields(store, "test sales", "x") == {"_state": "unpaid", "handled": []}
+    assert await zc.call(await Sale.start_link(name="x"), "pay") == "thanks"
+    assert saved_fields(store, "test sales", "x") == {"_state": "paid", "handled": ["charge", "ship"]}
+
+
+class Dock(zc.StateMachine, durable="test docks"):
+    """Postpones its cargo while it is closed."""
+
+    seen: ClassVar[list[object]] = []
+    loaded: list[object] = []
+
+    def initial(self) -> State:
+        return self.closed
+
+    def closed(self, event: Event) -> Result:
+        self.seen.append(event)
+        match event:
+            case Called("open", caller):
+                return Next(self.open, Answer(caller, None))
+            case Called(request, caller):
+                return Keep(Answer(caller, None), Insert(request))
+            case Told("function"):
+                return Keep(Insert(print))
+        return Keep(Postpone())
+
+    async def open(self, event: Event) -> Result:
+        match event:
+            case Called("list", caller):
+                return Keep(Answer(caller, self.loaded))
+            case Called("nest", caller):
+                return Keep(Answer(caller, self.loaded), Insert(Told("crate")), Insert(Told("last")))
+            case Told("slow"):
+                await asyncio.sleep(10)
+            case Told("crate"):
+                return Keep(Insert("bomb" if "fuse" in self.loaded else "in the crate"))
+            case Told("bomb") | Internal("bomb"):
+                raise RuntimeError("boom")
+        self.loaded.append(event.request if isinstance(event, Told) else f"({event.content})")
+        return None
+
+
+async def dock_with(*cargo: object) -> Dock:
+    zc.trap_exits()
+    dock = await Dock.start_link(name="x")
+    for each in cargo:
+        zc.cast(dock, each)
+    await asyncio.sleep(1)
+    return dock
+
+
+async def test_answer_shows_the_state_before_the_inserted_events(store: SlowStore) -> None:
+    dock = await dock_with()
+    await zc.call(dock, "open")
+    assert await zc.call(dock, "nest") == []
+    assert await zc.call(dock, "list") == ["(in the crate)", "last"]
+
+
+@pytest.mark.parametrize("reason", [zc.Shutdown(), zc.Kill()])
+async def test_postponed_casts_and_inserted_events_outlast_their_machine(store: SlowStore, reason, caplog) -> None:
+    dock = await dock_with("tea", "rice")
+    await zc.call(dock, "salt")
+    zc.exit(dock.pid, reason)
+    await asyncio.sleep(1)
+    Dock.seen.clear()
+    dock = await dock_with("oil")
+    assert Dock.seen == [Told("oil")]  # the others wait for the next change of the state
+    await zc.call(dock, "open")
+    assert await zc.call(dock, "list") == ["tea", "rice", "(salt)", "oil"]
+    assert b"zc.postponed" not in store.rows[Key("test docks", "x")][1].state
+    assert not caplog.messages
+
+
+async def test_postponed_casts_that_were_due_are_handled_by_the_next_instance(store: SlowStore) -> None:
+    dock = await dock_with("slow", "tea")
+    await zc.call(dock, "open")
+    zc.exit(dock.pid, zc.Kill())
+    await asyncio.sleep(1)
+    assert await zc.call(await dock_with(), "list", timeout_s=20) == ["slow", "tea"]
+
+
+@pytest.mark.parametrize("poison", ["bomb", "crate"])
+async def test_postponed_cast_that_raises_is_dropped_alone(store: SlowStore, poison: str) -> None:
+    dock = await dock_with("fuse", poison, "tea")
+    await zc.call(dock, "open")
+    await asyncio.sleep(1)
+    assert not zc.is_alive(dock.pid)
+    assert await zc.call(await dock_with(), "list") == ["fuse", "tea"]
+
+
+async def test_postponed_event_that_cannot_be_saved_is_an_error(store: SlowStore, caplog) -> None:
+    await dock_with("tea", "function")
+    assert "StateNotEncodable" in caplog.text
+    dock = await dock_with()
+    await zc.call(dock, "open")
+    assert await zc.call(dock, "list") == ["tea"]
+
+
+async def test_postponed_casts_cannot_make_the_state_too_large(store: SlowStore, caplog) -> None:
+    dock = await dock_with(*[bytes(3_000_000)] * 7)
+    assert "mailbox" in caplog.text
+    await zc.call(dock, "open")
+    assert len(await zc.call(dock, "list")) == 2

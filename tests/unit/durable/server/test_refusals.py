@@ -361,15 +361,6 @@ class Gauge(zc.GenServer, durable="refusals.gauges"):
         changes = {"peaks": lambda: self.peaks.append(1), "readings": lambda: self.readings.append(1)}
         asyncio.get_running_loop().call_later(0.5, changes[what])
 
-    @zc.call
-    def keep_measuring(self) -> None:
-        self._task = asyncio.create_task(self.measure())
-
-    async def measure(self) -> None:
-        for _ in range(4):
-            await asyncio.sleep(0.6)
-            self.peaks.append(1)
-
     @zc.call(raises=ValueError)
     async def calibrate(self, refuses: bool) -> str:
         self.level = asyncio.Event()  # cannot be saved, but is replaced in time
@@ -396,33 +387,21 @@ async def gauge(node, shards):
 
 
 @pytest.mark.parametrize("key", [None, "key"])
-@pytest.mark.parametrize(("what", "name"), [("peaks", "peaks"), ("readings", "its rows or messages")])
-async def test_a_rollback_logs_what_it_takes_from_another_task(gauge, key, what, name, caplog):
+@pytest.mark.parametrize("what", ["peaks", "readings"])
+async def test_a_rollback_includes_what_another_task_has_changed_during_the_call(gauge, key, what):
     await gauge.measure_soon(what)
     with pytest.raises(ValueError, match="no"):
         await (gauge.calibrate.once(key) if key else gauge.calibrate)(True)
     assert await gauge.read() == (0, 0)
-    (message,) = caplog.messages
-    assert message.startswith("refusals.gauges 'x': a refused call") and f"own change: {name}. " in message
 
 
-async def test_a_change_of_another_task_that_is_kept_is_not_logged(gauge, caplog):
+async def test_a_change_of_another_task_during_an_accepted_call_is_kept(gauge, caplog):
     await gauge.measure_soon("peaks")
     assert await gauge.calibrate(False) == "calibrated"
     with pytest.raises(ValueError, match="no"):
         await gauge.calibrate(True)
     assert await gauge.read() == (1, 1)
     assert not caplog.messages
-
-
-@pytest.mark.parametrize("has_task", [True, False])
-async def test_a_refused_letter_logs_what_it_takes_from_a_task(gauge, has_task, caplog):
-    if has_task:
-        await gauge.keep_measuring()
-    await gauge.calibrate.enqueue(True)
-    await asyncio.sleep(4)
-    assert await gauge.read() == (0, 0)
-    assert ("refusals.gauges 'x' restarts to roll back a stored message" in caplog.text) == has_task
 
 
 class Stall(zc.GenServer, durable="refusals.stalls"):
@@ -509,19 +488,6 @@ async def stall(node, shards):
     return stalls["x"]
 
 
-@pytest.mark.parametrize("key", [None, "key"])
-@pytest.mark.parametrize("how", SALES)
-@pytest.mark.parametrize("holding", CHANGES)
-async def test_a_rollback_keeps_what_a_task_has_changed_before_the_call_did(stall, holding, how, key, caplog):
-    factory = asyncio.get_running_loop().get_task_factory()
-    await stall.follow(holding)
-    with pytest.raises(ValueError, match="no"):
-        await (stall.sell.once(key) if key else stall.sell)(how)
-    assert await stall.read() == (7, 0)
-    assert not caplog.messages
-    assert asyncio.get_running_loop().get_task_factory() == factory
-
-
 @pytest.mark.parametrize("count", [0, 1])
 @pytest.mark.parametrize("holding", CHANGES)
 async def test_a_rollback_keeps_the_change_of_a_task_that_has_ended(stall, holding, count):
@@ -567,7 +533,7 @@ async def test_a_call_encodes_the_state_once(desk, monkeypatch):
     encodings = []
     take_state = ServerState.take_state
     monkeypatch.setattr(ServerState, "take_state", lambda *each: encodings.append(take_state(*each)))
-    monkeypatch.setattr(ServerState, "watch_call", None)
+    monkeypatch.setattr(ServerState, "on_shared_call", None)
     for _ in range(10):
         await desk.run("write")
     assert len(encodings) == 10

@@ -181,8 +181,8 @@ class Account(zc.GenServer, durable="test releases"):
 
 @pytest.mark.parametrize(
     "more",
-    ["", "version: ClassVar = 2", "version: ClassVar = 2\n    def code_change(self, old, extra): self.count = 0"],
-    ids=["renamed", "no code_change", "code_change forgets it"],
+    ["version: ClassVar = 2", "version: ClassVar = 2\n    def code_change(self, old, extra): self.count = 0"],
+    ids=["no code_change", "code_change forgets it"],
 )
 async def test_attribute_that_no_code_has_seen_is_kept_and_named(
     store: SlowStore, release: Releases, more: str, caplog: pytest.LogCaptureFixture
@@ -193,6 +193,57 @@ async def test_attribute_that_no_code_has_seen_is_kept_and_named(
     await run(program, "touch")
     assert zc.decode(state_of(store))["total"] == 100
     assert caplog.text.count("'ada' has the saved attribute 'total', which Account does not know") == 1
+
+
+@pytest.mark.parametrize(
+    ("value", "declared"),
+    [(100, "int = 0"), (100, "float | None = None"), (["a"], "list[str] = []"), ({"a": 1}, "Any = None")],
+)
+async def test_renamed_attribute_stops_the_start_until_it_is_declared_again(
+    store: SlowStore, release: Releases, value: object, declared: str
+) -> None:
+    await save(store, zc.encode({"count": 0, "total": value}))
+    saved = store.rows[KEY]
+    with pytest.raises(zc.StartFailed, match=r"no saved 'given', but has 'total'.*code_change.*declare 'total' again"):
+        await run(release(f"{DONOR}    given: {declared}\n"), "touch")
+    assert store.rows[KEY] == saved
+    assert (await run(release(f"{DONOR}    given: {declared}\n    total: Any = None\n"), "touch"))["total"] == value
+
+
+@pytest.mark.parametrize(
+    ("value", "declared"),
+    [(100, "str = ''"), ("5", "int = 0"), ([1], "list[str] = []"), ("abcd", "bytes = b''"), (7, "int = 7")],
+)
+async def test_new_attribute_starts_beside_an_old_one_of_another_type_or_with_its_default(
+    store: SlowStore, release: Releases, value: object, declared: str
+) -> None:
+    await save(store, zc.encode({"count": 0, "total": value}))
+    assert (await run(release(f"{DONOR}    given: {declared}\n"), "touch"))["count"] == 1
+    assert zc.decode(state_of(store))["total"] == value
+
+
+@kinds
+async def test_renamed_attribute_with_an_object_is_noticed(store: SlowStore, release: Releases, kind: str) -> None:
+    program = release(source(kind, "cents: int"))
+    await run(program, "put", program.Entry(cents=5))
+    with pytest.raises(zc.StartFailed, match="no saved 'latest', but has 'last'"):
+        await run(release(source(kind, "cents: int").replace("last", "latest")), "read")
+
+
+async def test_renamed_log_is_noticed(node: zc.Node, release: Releases) -> None:
+    await run(release(f"{DONOR}    gifts: zc.Log[int]\n"), "touch")
+    with pytest.raises(zc.StartFailed, match="no saved 'donations', but has 'gifts'"):
+        await run(release(f"{DONOR}    donations: zc.Log[int]\n"), "touch")
+    assert await run(release(f"{DONOR}    donations: zc.Table[int, int]\n"), "touch") == {"count": 2}
+
+
+async def test_releases_that_only_add_attributes_take_turns(store: SlowStore, release: Releases) -> None:
+    added = ["", "    given: int = 0\n", "    given: int = 0\n    taken: int = 0\n"]
+    for count, number in enumerate([0, 1, 0, 2, 1, 0, 2], start=1):
+        values = dict.fromkeys(["given", "taken"][:number], count)
+        account = await release(DONOR + added[number]).Account.start(name="ada")
+        assert await account.touch(**values) == {"count": count, **values}
+        await zc.stop(account)
 
 
 @pytest.mark.parametrize("change", ["self.given = self.total", "del self.total"])

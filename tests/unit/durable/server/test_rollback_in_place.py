@@ -1,4 +1,4 @@
-"""A rollback restores the objects that a task or another attribute refers to, so that their later changes are saved."""
+"""In a server that does not restart, a rollback restores the objects that a task or another attribute refers to."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ import pydantic
 import pytest
 
 import zmqcluster as zc
-from tests.support.layouts import both_layouts
 
-pytestmark = both_layouts
+pytestmark = pytest.mark.usefixtures("node")
 
 
 @dataclass(slots=True)
@@ -67,6 +66,11 @@ class Till(zc.GenServer, durable="rollback in place.tills"):
         await asyncio.sleep(1)
         Till.add.function(self, cents)
 
+    @zc.call(raises=ValueError)
+    async def add_after_saving(self, cents: int) -> None:
+        await zc.saved()
+        Till.add.function(self, cents)
+
     @zc.call
     def hand_to_task(self) -> None:
         async def tip(drawer) -> None:
@@ -91,37 +95,31 @@ class Till(zc.GenServer, durable="rollback in place.tills"):
         return total_of(getattr(self, zc.own_key()))
 
 
-tills = zc.Workers(Till)
-
-
-@pytest.fixture(autouse=True)
-async def _tills(node, shards):
-    await zc.Supervisor.start_link([tills])
-
-
-@pytest.mark.parametrize("method", ["add", "add_later"])
+@pytest.mark.parametrize("method", ["add", "add_later", "add_after_saving"])
 @pytest.mark.parametrize("name", FIELDS)
 async def test_call_through_an_alias_is_saved_after_a_refusal(name, method):
-    add = getattr(tills[name], method)
+    till = await Till.start_link(name=name)
+    add = getattr(till, method)
     await add(10)
     with pytest.raises(ValueError, match="no"):
-        await add.once("key")(-100)
+        await (add if method == "add_after_saving" else add.once("key"))(-100)
     await add(200)
-    assert await tills[name].total() == 210
+    assert await till.total() == 210
 
 
 @pytest.mark.parametrize("name", FIELDS)
 async def test_task_keeps_its_changes_before_and_after_a_refusal(name):
-    await tills[name].hand_to_task()
+    till = await Till.start_link(name=name)
+    await till.hand_to_task()
     await asyncio.sleep(1.5)
     with pytest.raises(ValueError, match="no"):
-        await tills[name].spoil()
+        await till.spoil()
     await asyncio.sleep(1)
-    assert await tills[name].total() == 3
+    assert await till.total() == 3
 
 
 async def test_object_that_the_refused_call_has_assigned_is_left_alone():
-    till = tills["a_list"]
+    till = await Till.start_link(name="a_list")
     await till.add(10)
     with pytest.raises(ValueError, match="no"):
         await till.preset()

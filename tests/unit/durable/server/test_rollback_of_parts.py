@@ -64,7 +64,7 @@ class Shop(zc.GenServer, durable="rollback of parts.shops"):
     @zc.call(raises=ValueError)
     async def spoil(self, how: str) -> None:
         carts = self.carts["ada"]
-        await asyncio.sleep(1)
+        await asyncio.sleep(0.1)
         if how == "shift":
             carts.pop(0)
         elif how == "replace":
@@ -122,7 +122,7 @@ async def test_task_with_only_a_nested_object_keeps_its_changes(shop):
     await asyncio.sleep(1.5)
     with pytest.raises(ValueError, match="no"):
         await shop.spoil("sibling")
-    await asyncio.sleep(1)
+    await asyncio.sleep(2)
     assert await shop.read() == {"ada": [[], [1, 2, 3]]}
 
 

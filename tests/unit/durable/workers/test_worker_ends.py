@@ -13,7 +13,6 @@ from tests.unit.durable.slow_store import SlowStore, saved_fields
 from zmqcluster.durable.state.lost_casts import report_lost_casts
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers import send_queue
-from zmqcluster.otp.state_machine import Keep, Postpone
 from zmqcluster.stores.store import Change, Key
 
 pytestmark = [both_layouts, pytest.mark.zmqcluster(within_s=100_000.0)]
@@ -318,20 +317,6 @@ async def test_a_handler_that_never_ends_cleans_up_within_two_shutdown_times(tre
     began_s = asyncio.get_running_loop().time()
     await stop_workers(tree)
     assert starts == ["x", "cleaned up"] and asyncio.get_running_loop().time() - began_s < 10
-
-
-async def test_casts_that_a_state_machine_has_postponed_are_logged_at_its_end(store, caplog) -> None:
-    class Gate(zc.StateMachine, durable="test gates that postpone"):
-        def initial(self) -> Any:
-            return self.shut
-
-        def shut(self, _: object) -> Keep:
-            return Keep(Postpone())
-
-    gate = await Gate.start(name="x")
-    zc.cast(gate, "pass")
-    await zc.stop(gate)
-    assert "1 casts to test gates that postpone 'x' are lost: it had postponed them" in caplog.text
 
 
 @pytest.mark.parametrize("has_workers", [False, True])

@@ -88,6 +88,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.native.timer_failed import RefusalRestart
 from zmqcluster.network.protocol.replication.entries import PID
 from zmqcluster.network.protocol.restart_policy import counts_towards_limit, restarts, with_restart
 from zmqcluster.otp.gen_server import GenServer, call
@@ -142,9 +143,11 @@ class Shard(GenServer):
         return len(self._local.tables[self._number] or ())
 
     def child_id_of(self, pid: Pid) -> str | None:
-        """Return the key of a worker, for its crash report."""
+        """Return the key of a worker, also in the callbacks of its exit."""
         state = getattr(current_scheduler().server_of(pid), "_saved", None)
-        return None if state is None else str(state.key)
+        if state is not None:
+            return str(state.key)
+        return next((key for key, each in (self._local.tables[self._number] or {}).items() if each == pid), None)
 
     def handle_info(self, message: Any) -> Any:
         if isinstance(message, Exit):
@@ -424,6 +427,8 @@ class WorkerRestarts:
         """Return in how many seconds a worker that has exited starts again; None: when it gets a message."""
         if not restarts(self._restart, reason):
             return None
+        if isinstance(reason, RefusalRestart):
+            return 0.0
         now_s = self._scheduler.loop.time()
         self._forget_old(now_s)
         times_ms, pause_s, started_s = self._recent.pop(key, ((), None, now_s))
