@@ -54,6 +54,11 @@ class NamedWork:
         """Whether the work is running, and an earlier run of it may have had effects."""
         return False
 
+    @property
+    def first_values(self) -> dict[object, int]:
+        """The hash of the first value that this run has enqueued under each id."""
+        raise NotImplementedError
+
 
 class RunningFunction:
     """A function that runs in a thread of a pool. That thread creates this object."""

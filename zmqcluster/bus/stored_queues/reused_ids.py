@@ -1,6 +1,6 @@
 """Decides whether a message that the store has dropped, because its id was in use, is a duplicate or an error.
 
-    the caller is a step that runs again          a duplicate, because a rerun may compute another value
+    a repeated step's first value for the id      a duplicate, because a rerun may compute another value
     the attempt has several results for a topic   KeyReused
     the earlier result has the same origin        a duplicate, which a retry has computed
     the earlier message was cancelled             KeyReused
@@ -55,6 +55,9 @@ OF_MANY = (
 
 def note_results(scope: str, chunk: PendingMessages) -> None:
     """Before a chunk with the caller's ids is stored: remember its results, and give them their origin."""
+    if (step := _repeated_step()) is not None:
+        for message in chunk.messages:
+            step.first_values.setdefault((scope, message.topic, message.id), hash(message.value))
     if (attempt := HANDLED_MESSAGE.get()) is None:
         return
     handled, results = attempt
@@ -84,9 +87,14 @@ def error_of_many(topic: str, reused: list[tuple[str, str]], total_count: int) -
 
 def reused_ids(scope: str, chunk: PendingMessages) -> list[tuple[str, str]]:
     """Return the id of each dropped message that is no duplicate, and what is wrong with the earlier message."""
-    if not chunk.dropped or _is_in_repeated_step():
+    if not chunk.dropped:
         return []
-    problems = [(message.id, _problem_of(scope, message, earlier)) for message, earlier in chunk.dropped]
+    first_values = {} if (step := _repeated_step()) is None else step.first_values
+    problems = [
+        (message.id, _problem_of(scope, message, earlier))
+        for message, earlier in chunk.dropped
+        if first_values.get((scope, message.topic, message.id)) != hash(message.value)
+    ]
     return [(message_id, problem) for message_id, problem in problems if problem is not None]
 
 
@@ -104,8 +112,8 @@ def _problem_of(scope: str, message: NewMessage, earlier: EarlierMessage) -> str
     return None
 
 
-def _is_in_repeated_step() -> bool:
-    return any(isinstance(each, NamedWork) and each.runs_again for each in copy_context().values())
+def _repeated_step() -> NamedWork | None:
+    return next((each for each in copy_context().values() if isinstance(each, NamedWork) and each.runs_again), None)
 
 
 def _origin_of(handled: Message[Any]) -> str | None:

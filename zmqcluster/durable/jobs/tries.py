@@ -54,8 +54,8 @@ class RunningStep(NamedWork):
     """One try of a step. A task that it has started may outlive it, and then ``is_running`` is false."""
 
     __slots__ = (
-        "_counts", "_job_id", "_may_have_run", "_repeat", "_senders", "_server", "is_held", "is_running", "name",
-        "retry",
+        "_counts", "_first_values", "_job_id", "_may_have_run", "_repeat", "_senders", "_server", "is_held",
+        "is_running", "name", "retry",
     )
 
     def __init__(
@@ -66,6 +66,7 @@ class RunningStep(NamedWork):
         self._server = server
         self._job_id = job_id
         self._counts: dict[object, int] = {}
+        self._first_values: dict[object, int] = {}
         self._senders: dict[object, tuple[set[object], set[int]]] = {}  # the tasks, and what they have sent
         self.name = name
         self.retry = retry  # how many tries have failed before this one
@@ -84,6 +85,10 @@ class RunningStep(NamedWork):
     @property
     def runs_again(self) -> bool:
         return self.is_running and (self.retry > 0 or self._may_have_run)
+
+    @property
+    def first_values(self) -> dict[object, int]:
+        return self._first_values
 
     @property
     def key(self) -> str:

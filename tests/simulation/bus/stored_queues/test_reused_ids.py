@@ -49,6 +49,14 @@ class DurableSummaries(Summaries, durable="reused_ids.summaries"):
         failures = iter([True, False])
         await zc.step("enqueue", enqueue, retries=1, retry_on=KeyError)
 
+    @zc.job
+    async def report_twice(worker):
+        async def enqueue():
+            for _ in range(2):
+                await enqueue_result("report")
+
+        await zc.step("enqueue", enqueue, retries=1)
+
 
 summaries = zc.Workers(DurableSummaries)
 
@@ -191,6 +199,13 @@ def test_step_is_refused_only_in_its_first_run(world):
     assert world.store.ids() == ["report"]
     with pytest.raises(zc.JobFailed, match="KeyReused"):
         world.run("a", report.result, world.run("a", report.start, 0))
+
+
+def test_second_value_of_a_step_is_refused_in_its_retry_too(world):
+    supervise(world, "a")
+    report = summaries["x"].report_twice
+    with pytest.raises(zc.JobFailed, match="KeyReused"):
+        world.run("a", report.result, world.run("a", report.start))
 
 
 def test_step_that_runs_again_after_a_crash_is_not_refused(world):
