@@ -196,6 +196,10 @@ def figures() -> dict[str, list[float]]:
             of("durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 2 / 1024,
             of("durable.jobs.saved_errors.writer.MEMBERS_MAX"),
         ],
+        "the changes that steps make": [
+            of("durable.jobs.row_format.VALUE_BYTES_MAX") / MIB,
+            of("durable.jobs.changed_arguments.JOB_BYTES_MAX") / MIB,
+        ],
         "steps of one job": [
             of("durable.jobs.steps.STEPS_MAX"),
             of("durable.jobs.steps.STEPS_BYTES_MAX") / MIB,

@@ -1,6 +1,5 @@
 """A job that stays in memory between its signals gets each of them once, whatever happens meanwhile."""
 
-import asyncio
 
 import pytest
 
@@ -26,14 +25,13 @@ class Listener(zc.GenServer, durable=KIND):
     sleep_after_s = 1
 
     @zc.job
-    async def listen(listener, timeout_s=None, asyncio_timeout_s=None):
-        for number in range(TIMEOUT_S if timeout_s or asyncio_timeout_s else 0):  # so it lingers past the timeout
+    async def listen(listener, timeout_s=None):
+        for number in range(TIMEOUT_S if timeout_s else 0):  # so it lingers past the timeout
             await zc.step(f"prepare {number}", echo, number)
         heard = []
         while "end" not in heard:
             try:
-                async with asyncio.timeout(asyncio_timeout_s):
-                    value = await zc.wait("next", timeout_s=timeout_s)
+                value = await zc.wait("next", timeout_s=timeout_s)
             except TimeoutError:
                 value = "silence"
             heard.append(await zc.step(f"hear {len(heard)}", echo, value, limit=turns))
@@ -113,9 +111,8 @@ def test_it_moves_and_outlasts_a_partition(cluster):
     assert lingering.heard() == ["moved", "cut off", "healed"]
 
 
-@pytest.mark.parametrize("option", ["timeout_s", "asyncio_timeout_s"])
-def test_a_timeout_while_it_lingers_is_replayed(cluster, option):
-    lingering = Lingering(cluster, **{option: TIMEOUT_S})
+def test_a_timeout_while_it_lingers_is_replayed(cluster):
+    lingering = Lingering(cluster, timeout_s=TIMEOUT_S)
     cluster.run_ms((TIMEOUT_S + 1) * 1000)
     lingering.send("late")
     cluster.crash("a")

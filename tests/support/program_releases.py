@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from zmqcluster.durable.jobs import replay
+from zmqcluster.durable.jobs.release import Release
 from zmqcluster.durable.state import fields
 from zmqcluster.native import declarations, message_types, notes
 
@@ -56,6 +58,13 @@ class Releases:
         for name in [each for each in sys.modules if each.startswith(PACKAGE)]:
             del sys.modules[name]
         notes.warn_once.cache_clear()
+
+
+def deploy(patch: pytest.MonkeyPatch, name: str = "next") -> None:
+    """Let the attempts of jobs that begin from now on take the program's files for those of another release."""
+    deployed = Release([])
+    deployed.digest = name
+    patch.setattr(replay, "running_release", lambda: deployed)
 
 
 @pytest.fixture

@@ -55,7 +55,14 @@ def without_buffers[*Arguments, T](function: Callable[[*Arguments], T], *argumen
 
 def without_newer_types[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """As ``without_buffers``, and the encoder refuses field classes too."""
-    return without_field_classes(lambda: without_buffers(function, *arguments))
+    before = _mode.refuses_buffers, _mode.refuses_field_classes, _mode.is_fingerprinting
+    _mode.refuses_buffers = _mode.refuses_field_classes = _mode.is_fingerprinting = True
+    REFUSING_CALLS.append(None)
+    try:
+        return function(*arguments)
+    finally:
+        _mode.refuses_buffers, _mode.refuses_field_classes, _mode.is_fingerprinting = before
+        REFUSING_CALLS.pop()
 
 
 def without_field_classes[*Arguments, T](function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:

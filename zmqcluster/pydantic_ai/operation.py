@@ -1,6 +1,7 @@
 """StepOperation: an operation of Pydantic AI, such as a model request or a tool call, as a step.
 
-Only its result is stored. Its parameters, which include the model's settings and the ``deps``, stay in memory.
+Only its result is stored, and what it has changed in the ``deps``. Its parameters, which include the model's settings
+and the rest of the ``deps``, stay in memory.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from pydantic_ai.exceptions import FallbackExceptionGroup, ModelHTTPError
 
 from zmqcluster.durable.jobs.api import current_job, current_steps, step
 from zmqcluster.durable.jobs.attempt import HasTerms
+from zmqcluster.durable.jobs.changed_arguments import Closure
 from zmqcluster.errors import ConfigError
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
@@ -55,7 +57,7 @@ class StepOperation:
         name = _name(run, _title(operation.operation_id, params), context.run_step, context.tool_call_id)
         try:
             with current_runs().idle.only_task_of(RUN.get() if operation.config_role == "model" else None):
-                saved = await step(name, perform, **options)
+                saved = await step(name, Closure(perform, context.deps), **options)
         finally:
             durable.record_durable_unit(executed=has_run)
         try:

@@ -26,7 +26,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from opcode import opname
+from opcode import opmap, opname
 from types import AsyncGeneratorType, CellType, CoroutineType, FrameType, MethodType
 from typing import Any
 
@@ -37,6 +37,7 @@ __all__ = [
     "async_generators_of",
     "awaited_by",
     "awaited_in",
+    "bytecode_of",
     "call_before_pools_close",
     "callbacks_of",
     "cancellers_of",
@@ -63,6 +64,7 @@ __all__ = [
     "is_sending_result",
     "is_spent",
     "items_of",
+    "may_be_in_async_with",
     "module_of",
     "package_of",
     "run_pending_exit_functions",
@@ -92,6 +94,7 @@ AWAIT = (
 )
 DROP_OR_TEST_PREFIXES = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")
 INSTRUCTION_BYTES = 2
+BEGINS_WITH = opmap["LOAD_SPECIAL"]
 
 
 # --- bytecode: what the frame ``caller`` will do with the result of the call that it is making
@@ -118,6 +121,24 @@ def is_dropped_or_tested(caller: FrameType, method: str) -> bool:
     # ``map`` has no frame. In ``calls.extend(map(job.cancel, ids))`` the dropped result is that of ``extend``.
     names = _names_in_call(caller)
     return method in names and "map" not in names
+
+
+def may_be_in_async_with() -> bool:
+    """Whether any coroutine on the running stack has a ``with`` or an ``async with`` anywhere in its code."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        code = frame.f_code
+        is_async = code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR)
+        if is_async and BEGINS_WITH in code.co_code[::INSTRUCTION_BYTES]:
+            return True
+        frame = frame.f_back
+    return False
+
+
+def bytecode_of(function: object) -> tuple[object, ...]:
+    """Return the instructions, names and constants of a function, which do not depend on the path of its file."""
+    code = _code_of(function)
+    return () if code is None else (code.co_code, code.co_names, code.co_consts)
 
 
 def _names_in_call(caller: FrameType) -> set[object]:

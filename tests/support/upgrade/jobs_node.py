@@ -41,6 +41,7 @@ class Order(zc.GenServer, durable="test upgraded orders"):
     @zc.job
     async def work(order: "Order", sort: str, _: bytes) -> str:  # noqa: UP037
         await zc.step("first", effect, "first", sort == "held" and Path("reworded").exists())
+        await zc.step("fill", list.append, [], sort)  # its row has a changed argument
         await zc.sleep("pause", 0.01)
         result = await (race() if sort == "raced" else zc.step(sort, effect, sort, retries=99 * (sort == "retrying")))
         await zc.step("last", effect, "last")

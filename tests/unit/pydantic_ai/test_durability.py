@@ -5,6 +5,7 @@ import gc
 import json
 import uuid
 from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from importlib import metadata
@@ -265,13 +266,12 @@ async def test_frames_without_a_run_are_reported_once(job, monkeypatch, caplog):
     caplog.clear()
 
 
-@pytest.mark.parametrize("cause", ["job", "run", "tool", "wait", "hook", "sibling"])
+@pytest.mark.parametrize("cause", ["job", "run", "tool", "hook", "sibling"])
 async def test_a_timer_beside_a_wait_keeps_the_run_in_memory(job, cause):
     timeouts = {cause: 100}
 
     async def confirm():
-        async with asyncio.timeout(timeouts.get("wait")):
-            await zc.wait("never")
+        await zc.wait("never")
 
     async def sibling():
         await asyncio.sleep(100)
@@ -308,6 +308,30 @@ async def test_runs_that_begin_in_another_order_keep_their_answers(job):
 
     await job.start(body, 100)
     assert (await job.result(), len(CALLS)) == (["D", "C", "B", "A"], 6)
+
+
+@dataclass
+class Basket:
+    client: object = field(default_factory=object)
+    api_key: str = SECRET
+    items: list[str] = field(default_factory=list)
+
+
+def add(context: ai.RunContext):
+    context.deps.items.append("tea")
+    return "added"
+
+
+@pytest.mark.parametrize("tools", ["/add", "/add /add /quick"])
+async def test_a_resumed_job_has_what_tools_have_changed_in_the_deps(job, tools):
+    async def body():
+        basket = Basket()
+        await output(agent_with(add, quick), tools, deps=basket)
+        await zc.sleep("ends the attempt", 100)
+        return basket.items, zc.current_job().attempt
+
+    await job.start(body, 100)
+    assert await job.result() == (["tea"] * tools.count("/add"), 2)
 
 
 async def test_a_job_waits_for_approval_between_two_runs(job):
@@ -522,13 +546,13 @@ def test_no_secret_is_stored(tmp_path):
     def model(messages, info):
         if len(messages) > 1:
             raise ModelHTTPError(401, "model", {"message": f"Incorrect key {SECRET}"})
-        return ai.ModelResponse([ai.ToolCallPart("quick", {})])
+        return ai.ModelResponse([ai.ToolCallPart("add", {})])
 
-    agent, job = agent_with(quick, models={"strict": FunctionModel(model)}), Job()
+    agent, job = agent_with(add, models={"strict": FunctionModel(model)}), Job()
     settings = {"extra_headers": {"X-Custom": "hunter2"}}
 
     async def main():
-        await job.start(lambda: output(agent, "hunter2", model="strict", deps="hunter2", model_settings=settings))
+        await job.start(lambda: output(agent, "hunter2", model="strict", deps=Basket(), model_settings=settings))
         with pytest.raises(zc.JobFailed, match="401"):
             await job.result()
 

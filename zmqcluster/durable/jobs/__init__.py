@@ -38,8 +38,10 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     waits.py             the waits of an attempt, and the suspension of a job that only waits
     replay.py            the saved steps, and the order in which a resumed job gets their results
     fingerprints.py      how a resumed job finds that a step has other arguments, or another callee
+    path.py              holds a resumed job that passes over a saved step
+    changed_arguments.py saves what a step changes in its arguments, and repeats that in a resumed job
+    snapshots.py         finds the changes in lists, dicts, sets and records, and makes them again
     reused_keys.py       holds a job whose step repeats an idempotency key with other arguments
     awaited_tasks.py     finds out what the tasks of a job await
-    timeout_check.py     warns of an asyncio timeout around several steps
     saved_errors/        the stored form of a step's exception
 """

@@ -299,7 +299,8 @@ async def step[*Ts](
     """Run a function as a step of the current job, at least once, and commit its result or its exception.
 
     When the job resumes, a finished step returns its saved result, or raises its saved exception, without running
-    again. A call to a worker inside a step takes effect exactly once.
+    again. What the step has changed in a list, dict, set or dataclass among its arguments is restored in place. A call
+    to a worker inside a step takes effect exactly once.
 
     Example::
 
@@ -363,7 +364,7 @@ async def sleep(name: str, delay_s: float | None = None, /) -> None:
         name: A name that is unique among the job's steps.
         delay_s: The duration, in seconds. It is required.
     Raises:
-        UsageError: The caller is not a job.
+        UsageError: The caller is not a job, or is under ``asyncio.timeout`` or ``asyncio.wait_for``.
         ConfigError: ``delay_s`` is missing or invalid.
     """
     steps = current_steps("zc.sleep(), unlike asyncio.sleep(),")
@@ -387,7 +388,7 @@ async def wait(name: str, /, *, timeout_s: float | None = None) -> Any:
     Raises:
         TimeoutError: No signal arrived in time. A later signal is not accepted, unless the job waits for that name
             again.
-        UsageError: The caller is not a job.
+        UsageError: The caller is not a job, or is under ``asyncio.timeout`` or ``asyncio.wait_for``.
     """
     steps = current_steps("zc.wait(), unlike asyncio.wait(),")
     if timeout_s is not None and not _is_seconds(timeout_s):

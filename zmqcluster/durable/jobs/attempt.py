@@ -16,12 +16,14 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple, NoReturn, Protocol, cast
 
 from zmqcluster.core import UndroppableMessage, at_end, copy_arguments, copy_keywords, current_scheduler
 from zmqcluster.durable.jobs.record import JobRecord, ReusedKey, Status
 from zmqcluster.durable.jobs.row_format import Outcome, StepRecord
+from zmqcluster.durable.jobs.snapshots import DataSnapshot
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_writer import StateWriter
@@ -93,6 +95,7 @@ class AttemptPause(NamedTuple):
     number: int = 0  # the highest number of the job's steps
     permits: tuple[str, ...] = ()  # the steps whose permits the job waits for
     reused_key: ReusedKey | None = None  # the job is held until an operator decides on this call
+    passed_numbers: range | None = None  # the job is held because it has passed over these steps: see path.py
 
 
 class AttemptFailure(NamedTuple):
@@ -139,13 +142,14 @@ class OpenStep:
         is_alone: whether the attempt's own process awaits it, and no other step has been open meanwhile.
         lag_ms: how long the job has taken to ask for it, if that was not a prompt reaction to an end.
         function: that of ``zc.step``, once its first try is under way.
+        snapshot: of the data in its arguments, if it has any and may run.
         permit: the name of the permit that it is asking for: its own name, or "" for that of its whole job.
         end_status: the status of its StepRecord, once it has ended. ``number`` is 0 unless it has in this attempt.
     """
 
     __slots__ = (
         "_cancels_count", "asked_s", "end_status", "fingerprint", "function", "is_alone", "lag_ms", "name", "number",
-        "permit", "phase", "saved", "seen", "task",
+        "permit", "phase", "saved", "seen", "snapshot", "task",
     )
 
     def __init__(
@@ -161,6 +165,7 @@ class OpenStep:
         self.is_alone = True
         self.lag_ms = 0
         self.function: Any = None
+        self.snapshot: DataSnapshot | None = None
         self.permit: str | None = None
         self.end_status = ""
         self.number = 0
@@ -172,6 +177,9 @@ class OpenStep:
         self.is_alone = False
         self.lag_ms = lag_ms
         self._cancels_count = self.task.cancelling()
+
+    def watch(self, snapshot: DataSnapshot | None) -> None:
+        self.snapshot = snapshot
 
     def begin_function(self, function: Any) -> None:
         self.function = function
@@ -308,6 +316,7 @@ class Grant:
 class JobFunction:
     """Base class of the descriptor that ``@job`` creates."""
 
+    function: Callable[..., Any]
     name: str
     limit: Any = None
 
@@ -361,8 +370,6 @@ class AttemptPool(Protocol):
     def on_exit(self, attempt: Attempt) -> None: ...
 
     def count(self, kind: str, event: str) -> None: ...
-
-    def is_new_step(self, attempt: Attempt, name: str) -> bool: ...
 
 
 class Runner(Protocol):

@@ -11,12 +11,13 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
+from zmqcluster.errors import ConfigError
 from zmqcluster.runtime import introspection
 from zmqcluster.runtime.introspection import chain_of, held_by
 
 __all__ = [
     "Inspect", "TaskTimeout", "TaskWaits",
-    "awaits_only", "errors_around", "gathering_of", "is_timeout", "timers_around", "waits_of",
+    "awaits_only", "errors_around", "gathering_of", "is_timeout", "is_under_timeout", "timers_around", "waits_of",
 ]
 
 TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
@@ -85,6 +86,40 @@ def timers_around(process: Any, *tasks: Any) -> Iterator[TaskTimeout]:
         yield from _timers_in(chain_of(task))
 
 
+def is_under_timeout(process: Any, task: Any) -> asyncio.Future[bool]:
+    """Whether the running task, or one that waits for it, is in ``asyncio.timeout`` or ``wait_for``.
+
+    The answer may come only in the loop's next iteration, because only a suspended task shows its timers.
+    """
+    answer: asyncio.Future[bool] = task.get_loop().create_future()
+
+    def look() -> None:
+        if not answer.done():
+            try:
+                answer.set_result(_is_under_timeout(process, task))
+            except ConfigError as error:  # this Python lacks a private name
+                answer.set_exception(error)
+
+    if task is process and not introspection.may_be_in_async_with():
+        answer.set_result(False)
+    else:
+        task.get_loop().call_soon(look)
+    return answer
+
+
+def _is_under_timeout(process: Any, task: Any) -> bool:
+    """The timeout of a task that is still in the block of its TaskGroup may be inside that block, and is left out."""
+    around = _futures_around(process, [task])
+    for each in around:
+        chain = chain_of(each) if hasattr(each, "get_coro") else []
+        timers = _timers_in([coroutine for coroutine in chain if introspection.package_of(coroutine) != __package__])
+        if any(type(timer.owner) is asyncio.Timeout and not timer.has_expired for timer in timers):
+            awaited = introspection.awaited_in(chain[-1]) or [introspection.awaited_by(each)]
+            if each is task or not around.keys().isdisjoint(awaited):
+                return True
+    return False
+
+
 def errors_around(process: Any, running: Any) -> Iterator[BaseException]:
     """Iterate over the exceptions that the tasks which wait for the running one may be handling, up to ``process``."""
     for task in _tasks_around(process, [running]):
@@ -92,15 +127,18 @@ def errors_around(process: Any, running: Any) -> Iterator[BaseException]:
             yield from introspection.errors_held_by(task)
 
 
-def _tasks_around(process: Any, tasks: Iterable[Any]) -> Iterator[Any]:
+def _tasks_around(process: Any, tasks: Iterable[Any]) -> list[Any]:
+    return [future for future in _futures_around(process, tasks) if hasattr(future, "get_coro")]
+
+
+def _futures_around(process: Any, tasks: Iterable[Any]) -> dict[Any, None]:
     todo = list(seen := dict.fromkeys((process, *tasks)))
     for future in todo:
-        if hasattr(future, "get_coro"):
-            yield future
         if future is not process:
             found = dict.fromkeys(each for each in _waiters_of(future) if each not in seen)
             todo += found
             seen |= found
+    return seen
 
 
 def _tasks_in(values: list[Any], seen: set[Any]) -> Iterator[Any]:

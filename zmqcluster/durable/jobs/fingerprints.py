@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import dataclasses
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import lru_cache, partial
 from itertools import islice
 from types import FunctionType, MethodType
@@ -37,7 +37,10 @@ from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
 from zmqcluster.native.shapes.custom_shape import CustomShape
 
-__all__ = ["FurtherFingerprints", "fingerprint", "full_fingerprint", "has_same_arguments", "step_fingerprints"]
+__all__ = [
+    "PLAIN", "FurtherFingerprints",
+    "binds_arguments", "fingerprint", "full_fingerprint", "has_same_arguments", "step_fingerprints",
+]
 
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 DEPTH_MAX = 16  # what is nested more deeply is not compared
@@ -56,7 +59,7 @@ class FurtherFingerprints(NamedTuple):
     has_undeclared: bool = False  # among the arguments that ``full`` covers
 
     def stored(self) -> tuple[int, int, int]:
-        """Return the last three fields of a StepRecord."""
+        """Return these three fields of a StepRecord."""
         return (0, self.full, self.callee) if self.has_undeclared else (self.full, 0, self.callee)
 
     def has_other_callee(self, saved: StepRecord) -> bool:
@@ -77,7 +80,7 @@ def step_fingerprints(function: Any, arguments: tuple[Any, ...]) -> tuple[int, F
     """Return the first fingerprint of a step, and the further ones if it has any."""
     first, is_complete = _first_fingerprint(arguments)
     callee = 0 if type(function) is FunctionType else _callee_fingerprint(function)
-    if is_complete and not _binds_arguments(function):
+    if is_complete and not binds_arguments(function):
         return first, FurtherFingerprints(0, callee) if callee else None
     full, undeclared = _full_fingerprint(_all_arguments(function, arguments))
     return first, FurtherFingerprints(full, callee, bool(undeclared))
@@ -98,7 +101,7 @@ def has_same_arguments(
 
 def _all_arguments(function: Any, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return what the full fingerprint of a step covers."""
-    if _binds_arguments(function):
+    if binds_arguments(function):
         return (*function.args, *arguments, function.keywords)
     return (*arguments, {})
 
@@ -172,7 +175,7 @@ def _callee_fingerprint(function: Any) -> int:
     return 0 if canonical == LEFT_OUT else hash64(canonical) >> 1
 
 
-def _binds_arguments(function: Any) -> bool:
+def binds_arguments(function: Any) -> bool:
     """The cast of a worker is a ``partial`` too, but what it binds is not the program's."""
     return type(function) is partial and not hasattr(function, "enqueue")
 
@@ -183,14 +186,16 @@ def _canonical(value: Any, depth: int, variant: _Variant | None = None) -> bytes
     if not depth:
         return b""
     if cls is tuple or cls is list:
-        return b"[" + b",".join([_canonical(each, depth - 1, variant) for each in value]) + b"]"
+        return b"[%b]" % b",".join(_canonical_parts(value, depth - 1, variant))
+    if cls is dict and depth > 1:
+        parts = _canonical_parts((*value, *value.values()), depth - 2, variant)
+        return b"{%b}" % b",".join(sorted(map(b"[%b,%b]".__mod__, zip(parts, parts[len(parts) // 2 :], strict=False))))
     if cls is dict or cls is set or cls is frozenset:
-        items = value.items() if cls is dict else value
-        return b"{" + b",".join(sorted([_canonical(each, depth - 1, variant) for each in items])) + b"}"
+        return b"{%b}" % b",".join(sorted(_canonical_parts(value, depth - 1, variant)))
     try:
         encoded = encode(value)
     except EncodeError:
-        if _binds_arguments(value) and not refuses_field_classes():
+        if binds_arguments(value) and not refuses_field_classes():
             return _canonical((value.args, value.keywords), depth - 1, variant)
         return LEFT_OUT
     if variant is not None and not variant.includes(cls):
@@ -202,6 +207,15 @@ def _canonical(value: Any, depth: int, variant: _Variant | None = None) -> bytes
         if default is not NO_DEFAULT and fields[name] == _canonical(default, depth - 1, variant):
             del fields[name]
     return encode(sorted(fields.items()))
+
+
+def _canonical_parts(parts: Collection[Any], depth: int, variant: _Variant | None) -> list[bytes]:
+    if depth and variant is None and PLAIN.issuperset(map(type, parts)):
+        try:
+            return list(map(encode, parts))
+        except EncodeError:
+            pass  # the others are compared below
+    return [_canonical(each, depth, variant) for each in parts]
 
 
 @lru_cache(CLASSES_MAX)

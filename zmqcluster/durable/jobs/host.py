@@ -577,6 +577,8 @@ class ServerJobs(Feature):
             self._warn(UNDECIDED, job, pause.problem.partition(NEW_CALL)[0])
         elif pause.status == "waiting":
             job.hold(pause.problem, pause.number, self._now_ms())
+            if pause.passed_numbers is not None:
+                job.note_passed(pause.passed_numbers)
             self._node_jobs.count(self._state.store_key.kind, "waiting")
             self._warn(HELD, job, pause.problem)
         else:

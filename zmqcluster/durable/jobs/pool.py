@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Collection, Container, Sequence
 
 from zmqcluster.core import current_scheduler
@@ -34,7 +34,6 @@ log = logging.getLogger("zmqcluster.durable")
 RUNNING_MAX = 10_000  # slots of a node
 QUEUED_MAX = 100_000  # with so many attempts waiting for a slot, no job is started
 LINGERING_MAX = 10_000  # attempts of one kind that stay in memory only for their next signal
-STEP_NAMES_MAX = 100  # that are remembered for one job function, whose steps may have endless names
 SHUTDOWN_S = 5.0  # the default time of a drain for which the node offers none: that of a supervised child
 POLL_S = 0.01  # how often a drain looks whether it has ended
 NO_SLOT = "%d jobs run on this node, so further ones wait until one of them ends or only waits"
@@ -77,7 +76,6 @@ class NodeJobs:
         self.queued: dict[Attempt, list[asyncio.Future[None]]] = {}
         self._lingering: dict[str, dict[Attempt, None]] = {}  # by kind; each keeps its place until it exits
         self._lingering_max: dict[str, int] = {}  # by kind
-        self._step_names: defaultdict[object, set[str]] = defaultdict(set)  # by job function
         self.orphans = Orphans(self._stop_orphans)
         self.suspects = Suspects()
         self.events: Counter[tuple[str, str]] = Counter()
@@ -97,14 +95,6 @@ class NodeJobs:
 
     def count(self, kind: str, event: str) -> None:
         self.events[kind, event] += 1
-
-    def is_new_step(self, attempt: Attempt, name: str) -> bool:
-        """Return whether the job function runs a step of this name for the first time on this node."""
-        names = self._step_names[attempt.function]
-        if name in names or len(names) >= STEP_NAMES_MAX:
-            return False
-        names.add(name)
-        return True
 
     def on_committed(self, attempt: Attempt) -> None:
         """Begin or queue an attempt whose number is now saved."""

@@ -97,6 +97,7 @@ _RETRYING = "retrying"  # [the step that has failed last, *its Tries]
 _RETRIED = "retried"  # the same, after that step has ended
 _HELD_AT = "held_at"  # the highest number of its steps when it was held, until it makes progress
 _ACCEPTED = "accepted"  # up to this number, saved steps need not fit the code
+_PASSED = "passed"  # [the first number, the one after the last] of the steps that it was held for passing over
 _REUSED = "reused"  # [the attempt that was held for it, *ReusedKey]
 _DECISIONS = "decisions"  # {ReusedKey.call_id: "retry", or the number of the try for which it is accepted}
 _WAS_CUT = "was_cut"  # True once an attempt may have ended in the middle of a step
@@ -251,6 +252,11 @@ class JobRecord:
     def accepted_number(self) -> int:
         """The number up to which an operator has accepted its saved steps, whatever their arguments were."""
         return int(self._details.get(_ACCEPTED, 0))
+
+    @property
+    def passed_numbers(self) -> range:
+        """Those of the saved steps that it has once passed over, and was held for: see path.py."""
+        return range(*self._details.get(_PASSED, [0])[:2])
 
     @property
     def reused_key(self) -> ReusedKey | None:
@@ -542,6 +548,9 @@ class Job(JobRecord):
         self._fields[_HOLDS] += 1
         self._set_status("waiting", now_ms + backoff_ms(self.holds + 1), problem)
 
+    def note_passed(self, numbers: range) -> None:
+        self._own_details()[_PASSED] = [numbers.start, numbers.stop]
+
     def hold_call(self, problem: str, reused: ReusedKey) -> None:
         """Leave the job to an operator. It is not tried again, because each try would repeat the effects of a step."""
         details = self._own_details()
@@ -589,6 +598,7 @@ class Job(JobRecord):
         details[_FIRST_RUNS] = plan.first_runs
         details[_WAS_CUT] = True
         details.pop(_HELD_AT, None)
+        details.pop(_PASSED, None)
         errors = details.setdefault(_ERRORS, [])
         errors.append([failed.failed_ms, failed.error_type, failed.text])
         del errors[1 : 1 - ERRORS_MAX]

@@ -3,6 +3,8 @@
 Its digest covers the Python files of the program and its libraries. It depends neither on their paths nor on their
 times, so it is the same on each host. It covers the imported modules, and the other files in the folder of each
 imported package: Django imports an app's tasks.py only for its first task. It does not cover the environment.
+
+A *mark* stands for a release and the code of one job, which a notebook or a test may change without changing a file.
 """
 
 from __future__ import annotations
@@ -10,9 +12,14 @@ from __future__ import annotations
 import hashlib
 import inspect
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache, cached_property
 from pathlib import Path
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from zmqcluster.durable.jobs.fingerprints import fingerprint
+from zmqcluster.runtime.introspection import bytecode_of
 
 __all__ = ["Release", "running_release"]
 
@@ -23,16 +30,24 @@ IGNORED_PACKAGES = (sys.stdlib_module_names | {"zmqcluster"}) - {"__main__"}
 class Release:
     def __init__(self, module_names: Iterable[str]) -> None:
         self._module_names = list(module_names)
+        self._marks: WeakKeyDictionary[object, int] = WeakKeyDictionary()
 
     @cached_property
     def digest(self) -> str:
-        """The first use reads the files. Only a job that is lost repeatedly needs it."""
+        """The first use reads the files."""
         names = sorted(name for name in self._module_names if name.partition(".")[0] not in IGNORED_PACKAGES)
         paths = dict.fromkeys(path for name in names for path in _files_of(name))
         digest = hashlib.blake2b(digest_size=8)
         for path in paths:
             digest.update(_source_of(path))
         return digest.hexdigest()
+
+    def mark_of(self, function: Callable[..., Any]) -> int:
+        """Return the mark of a job's function: a number of 32 bits, which is never 0."""
+        mark = self._marks.get(function)
+        if mark is None:
+            mark = self._marks[function] = fingerprint((self.digest, *bytecode_of(function))) & 0xFFFF_FFFF | 1
+        return mark
 
 
 @cache

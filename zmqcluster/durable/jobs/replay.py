@@ -37,18 +37,21 @@ from typing import Any
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenStep, OpenSteps
 from zmqcluster.durable.jobs.awaited_tasks import TaskTimeout, awaits_only, gathering_of, timers_around
-from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints
-from zmqcluster.durable.jobs.row_format import StepRecord, Tries, encode_name, row_name, step_name
+from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, full_fingerprint
+from zmqcluster.durable.jobs.record import JobRecord
+from zmqcluster.durable.jobs.release import running_release
+from zmqcluster.durable.jobs.row_format import SLEEP, StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import ProcessExit
 from zmqcluster.runtime.introspection import is_handling
 
-__all__ = ["DeliveryOrder", "JobHistory", "Turn", "awaits_only_steps"]
+__all__ = ["GRACE_S_MAX", "DeliveryOrder", "JobHistory", "Turn", "awaits_only_steps"]
 
 # --- the history
 
 Turn = tuple[float, int]  # sorts the ends of steps in the order in which the job gets them
-# Of the fields of a StepRecord between its value and its further fingerprints.
-DEFAULTS_BEFORE_FURTHER = tuple(StepRecord._field_defaults.values())[:-3]
+# Of the fields of a StepRecord between its value and its further fingerprints, and of those fingerprints.
+DEFAULTS_BEFORE_FURTHER = tuple(StepRecord._field_defaults.values())[:6]
+NO_FURTHER = (0, 0, 0)
 
 
 class JobHistory:
@@ -61,12 +64,21 @@ class JobHistory:
         tries_counts: how many tries of a step have failed, also if the step has ended since.
         unsaved: the rows that go with the next commit.
         number: the highest number of a row so far.
+        saved_names: of the steps of which earlier attempts have saved anything.
+        changes_bytes: the size of the saved changes of arguments, which ``size_bytes`` leaves out.
     """
 
-    __slots__ = ("_attempt", "_saving", "number", "size_bytes", "steps", "tries", "tries_counts", "unsaved")
+    __slots__ = (
+        "_attempt", "_mark", "_record", "_saving", "changes_bytes", "number", "saved_names", "size_bytes", "steps",
+        "tries", "tries_counts", "unsaved",
+    )
 
-    def __init__(self, attempt: Attempt, rows: dict[str, bytes]) -> None:
+    def __init__(self, attempt: Attempt, rows: dict[str, bytes], record: JobRecord | None) -> None:
         self._attempt = attempt
+        self._record = record
+        self._mark = 0
+        self.saved_names: Container[str] = ()
+        self.changes_bytes = 0
         self._saving: asyncio.Lock | None = None
         self.steps: dict[str, StepRecord] = {}
         self.tries: dict[str, StepRecord] = {}
@@ -86,6 +98,7 @@ class JobHistory:
                 self._attempt.on_signal(name, record)
                 continue
             self.size_bytes += len(record.value)
+            self.changes_bytes += len(record.changes)
             self.steps.pop(name, None)  # a step may be cancelled while its result is saved: the later record counts
             if record.status == "tries":
                 self.tries[name] = record
@@ -96,6 +109,16 @@ class JobHistory:
                 self.count_signal(signal)
         self.tries_counts = {name: Tries.of(record).failed_count for name, record in self.tries.items()}
         self.tries = {name: record for name, record in self.tries.items() if name not in self.steps}
+        self.saved_names = self.steps.keys() | self.tries
+
+    @property
+    def mark(self) -> int:
+        """That of this attempt's sequential steps: see path.py. Each retry has added an error, also in release 0.10."""
+        if not self._mark:
+            self._mark = running_release().mark_of(self._attempt.function.function)
+            if self._record is not None and self._record.earlier_errors:
+                self._mark = full_fingerprint((self._mark, self._record.earlier_errors)) & 0xFFFF_FFFF | 1
+        return self._mark
 
     def count_signal(self, signal: StepRecord) -> None:
         """Add the value of a signal, whose row the server has written, to the size of the job."""
@@ -126,18 +149,24 @@ class JobHistory:
     def new_row(
         self,
         status: str,
-        fingerprint: int,
+        step: OpenStep,
         value: bytes,
         others: tuple[object, ...] = (),
         further: FurtherFingerprints | None = None,
+        changes: bytes = b"",
     ) -> bytes:
         """Return an encoded StepRecord with the next number. ``others`` are its fields after ``value``."""
         self.number += 1
         self.size_bytes += len(value)
-        first = (status, self.number, fingerprint, self._attempt.writer.clock.unix_ms(), value)
+        first = (status, self.number, step.fingerprint, self._attempt.writer.clock.unix_ms(), value)
         fields = first + others
-        if further is not None:
-            fields += DEFAULTS_BEFORE_FURTHER[len(others) :] + further.stored()
+        mark = (self._mark or self.mark) if step.is_alone and step.fingerprint != SLEEP else 0
+        if mark or changes or further is not None:
+            fingerprints = NO_FURTHER if further is None else further.stored()
+            fields = (*fields, *DEFAULTS_BEFORE_FURTHER[len(others) :], *fingerprints, mark)
+            if changes:
+                self.changes_bytes += len(changes)
+                fields += (changes,)
         return encode(fields)
 
     def save_result(self, name: str, row: bytes) -> Awaitable[None]:
@@ -147,12 +176,13 @@ class JobHistory:
             return self.save({name: row})
         return self._attempt.call(SAVE, (encode_name(name), row))
 
-    def save_tries(self, name: str, fingerprint: int, tries: Tries) -> Awaitable[None]:
+    def save_tries(self, step: OpenStep, tries: Tries) -> Awaitable[None]:
         """Commit that a try has failed, in place of the step's earlier tries."""
+        name = step.name
         earlier = self.tries.pop(name, None)
         if earlier is not None:
             self.size_bytes -= len(earlier.value)
-        row = self.new_row("tries", fingerprint, encode(tuple(tries)))
+        row = self.new_row("tries", step, encode(tuple(tries)))
         self.tries[name] = StepRecord.of(row)
         self.tries_counts[name] = tries.failed_count
         return self.save({row_name("tries", name): row})
@@ -229,6 +259,7 @@ class DeliveryOrder:
     # Most attempts run their steps one after the other, and never set these.
     is_reacting = False
     _iterations_left = 0
+    _after_reaction: list[asyncio.Future[int]] | None = None
     _timer: asyncio.TimerHandle | None = None
     _last_asked: OpenStep | None = None  # of the steps that are not alone
     _replayed_ms = 0  # the Unix time that the replay has reached
@@ -307,17 +338,29 @@ class DeliveryOrder:
 
     # --- a step ends
 
+    def after_reaction(self) -> asyncio.Future[int]:
+        """Wait until the job has reacted to an end, and continue before it gets the next. Return the first's number."""
+        waiter: asyncio.Future[int] = self._attempt.loop.create_future()
+        self._after_reaction = self._after_reaction or []
+        self._after_reaction.append(waiter)
+        return waiter
+
     def save_end(
-        self, step: OpenStep, status: str, value: bytes, further: FurtherFingerprints | None = None
+        self,
+        step: OpenStep,
+        status: str,
+        value: bytes,
+        further: FurtherFingerprints | None = None,
+        changes: bytes = b"",
     ) -> Awaitable[None]:
         """Commit the end of a step. Then call ``deliver_if_alone``, and else ``take_turn``."""
         history = self._history
         has_function = step.fingerprint >= 0
         if step.is_alone and has_function:
-            row = history.new_row(status, step.fingerprint, value, (), further)
+            row = history.new_row(status, step, value, (), further, changes)
         else:
             after, lag_ms = self._asked_before_end(step)
-            row = history.new_row(status, step.fingerprint, value, ("ended", after, lag_ms, step.seen), further)
+            row = history.new_row(status, step, value, ("ended", after, lag_ms, step.seen), further, changes)
         step.end(status, history.number)
         self._open.start_work(step)
         if not step.is_alone:
@@ -381,7 +424,7 @@ class DeliveryOrder:
         """Return whether the attempt is ending. Its process then cancels its tasks, as the job's own code might."""
         return self._attempt.is_over or is_handling(self._open.process, ProcessExit)
 
-    def on_cancelled(self, step: OpenStep) -> None:
+    def on_cancelled(self, step: OpenStep, changes: bytes) -> None:
         """Note that the job's own code has cancelled a step. That is saved before the next step begins."""
         if step.saved is not None and step.saved.status == "cancelled":  # as the earlier attempt did
             self.on_delivered(self.delivered_number)
@@ -389,7 +432,7 @@ class DeliveryOrder:
             self._replayed_ms = max(self._replayed_ms, step.saved.at_ms)
         else:
             self._history.forget_tries(step.name)
-            self._record_cancelled(step, "ended")
+            self._record_cancelled(step, "ended", changes)
 
     def record_cleanups(self) -> None:
         """Record the steps whose functions still clean up after a cancellation, with the phase "open".
@@ -403,12 +446,12 @@ class DeliveryOrder:
             if is_running and step.take_cancellation() and not self.is_exiting():
                 self._record_cancelled(step, "open")
 
-    def _record_cancelled(self, step: OpenStep, phase: str) -> None:
+    def _record_cancelled(self, step: OpenStep, phase: str, changes: bytes = b"") -> None:
         after, _ = self._asked_before_end(step)
         lag_ms = int((self._attempt.loop.time() - self.began_s) * 1000)  # no timer is older than the attempt
         expired = tuple(timer.has_expired for timer in timers_around(self._open.process, step.task))
         fields = (phase, after, lag_ms, step.seen, expired)
-        row = self._history.new_row("cancelled", step.fingerprint, encode(self.delivered_number), fields)
+        row = self._history.new_row("cancelled", step, encode(self.delivered_number), fields, None, changes)
         self._history.save_later(row_name("cancelled", step.name), row)
 
     # --- in callbacks of the event loop
@@ -426,6 +469,10 @@ class DeliveryOrder:
             attempt.loop.call_soon(self._count_iteration)
         elif attempt.steps is not None and not attempt.is_over:
             self.is_reacting = False
+            for waiter in self._after_reaction or ():
+                if not waiter.done():
+                    waiter.set_result(self.delivered_number)
+            self._after_reaction = None
             self._schedule_after(attempt.steps.advance())
 
     def _schedule_after(self, delay_s: float | None) -> None:

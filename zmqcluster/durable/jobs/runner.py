@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 import traceback
-from collections.abc import Callable
 from typing import Any
 
 from zmqcluster import telemetry
@@ -48,8 +47,6 @@ FAILED = "%s %r: the job %s (%s) has failed, and is kept for a retry: %s: %r"
 class JobRunner(JobFunction):
     """The part of a ``@job`` method that runs its attempts. The subclass sets ``function``, ``name`` and ``limit``."""
 
-    function: Callable[..., Any]
-
     async def run(self, attempt: Attempt) -> None:
         """Load the job, get its permit, run its function, and give the attempt its ending."""
         set_label(f"the job {attempt.cls.__qualname__}.{self.name}")
@@ -63,7 +60,7 @@ class JobRunner(JobFunction):
             encoded, rows = (origin, {}) if isinstance(origin, bytes) else await _load(attempt, origin)
             decoded: Any = decode_stored(encoded)
             arguments, keywords = decoded[:2]
-            history = JobHistory(attempt, rows)
+            history = JobHistory(attempt, rows, record)
         except DecodeError as error:
             attempt.end(held(f"its saved arguments do not fit: {error}"))
             return
@@ -86,6 +83,8 @@ class JobRunner(JobFunction):
                 result = await self.function(JobHandle(attempt), *arguments, **keywords)
                 if steps.unawaited:
                     await check_all_awaited(steps.unawaited)
+                if record is not None:
+                    steps.check_end("return")
                 encoded = encode_result("the result of the job {}", self.name, result)
                 ending: Outcome | AttemptFailure = Outcome(self.name, "done", encoded, 0, None, 0, steps.last_error)
             except BaseException as error:
@@ -132,6 +131,7 @@ class JobRunner(JobFunction):
         end = find_process_exit(error)
         if end is None:
             steps.attempt.check_failure()
+            steps.check_end(f"fail with {type(error).__name__}")
             return self._failed(steps, error, type(error).__name__, text_of(error))
         if isinstance(end.reason, Crashed):  # of a linked process; any other exit signal is a loss
             steps.attempt.end(self._failed(steps, error, end.reason.kind, end.reason.text))

@@ -13,6 +13,7 @@ Rules:
 
 - A step returns a copy of what is stored, also on its first run. So a job sees the same on each attempt.
 - A step that the job cancels is saved as cancelled before the next one begins, and never runs again.
+- No new step begins, and the job does not end, while a resumed job has passed over a saved step: see path.py.
 - A try begins only with a slot of the node, on a server that the store has confirmed, in an attempt that is not ending.
 """
 
@@ -33,15 +34,16 @@ from typing import Any, Literal, NoReturn
 
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, OpenSteps, Permits, held
-from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, timers_around
+from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, is_under_timeout, timers_around
 from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
+from zmqcluster.durable.jobs.changed_arguments import ChangedArguments, roots_of, snapshot_of
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, has_same_arguments, step_fingerprints
+from zmqcluster.durable.jobs.path import SavedPath
 from zmqcluster.durable.jobs.record import JobRecord, LastError, ReusedKey
 from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory
 from zmqcluster.durable.jobs.row_format import SLEEP, WAIT, StepRecord, Tries, encode_name, encode_result
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
-from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, wait_name
-from zmqcluster.durable.jobs.timeout_check import TimeoutCheck
+from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, signal_of, wait_name
 from zmqcluster.durable.jobs.tries import STEP, RunningStep, StepFunction
 from zmqcluster.durable.jobs.waits import AWAKE_S_MAX, AwaitedJob, Waits
 from zmqcluster.durable.state import tracing
@@ -73,6 +75,10 @@ ROLL_BACK = (
 OTHER_ARGUMENTS = "its step {0!r} has finished with other arguments than it has now. " + ROLL_BACK
 OTHER_CALLEE = "its step {0!r} has called another worker, or an object with other fields, than now. " + ROLL_BACK
 NOT_CANCELLED = "it had cancelled its step {0!r}, and now waits for it. Roll back, or accept, so that the step runs"
+UNDER_TIMEOUT = (
+    "zc.{0}({1!r}) is under asyncio.timeout or wait_for, whose timer is lost when the job leaves memory or resumes. "
+    "Use zc.wait(name, timeout_s=...) and zc.step(..., timeout_s=...), or count the rounds of a loop of sleeps"
+)
 
 STEPS: ContextVar[Steps | None] = ContextVar("zmqcluster.steps", default=None)
 
@@ -89,7 +95,8 @@ class Steps:
     _waits: Waits | None = None
     _on_closed: Callable[[], None] | None = None
     last_error: LastError | None = None  # that a step has raised to the job, which may handle it
-    _timeout_check: TimeoutCheck | None = None
+    _changed_arguments: ChangedArguments | None = None
+    _path: SavedPath | None = None
     _first_cleanup = ""  # the first step that a task has begun while it handled its cancellation
     _is_past_cut = False  # this attempt has saved a lone step, so no earlier attempt has begun the following ones
     _has_warned = False  # of the job's size, in this attempt or an earlier one
@@ -110,6 +117,7 @@ class Steps:
         self.unawaited: dict[Any, str] = {}
         if record is not None:
             self._has_warned = len(history.steps) > STEPS_MAX // 2 or history.size_bytes >= STEPS_BYTES_MAX // 2
+            self._path = SavedPath(attempt, history, record)
 
     @property
     def accepted_number(self) -> int:
@@ -121,6 +129,18 @@ class Steps:
         if self._waits is None:
             self._waits = Waits(self.attempt, self.open, self.history, self.order)
         return self._waits
+
+    @property
+    def _changes(self) -> ChangedArguments:
+        if self._changed_arguments is None:
+            self._changed_arguments = ChangedArguments(self.open, self.history, self.accepted_number)
+        return self._changed_arguments
+
+    def check_end(self, action: str) -> None:
+        """Call this when the job's code has returned or raised. It ends the attempt if the job has left its path."""
+        if self._path:
+            self.end_attempt(self.attempt.closing or self._path.pause_before(action))
+            self.attempt.check()
 
     def on_job_ended(self) -> None:
         """Discard the job's outcome if a step was held or kept from beginning, because that may have caused it."""
@@ -137,7 +157,7 @@ class Steps:
             self._waits.close()
         self._permits = None
         self._on_closed = None
-        self._timeout_check = None
+        self._changed_arguments = None
 
     # --- a step with a function
 
@@ -147,15 +167,18 @@ class Steps:
         step = self._open_step(_checked(name), first)
         if call.terms is not None and self._permits is None:
             self._permits = self.attempt.writer.limits.permits_of_attempt(self.attempt, self._record)
-        if step.saved is None and self.attempt.pool.is_new_step(self.attempt, name):
-            self._check_timeouts(step)
+        roots = roots_of(call.function, call.arguments)
+        if step.saved is None or step.saved.status == "cancelled":
+            step.watch(snapshot_of(roots))
         traceback = None
         try:
             misfit = None if step.saved is None else _misfit(step.saved, call, first, further)
-            if step.saved is not None and await self._replay(step, step.saved, misfit):
+            if step.saved is not None and await self._replay(step, step.saved, misfit, roots):
                 status = step.saved.status
                 value = step.saved.value
             else:
+                if self._path:
+                    await self._keep_to(self._path, step)
                 try:
                     result = await self._run_tries(step, call)
                     value = encode_result("the result of the step {!r}", name, result)
@@ -165,7 +188,10 @@ class Steps:
                     value = encode_error(error, self.attempt.cls)
                     status = "failed"
                     traceback = error.__traceback__
-                await self.order.save_end(step, status, value, further)
+                changes = b"" if step.snapshot is None else self._changes.encode(step, self.order.delivered_number)
+                if changes and self.order.is_reacting and not step.is_alone:  # the job may be changing the same objects
+                    changes = self._changes.encode(step, await self.order.after_reaction())
+                await self.order.save_end(step, status, value, further, changes)
                 if not self.order.deliver_if_alone(step):
                     await self.order.take_turn(step)
                 elif self._record is not None:
@@ -204,11 +230,6 @@ class Steps:
         tries_count = self.history.tries_counts.get(step.name, 0) + 1
         self.last_error = LastError(at_ms, step.name, tries_count, type(error).__name__, text_of(error))
         return _raised_by(step.name, error)
-
-    def _check_timeouts(self, step: OpenStep) -> None:
-        if self._timeout_check is None:
-            self._timeout_check = TimeoutCheck(self.attempt, self.open)
-        self.attempt.loop.call_soon(self._timeout_check.check, step)
 
     async def _run_tries(self, step: OpenStep, call: StepFunction) -> Any:
         """Call the step's function until it returns, or raises an error that is not retried."""
@@ -253,7 +274,7 @@ class Steps:
                     STEP.reset(token)
                     if scope is not None:
                         scope.leave()
-            await self.history.save_tries(step.name, step.fingerprint, tries)
+            await self.history.save_tries(step, tries)
 
     async def _wait_for_retry(self, step: OpenStep, call: StepFunction, retry_ms: int, *, is_resumed: bool) -> None:
         has_resumed_for_it = is_resumed and retry_ms <= self.attempt.writer.clock.unix_ms()
@@ -272,7 +293,8 @@ class Steps:
     async def _wait_to_begin(self, step: OpenStep) -> None:
         """Wait until a step may have an effect."""
         attempt = self.attempt
-        if len(self.open) > 1 or self.order.turns.replayed:
+        may_share = step.snapshot is not None and not step.is_alone  # the rest of a ``gather`` must ask first
+        if len(self.open) > 1 or self.order.turns.replayed or may_share:
             await self.order.may_begin()
             self.order.record_cleanups()
         self.open.start_work(step)
@@ -377,6 +399,10 @@ class Steps:
                 has_ended = await self._replay(step, step.saved, misfit)
                 if has_ended or (was_cancelled and status == "wait"):
                     return
+            if step.saved is None:
+                if self._path:
+                    await self._keep_to(self._path, step)
+                await self._refuse_timeout(step, status)
             if self.attempt.closing is not None:
                 await self.wait_for_end(step)
             if step.saved is None:
@@ -392,10 +418,15 @@ class Steps:
         finally:
             self._close_step(step)
 
+    async def _refuse_timeout(self, step: OpenStep, status: str) -> None:
+        """Raise UsageError for a new sleep or wait under an asyncio timeout."""
+        if await is_under_timeout(self.open.process, step.task):
+            raise UsageError(UNDER_TIMEOUT.format(status, step.name if status == "sleep" else signal_of(step.name)[0]))
+
     async def _save_deadline(self, step: OpenStep, status: str, delay_s: float | None) -> bytes:
         deadline = encode(NEVER_MS if delay_s is None else self.attempt.writer.clock.unix_ms_after(delay_s))
         self.open.start_work(step)
-        row = self.history.new_row(status, step.fingerprint, deadline, ("open", "", 0, step.seen))
+        row = self.history.new_row(status, step, deadline, ("open", "", 0, step.seen))
         await self.history.save({step.name: row})
         return deadline
 
@@ -411,7 +442,7 @@ class Steps:
         if attempt.may_be_stale():
             await attempt.confirm()
             attempt.on_answer()
-        self.history.save_later(step.name, self.history.new_row(status, step.fingerprint, deadline, ("ended",)))
+        self.history.save_later(step.name, self.history.new_row(status, step, deadline, ("ended",)))
         self.order.on_delivered(self.history.number)
 
     @contextmanager
@@ -460,6 +491,8 @@ class Steps:
         if handled is not None:
             self._note_reaction(handled, name)
         step = self.order.add(name, fingerprint)
+        if self._path is not None:
+            self._path.on_asked(name)
         if step.task is not self.open.process:
             self._note_reaction_around(step)
         return step
@@ -514,10 +547,18 @@ class Steps:
         running = STEP.get()
         return None if running is None else self.open.get(running.name)
 
-    async def _replay(self, step: OpenStep, saved: StepRecord, misfit: str | None) -> bool:
+    async def _keep_to(self, path: SavedPath, step: OpenStep) -> None:
+        """Hold the job if it has passed over a saved step on its way to this new one."""
+        if await path.is_left_by(step, self.open, self.order):
+            if self.attempt.closing is None:
+                self.attempt.end_after_steps(path.pause_before(f"begin {step.name!r}"), AWAKE_S_MAX)
+            await self.wait_for_end(step)
+
+    async def _replay(self, step: OpenStep, saved: StepRecord, misfit: str | None, roots: tuple[Any, ...] = ()) -> bool:
         """Wait for the turn of a step's saved end, and return True. Return False if the step has yet to run or to end.
 
         ``misfit`` says why the record does not fit the code. That holds the job, unless an operator has accepted it.
+        ``roots`` are the arguments in which the saved changes are repeated.
         """
         is_accepted = saved.number <= self.accepted_number
         was_cancelled = saved.status == "cancelled"
@@ -527,7 +568,16 @@ class Steps:
             await self.hold(misfit.format(step.name))
         if step.phase != "replaying":
             return False
-        await self.order.take_saved_turn(step, saved)
+        if saved.changes and (problem := self._changes.plan(step.name, saved, roots)) is not None:
+            await self.hold(problem)
+        try:
+            await self.order.take_saved_turn(step, saved)
+        except asyncio.CancelledError:
+            if was_cancelled:
+                self._repeat_changes(saved)
+            raise
+        if not self._repeat_changes(saved):
+            await self.wait_for_end(step)
         if not was_cancelled:
             return True
         # The turn has passed, and the job has not cancelled the step again.
@@ -536,13 +586,22 @@ class Steps:
         step.reopen()
         return False
 
+    def _repeat_changes(self, end: StepRecord) -> bool:
+        """Give arguments the changes that they had when the job got this end. Return False if that holds the job."""
+        problem = None if self._changed_arguments is None else self._changed_arguments.repeat_up_to(end)
+        if problem is not None:
+            self.attempt.end_after_steps(held(problem), AWAKE_S_MAX)
+        return problem is None
+
     async def _on_cancelled(self, step: OpenStep, error: BaseException) -> None:
         """Record a cancellation, if it comes from the job's own code. The end of an attempt cancels its steps too."""
         if isinstance(error, ProcessExit) or not step.task.cancelling() or self.order.is_exiting():
             return
         closing = self.attempt.closing
         if closing is None or step.phase == "working" or self.order.is_reacting:
-            self.order.on_cancelled(step)
+            may_have_changed = step.snapshot is not None and step.function is not None
+            changes = self._changes.encode(step, self.order.delivered_number) if may_have_changed else b""
+            self.order.on_cancelled(step, changes)
             return
         # The closing attempt has kept this step from its end, so the job must not act on its timeout. ``wait_for`` and
         # ``timeout`` wait for what they have cancelled, and meanwhile the job's other steps can finish.

@@ -77,5 +77,13 @@ def resumed_sleep_ends_at_once(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(runner, "Steps", SleeplessSteps)
 
 
+def changes_of_arguments_are_not_saved(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(steps, "snapshot_of", lambda roots: None)
+
+
+def saved_steps_may_be_passed_over(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(steps, "SavedPath", lambda *_: None)
+
+
 def steps_are_not_deleted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("zmqcluster.durable.jobs.host.row_range", lambda job_id: (b"", b""))

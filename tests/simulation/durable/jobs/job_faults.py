@@ -4,6 +4,8 @@ At all times: a job runs only after the commit of its handler. A step is recorde
 that. Its payment to a worker counts once. No attempt writes after a later one, or after a cancel. No sleep ends early.
 A confirmed call has taken effect, and a refused one has not. A step that repeats a key with other arguments holds its
 job, on which an operator decides. An equal call holds no job, and no job gets KeyReused.
+A job has what its steps have changed in their arguments. No job runs steps of two branches: one that branches on the
+clock may be held instead, and is then cancelled. No other job is held for its path or its arguments.
 After the last heal, without any call: every job that was committed has ended, and its steps' rows, its processes and
 its alarms are gone; a failed one keeps its rows. Its outcome is the planned one, which its waiters were told.
 
@@ -39,7 +41,7 @@ from zmqcluster.durable.jobs.unstarted import REPAIR
 from zmqcluster.stores.store import Change
 from zmqcluster.testing import FaultRun
 
-__all__ = ["Jobs"]
+__all__ = ["BranchingJobs", "Jobs"]
 
 KEYS = [f"builder {number}" for number in range(3)]
 KINDS = [*PAYING, "plain", "stream", "stream", "flaky", "raise", "refused call", "sleep", "sleep", "pair"]
@@ -83,9 +85,12 @@ class Jobs(Witness):
     def _on_state(self, change: Change) -> None:
         super()._on_state(change)
         for job_id, record in records_in(change.state).items():
-            if record.reused_key is None or (job_id, record.attempt) in self._holds:
+            if record.status != "waiting" or (job_id, record.attempt) in self._holds:
                 continue
             self._holds.add((job_id, record.attempt))
+            if record.reused_key is None:
+                self._on_held(change.key.name, job_id, record.problem)
+                continue
             number, index = map(int, HELD_CALL.findall(record.problem)[0])
             decision = DECISIONS.get(self.plans[number].steps[index % SECOND_PAYMENT].kind)
             if decision is None:
@@ -93,6 +98,9 @@ class Jobs(Witness):
             else:
                 self.count(decision, f": job {number}, step {index}")
                 self._decisions.put_nowait((change.key.name, decision, job_id, record.attempt))
+
+    def _on_held(self, key: str, job_id: str, problem: str) -> None:
+        self.fail(f"a correct job is held: {problem}")
 
     async def _operate(self) -> None:
         while True:
@@ -184,6 +192,29 @@ class Jobs(Witness):
             *(f"a letter is left: {letter}" for letter in store.mail_table.letters()),
             *(f"a worker does not sleep: {key}" for key in awake),
         ]
+
+
+class BranchingJobs(Jobs):
+    has_branches = True
+
+    def _on_held(self, key: str, job_id: str, problem: str) -> None:
+        if "would begin 'late' without its saved step 'early'" not in problem:
+            super()._on_held(key, job_id, problem)
+        self.count("held for its path", f": {job_id}")
+        self._decisions.put_nowait((key, "cancel", job_id, 0))
+
+    async def _decide(self, key: str, decision: str, job_id: str, attempt: int) -> None:
+        if decision != "cancel":
+            await super()._decide(key, decision, job_id, attempt)
+            return
+
+        async def cancel() -> None:
+            for plan in list(self.plans.values()):
+                if plan.key == key and await BUILDERS[key].job_id(plan.number) == job_id:
+                    await self._cancel(plan)
+
+        while not await self.attempt(f"cancel {job_id}", cancel):
+            await asyncio.sleep(POLL_S)
 
 
 async def outcome_of(plan: Plan, job_id: str) -> str:

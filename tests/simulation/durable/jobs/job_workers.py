@@ -33,6 +33,7 @@ NOTE = re.compile(rb"note (\w+) of job (\d+), step (\d+), attempt (\d+);")
 REPEATING = ("rewritten", "stamped", "next payment")
 PAYING = ("call own", "call other", "enqueue", *REPEATING)  # the kinds of steps that send a payment to a worker
 SECOND_PAYMENT = 200  # is added to the number of its step
+DEADLINE_S = 3.0  # after its first attempt has begun, a job with branches takes the other one
 
 
 class Declined(Exception):
@@ -74,6 +75,7 @@ class Witness(Workload):
     """Checks each commit, and what the jobs report at that moment."""
 
     current: ClassVar[Witness]
+    has_branches: ClassVar[bool] = False  # whether jobs begin with a branch on the clock
 
     def __init__(self, run: FaultRun, stack: ExitStack) -> None:
         super().__init__(run, stack)
@@ -86,6 +88,8 @@ class Witness(Workload):
         self._step_keys: dict[tuple[int, int], str] = {}
         self._asleep_s: dict[tuple[int, int], float] = {}
         self._executions = count(1)
+        self._deadlines_s: dict[int, float] = {}  # by job
+        self._branches: dict[int, tuple[str, int]] = {}  # by job: the first that was saved, and the attempt
 
     def fail(self, problem: str) -> None:
         self.simulation.trace.add("witness", problem)
@@ -171,6 +175,18 @@ class Witness(Workload):
         if self.results.get((number, step)) != result:
             self.fail(f"a job continues with a result that is not committed: {result}")
 
+    def branch_by_clock(self, number: int) -> str:
+        now_s = self.simulation.loop.time()
+        return "early" if now_s < self._deadlines_s.setdefault(number, now_s + DEADLINE_S) else "late"
+
+    async def on_branch(self, number: int, branch: str) -> None:
+        saved, attempt = self._branches.get(number, (branch, 0))
+        if saved != branch and attempt <= zc.current_job().attempt:
+            self.fail(f"job {number} runs steps of two branches")
+
+    def on_branch_saved(self, number: int, branch: str) -> None:
+        self._branches.setdefault(number, (branch, zc.current_job().attempt))
+
     def on_confirmed(self, payment: Note) -> None:
         if payment not in self.notes[payment.number]:
             self.fail(f"a confirmed call has not taken effect: {payment}")
@@ -230,21 +246,31 @@ class Builder(zc.GenServer, durable=KIND):
         witness, number, attempt = Witness.current, plan.number, zc.current_job().attempt
         witness.on_attempt(number, attempt)
 
-        async def execute(index: int, step: Step) -> str:
+        receipts: dict[int, str] = {}  # which the sequential steps fill
+        if witness.has_branches:
+            branch = witness.branch_by_clock(number)
+            await zc.step(branch, witness.on_branch, number, branch)
+            witness.on_branch_saved(number, branch)
+
+        async def execute(index: int, step: Step, receipts: dict[int, str]) -> str:
             result = witness.on_execution(number, index)
+            receipts[index] = result.upper()  # the witness would take the result itself for a saved one
             await perform(builder, step, Note("paid", number, index), result)
             return result
 
         async def run_step(index: int, step: Step) -> None:
             is_flaky = step.kind in ("flaky", *REPEATING)
+            filled = {} if step.kind == "pair" else receipts
             try:
-                result = await zc.step(f"step {index}", execute, index, step, retries=int(is_flaky))
+                result = await zc.step(f"step {index}", execute, index, step, filled, retries=int(is_flaky))
             except Declined as error:
                 result = str(error)
             except zc.KeyReused:
                 witness.fail(f"job {number} gets KeyReused from step {index}, and may undo a payment")
                 raise
             witness.on_step_end(number, index, result)
+            if filled.get(index) != result.upper():
+                witness.fail(f"job {number} has lost the change that step {index} has made to its argument")
 
         for index, step in enumerate(plan.steps):
             if step.kind == "sleep":

@@ -45,12 +45,15 @@ def draw(seed: int, is_clear: bool) -> Part:
     """The long sleep at its end makes each job replay all that it has done."""
     chance = random.Random(seed)
 
-    def part(name: str, depth: int) -> Part:
+    def part(name: str, depth: int, has_timeout: bool = False) -> Part:
         if not depth or (depth < 3 and chance.random() < 0.2):
             kind = chance.choice(LEAVES)
-            return Part(kind, name, chance.choice(TAKES_S + (LONG_S,) * 2 * (kind in ("sleep", "wait"))))
+            is_wait = kind in ("sleep", "wait")  # which raises under a timeout
+            seconds = chance.choice(TAKES_S + (LONG_S,) * 2 * is_wait)
+            return Part("step" if is_wait and has_timeout else kind, name, seconds)
         kind = chance.choice(RACES + TIMEOUTS * 2 + JOINS + (() if is_clear else ("ranking", "first_kept")))
-        children = [part(f"{name}{index}", depth - 1) for index in range(chance.choice((1, 2, 2, 3)))]
+        has_timeout = has_timeout or kind in TIMEOUTS
+        children = [part(f"{name}{index}", depth - 1, has_timeout) for index in range(chance.choice((1, 2, 2, 3)))]
         seconds = chance.randrange(2 * depth - 2, 4 * depth) + chance.uniform(0.1, 0.9)
         if is_clear and kind in RACES:
             children = chance.sample([children[0], Part("loser", f"{name}x")], 2)

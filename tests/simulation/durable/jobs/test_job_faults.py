@@ -9,7 +9,7 @@ import pytest
 
 from tests.simulation.durable import call_bugs
 from tests.simulation.durable.jobs import job_bugs
-from tests.simulation.durable.jobs.job_faults import Jobs
+from tests.simulation.durable.jobs.job_faults import BranchingJobs, Jobs
 from tests.simulation.planted_bugs import search_from
 
 SEEDS_COUNT_MAX = 200
@@ -25,6 +25,19 @@ def test_faults_then_each_step_is_recorded_once_and_nothing_is_left(seeds: Seque
 @pytest.mark.soak
 def test_faults_with_more_seeds(soak_seeds: Sequence[int]) -> None:
     Jobs.run_seeds(soak_seeds)
+
+
+@pytest.mark.seeds(range(10))
+def test_no_job_that_branches_on_the_clock_runs_both_branches(seeds: Sequence[int]) -> None:
+    assert BranchingJobs.run_seeds(seeds)["held for its path"]
+
+
+@pytest.mark.usefixtures("unshrunk")
+@pytest.mark.always
+def test_job_that_runs_both_branches_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    job_bugs.saved_steps_may_be_passed_over(monkeypatch)
+    with pytest.raises(AssertionError, match="runs steps of two branches"):
+        BranchingJobs.run_seeds(search_from(0))
 
 
 def test_seeds_have_repeated_steps_cancels_and_stale_instances() -> None:
@@ -52,8 +65,9 @@ def test_seed_is_replayed_exactly(capsys: pytest.CaptureFixture[str]) -> None:
         (job_bugs.inline_steps_are_not_loaded, "runs again after its commit", 0),
         (job_bugs.calls_of_steps_have_no_key, "counts twice", 0),
         (job_bugs.job_begins_before_the_commit, "its handler has not committed", 0),
-        (job_bugs.stale_attempt_reaches_the_live_worker, "has written", 20),
-        (job_bugs.resumed_sleep_ends_at_once, "is cut short", 157),
+        (job_bugs.stale_attempt_reaches_the_live_worker, "has written", 28),
+        (job_bugs.resumed_sleep_ends_at_once, "is cut short", 179),
+        (job_bugs.changes_of_arguments_are_not_saved, "has lost the change", 0),
         (job_bugs.steps_are_not_deleted, "a row is left", 1),
         (call_bugs.refusal_keeps_its_change, "a refused call has taken effect", 0),
         (call_bugs.other_arguments_get_the_first_reply, "a confirmed call has not taken effect", 0),

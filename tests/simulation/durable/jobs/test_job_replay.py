@@ -137,5 +137,9 @@ class HistoryByName(JobHistory):
 )
 @pytest.mark.always
 def test_planted_bug_is_found(target: str, bug: object, seed: int, problem: str) -> None:
-    with patch(f"zmqcluster.durable.jobs.{target}", bug), pytest.raises(AssertionError, match=problem):
+    with (
+        patch("zmqcluster.durable.jobs.steps.SavedPath", lambda *_: None),  # it would hold most of these jobs
+        patch(f"zmqcluster.durable.jobs.{target}", bug),
+        pytest.raises(AssertionError, match=problem),
+    ):
         test_a_resumed_job_takes_the_same_branches(search_from(seed))

@@ -12,6 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
+from tests.support.program_releases import deploy
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs import host, pool, steps
 from zmqcluster.durable.jobs.fingerprints import fingerprint
@@ -356,7 +357,7 @@ async def test_a_step_that_streams_with_calls_is_warned(desk, caplog):
     assert "a step calls note() again and again" in caplog.text
 
 
-async def test_the_next_release_may_add_drop_and_reorder_steps(desk):
+async def test_the_next_release_may_add_drop_and_reorder_steps(desk, monkeypatch):
     async def old(_):
         for name in "abc":
             await zc.step(name, mark, name)
@@ -368,6 +369,7 @@ async def test_the_next_release_may_add_drop_and_reorder_steps(desk):
     job_id = await begin(old)
     await asyncio.sleep(1)
     BODIES.append(new)
+    deploy(monkeypatch)
     await kill()
     assert (await desk.work.result(job_id), RAN) == (list("cda"), list("abcd"))
 

@@ -10,6 +10,7 @@ from enum import Enum, StrEnum
 import pytest
 
 import zmqcluster as zc
+from tests.support.program_releases import deploy
 from zmqcluster.durable.jobs.steps import STEPS
 
 BODIES, RAN, PIDS = [], [], []
@@ -228,7 +229,7 @@ async def test_attempts_are_freed_without_the_collector(work):
 
 @pytest.mark.parametrize("after", ["a c", "c b a", "x a b c", "ac", "cxa b", "b ca", "x"])
 @pytest.mark.parametrize("before", ["a b c", "abc", "a bc"])
-async def test_a_release_removes_adds_and_reorders_steps(work, before, after):
+async def test_a_release_removes_adds_and_reorders_steps(work, monkeypatch, before, after):
     async def body(words):
         for word in words.split():
             await (asyncio.gather(*map(step, word)) if word[1:] else step(word))
@@ -236,6 +237,7 @@ async def test_a_release_removes_adds_and_reorders_steps(work, before, after):
 
     job_id = await begin(work, lambda: body(before), 1)
     BODIES.append(lambda: body(after))
+    deploy(monkeypatch)
     await work.result(job_id, timeout_s=115)
     assert [*"abc", *"x" * after.count("x")] == RAN
 
@@ -248,7 +250,9 @@ async def test_what_a_release_no_longer_cancels_is_held_until_accepted(work, kin
             await (zc.wait("go") if kind == "wait" else step("down", 5, retries=8 * (kind == "retries")))
 
     async def before():
-        await within(ask(), 1)
+        asking = asyncio.create_task(ask())
+        await asyncio.wait([asking], timeout=1)
+        asking.cancel()
         await zc.sleep("later", 100)
 
     job_id = await begin(work, before, 2)
@@ -268,7 +272,8 @@ async def test_a_history_of_0_2_keeps_the_sleep_that_has_won(work):
     async def old():
         history = STEPS.get().history
         wake_ms = history._attempt.writer.clock.unix_ms_after(1)
-        await history.save({"limit": history.new_row("sleep", -1, zc.core.encode(wake_ms))})
+        await history.save({"limit": zc.core.encode(("sleep", 1, -1, wake_ms - 1_000, zc.core.encode(wake_ms)))})
+        history.number = 1
         await step("slow", 5)
         await zc.forever()
 
