@@ -729,6 +729,9 @@ class WaitingLines:
             group = min(groups, key=partial(_rank_in_search, number))
             self._ask_for(group, at_once=True)
             awaited.update({AwaitedRoom(room.node, room.subscription or 0, line.is_plain): None for room in group})
+        is_unused = backlog is not None and backlog.read_count == 0 and not backlog.is_attended
+        if is_unused and list(awaited) == [AwaitedRoom(self._scheduler.node, subscription, True)]:
+            return None  # no other stage is involved, so the subscription is merely forgotten, and lets go
         return Blockage(victim, tuple(calls), tuple(awaited)) if calls else None
 
     def _calls_of_readers(self, backlog: Backlog | None) -> list[WaitingCall]:

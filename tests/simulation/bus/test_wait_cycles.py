@@ -255,6 +255,14 @@ def test_no_call_raises_for_a_task_that_has_started_another_reader(trio):
     assert got == list(range(COUNT))
 
 
+def test_a_subscription_that_was_never_read_lets_go_of_its_own_program(trio):
+    task = start_script(trio, scatter, topic="results")
+    trio.cluster.run_ms(9_000)
+    assert not task.done()
+    trio.cluster.run_ms(3_000)
+    assert task.result() is None
+
+
 @pytest.mark.parametrize("names", ["a", "ab", "abc"])
 def test_forgotten_subscriptions_whose_programs_wait_for_each_other_let_go(trio, names):
     readers = [trio.subscribe(name=name) for name in names]
