@@ -8,7 +8,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable
-from functools import partial
+from functools import lru_cache, partial
 from inspect import Parameter, Signature
 from typing import Any
 
@@ -23,6 +23,7 @@ __all__ = ["ServiceParameters"]
 log = logging.getLogger("zmqcluster.bus")
 
 UNCHECKED = "service %r: %r arrives unchecked, because its annotation cannot be used: %r"
+PLACES_MAX = 256
 NAMED_KINDS = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 FORMS: dict[int, str] = {Parameter.VAR_POSITIONAL: "*{}", Parameter.KEYWORD_ONLY: "{}=", Parameter.VAR_KEYWORD: "**{}"}
 ANY_ARGUMENTS = Signature(
@@ -36,6 +37,7 @@ class ServiceParameters:
     Attributes:
         decoders: One for each positional parameter.
         further_decoder: For the positional arguments after those.
+        decoder_of: Returns the decoder for a place.
     """
 
     def __init__(self, name: str, function: Callable[..., Any], *, is_served: bool) -> None:
@@ -53,10 +55,11 @@ class ServiceParameters:
         self._further_keywords = by_kind.get(Parameter.VAR_KEYWORD)
         self._decoders_by_name: dict[str, Decoder] = {}
         self._unchecked = Decoder()
+        self.decoder_of = lru_cache(PLACES_MAX)(self._decoder_of)  # a service calls it for each keyword argument
         self.decoders = [self._decoder(each) for each in self._positional if each.kind < Parameter.VAR_POSITIONAL]
         self.further_decoder = self._decoder(by_kind.get(Parameter.VAR_POSITIONAL))
 
-    def decoder_of(self, place: int | str) -> Decoder:
+    def _decoder_of(self, place: int | str) -> Decoder:
         """That of a keyword is made on first use, because a ``partial`` often binds one to what cannot be sent."""
         if isinstance(place, str):
             return self._decoder(self._by_keyword.get(place, self._further_keywords))
