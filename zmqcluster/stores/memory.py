@@ -197,6 +197,14 @@ class MemoryStore:
 
     # --- for the test kit
 
+    @property
+    def unobserved(self) -> Unobserved | None:
+        """Access for the bookkeeping of nodes, which must not change what a test counts, or what its seed draws."""
+        return Unobserved(self)
+
+    def _check_reachable(self) -> None:
+        """Raise OSError if the running node cannot reach the store."""
+
     def next_commit(self) -> asyncio.Future[None]:
         """Return a future that the next commit completes, so that a waiter need not poll."""
         self._watchers.append(asyncio.get_running_loop().create_future())
@@ -213,6 +221,9 @@ class MemoryStore:
 
     def _on_commit(self) -> None:
         self.commits_count += 1
+        self._wake_watchers()
+
+    def _wake_watchers(self) -> None:
         watchers, self._watchers = self._watchers, []
         for watcher in watchers:
             if watcher.get_loop() is asyncio.get_running_loop():  # otherwise its test is over
@@ -269,6 +280,22 @@ class MemoryStore:
         self.row_table.write(change.key, rows)
         self.mail_table.write(change.key, rows.consumed, rows.sent)
         return True
+
+
+class Unobserved:
+    """Requests to a ``MemoryStore`` that take no time, and do not count as commits."""
+
+    def __init__(self, store: MemoryStore) -> None:
+        self._store = store
+
+    def load(self, key: Key) -> Saved:
+        self._store._check_reachable()
+        return self._store._row(key)[1]
+
+    def save(self, change: Change) -> bool:
+        self._store._check_reachable()
+        self._store._wake_watchers()
+        return self._store._save(change)
 
 
 def _state_bytes(found: Hit | IndexedState) -> int:

@@ -29,6 +29,7 @@ Our stores declare what else they can do by optional attributes, so that nobody 
     is_in_cluster                it is the memory of the nodes, which no other cluster or later release can open
     load_each, check_reachable   a single state may be unreachable
     next_commit, first_due_ms    a node in virtual time need not poll it
+    unobserved                   a test sees no requests for the marks of workers/other_clusters.py
 """
 
 from __future__ import annotations

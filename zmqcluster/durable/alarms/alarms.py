@@ -7,8 +7,9 @@ An alarm *rings* when its handler is called, and each ring is an *attempt*. The 
 returned. An attempt may be what kills its node, so one that may not be the first commits a *mark* before it begins.
 The next instance then knows that the attempt was lost, and pauses before the next one.
 
-An alarm that comes due while its server runs has had no attempt yet. It needs no mark, and costs one commit. The alarms
-that were overdue at the server's start are marked together, and after a loss one by one.
+An alarm that comes due while its server runs has had no attempt yet. In a cluster it needs no mark, and costs one
+commit. A node that may share its store with an unconnected program marks it too, for the *claim* of claims.py. The
+alarms that are due together are marked together, and after a loss one by one.
 
     set_alarm, cancel_alarm, get_alarm   the functions for handlers
     DurableTimers                        marks and retries, which the timeouts of a state machine share
@@ -21,18 +22,21 @@ Release 0.2 may have moved an alarm without changing its trace, so the time show
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 from datetime import datetime
 from functools import partial
 from itertools import islice
-from types import CoroutineType
+from types import CoroutineType, SimpleNamespace
 from typing import Any, ClassVar
 
-from zmqcluster.core import current_scheduler, hide_from_collector
+from zmqcluster.core import current_scheduler, hide_from_collector, runs_handler
+from zmqcluster.durable.alarms.claims import claim_in, new_claim
 from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import SKEW_MS, Feature, Work, is_failure, spread_backoff_ms
+from zmqcluster.durable.state.rivals import SIGN_EVERY_S
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_state
 from zmqcluster.durable.state.state_format import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
 from zmqcluster.errors import CommitTooLarge, ConfigError
@@ -49,6 +53,7 @@ __all__ = [
     "Alarms",
     "DurableTimers",
     "cancel_alarm",
+    "claim_running_attempts",
     "drop_stale_traces",
     "get_alarm",
     "save_trace",
@@ -61,6 +66,7 @@ log = logging.getLogger("zmqcluster.durable")
 EVERY_S_MIN = 0.001
 
 MARKED_MAX = 100  # in one commit
+CLAIMED_CHECK_MS = 500  # how soon a timer that waits for another program notices the end of that program
 REPORTED_LOSSES_MIN = 4  # fewer may be ordinary failovers, and raise no alert
 LOGGED_EVERY = 100  # attempts between two log lines: about eight hours
 FAILED = (
@@ -175,13 +181,16 @@ class DurableTimers(Feature):
         noun: what the log calls one of them.
     """
 
-    __slots__ = ("_attempted", "_may_loop", "_overdue", "_state")
+    __slots__ = ("_attempted", "_held_until_ms", "_loaded_ms", "_may_loop", "_overdue", "_renewal", "_state")
     table: ClassVar[str]
     noun: ClassVar[str]
 
     def __init__(self, state: SavedState) -> None:
         self._state = state
-        self._overdue: dict[str, bool] | None = None  # the timers overdue at the start: whether each is marked
+        self._overdue: dict[str, bool] | None = None  # the timers overdue at the start, or claimed: whether marked
+        self._loaded_ms = state.writer.clock.unix_ms()
+        self._held_until_ms = 0  # no timer is attempted before
+        self._renewal: asyncio.TimerHandle | None = None  # of its claims
         self._attempted: tuple[str, int] | None = None  # the name and the time of the last timer that was attempted
         # Whether each restart may set the failing timer anew. Its retries then have no pause, so the supervisor must
         # count these crashes.
@@ -193,7 +202,10 @@ class DurableTimers(Feature):
         return saved
 
     def _due_ms(self, name: str) -> int:
-        due_ms: int = self._saved[name] if self.table == ALARMS else self._saved[name][0]
+        return self._time_of(self._saved[name])
+
+    def _time_of(self, entry: Any) -> int:
+        due_ms: int = entry if self.table == ALARMS else entry[0]
         return due_ms
 
     def begin(self) -> None:
@@ -213,9 +225,13 @@ class DurableTimers(Feature):
         self._forget_attempts(name)
 
     def _forget_attempts(self, name: str) -> None:
-        for table in (RETRIES[self.table], MARKS[self.table]):
-            if table in self._state.extra_fields:
-                self._state.put(table, name, None)
+        if RETRIES[self.table] in self._state.extra_fields:
+            self._state.put(RETRIES[self.table], name, None)
+        self._unmark(name)
+
+    def _unmark(self, name: str) -> None:
+        if MARKS[self.table] in self._state.extra_fields:
+            self._state.put(MARKS[self.table], name, None)
         if self._overdue:
             self._overdue.pop(name, None)
 
@@ -227,12 +243,28 @@ class DurableTimers(Feature):
             return not self._overdue[name]
         return name in self._state.extra_fields.get(MARKS[self.table], ())
 
+    def _needs_claim(self, name: str) -> bool:
+        """Whether another program may attempt the timer too, and this instance has not marked it yet."""
+        return self._state.writer.claims_timers and not (self._overdue and self._overdue.get(name))
+
+    def _due_with(self, name: str) -> list[str]:
+        """Return the timers that share a claim with ``name``, because their attempts follow at once."""
+        return [name]
+
+    def _is_left_to_others(self) -> bool:
+        """Whether another program may be attempting a timer of this server, which any commit here would interrupt."""
+        state = self._state
+        claims = {claim_in(mark) for table in MARKS.values() for mark in state.extra_fields.get(table, {}).values()}
+        return any(claim.holds_back(state.writer, self._loaded_ms) for claim in claims if claim is not None)
+
     async def _prepare(self, server: Any, name: str) -> bool:
         """Commit the timer's mark if it needs one, or else check the revision. Return whether the attempt may begin."""
         state = self._state
-        table = MARKS[self.table]
+        marks = state.extra_fields.get(MARKS[self.table], {})
+        if self._is_left_to_others():
+            self._held_until_ms = state.writer.clock.unix_ms() + CLAIMED_CHECK_MS
+            return False
         if self._needs_mark(name):
-            marks = state.extra_fields.get(table, {})
             _, losses, has_begun = marks.get(name, (0, 0, False))[:3]
             if has_begun:  # the attempt of another instance was lost, or runs on the other side of a partition
                 if state.agenda.yields():
@@ -245,15 +277,66 @@ class DurableTimers(Feature):
                     return False
             overdue = self._overdue or {}
             marked = [name]
-            if name not in marks:  # no loss is known, so the other overdue timers share this commit
-                unmarked = (each for each in overdue if not overdue[each] and each not in marks)
+            if not _tells_of_loss(marks.get(name)):  # so the other overdue timers share this commit
+                unmarked = (each for each in overdue if not overdue[each] and not _tells_of_loss(marks.get(each)))
                 marked += islice(unmarked, MARKED_MAX)
-            for each in marked:
-                state.put(table, each, [self._due_ms(each), losses, True])
-                overdue[each] = True
+            self._mark(marked, losses, has_begun=True)
             state.agenda.on_mark()
             state.take_state(server)
+        elif self._needs_claim(name):  # as in a cluster, the loss of a first attempt does not count
+            unmarked = (each for each in self._due_with(name) if each not in marks and not self._needs_mark(each))
+            self._mark([name, *islice(unmarked, MARKED_MAX)], 0, has_begun=False)
+            state.take_state(server)
         return await state.is_current()
+
+    def _mark(self, names: list[str], losses: int, *, has_begun: bool) -> None:
+        state = self._state
+        claim = [new_claim(state.writer.clock.unix_ms())] if state.writer.claims_timers else []
+        for name in names:
+            state.put(MARKS[self.table], name, [self._due_ms(name), losses, has_begun, *claim])
+        self._overdue = self._overdue or {}
+        self._overdue.update(dict.fromkeys(names, True))
+        if claim and self._renewal is None:
+            self._renew_later()
+
+    def _renew_later(self) -> None:
+        """The timer is the loop's, because a message would wait behind the handler."""
+        scheduler = current_scheduler()
+        self._renewal = scheduler.loop.call_later(SIGN_EVERY_S, self.renew_claims, context=scheduler.context)
+
+    def renew_claims(self) -> None:
+        """Commit the claims of this instance again, and one for its running attempt if that has none.
+
+        They are added to the last settled state, because the changes of a running handler must stay out.
+        """
+        state = self._state
+        self._cancel_renewal()
+        attempted = self._attempted if runs_handler(state.pid) else None
+        if not (attempted or self._overdue) or state.is_refused or state.has_crashed or not state.is_awake:
+            return
+        settled = SimpleNamespace()
+        entries = state.fields.load(settled, state.encoded)
+        marks = entries.setdefault(MARKS[self.table], {})
+        own = {name: mark for name, mark in marks.items() if (claim := claim_in(mark)) and claim.is_own()}
+        if attempted is not None:
+            name, due_ms = attempted
+            if name in entries.get(self.table, ()) and self._time_of(entries[self.table][name]) == due_ms:
+                own[name] = marks.get(name, [due_ms, 0, False])
+        for name, mark in own.items():
+            marks[name] = [*mark[:3], new_claim(state.writer.clock.unix_ms())]
+            if name in self._saved and self._due_ms(name) == mark[0]:  # else the running handler has set it anew
+                state.put(MARKS[self.table], name, marks[name])
+        if own:
+            state.take_settled(settled, entries)
+            self._renew_later()
+
+    def on_exit(self) -> None:
+        self._cancel_renewal()
+
+    def _cancel_renewal(self) -> None:
+        if self._renewal is not None:
+            self._renewal.cancel()
+            self._renewal = None
 
     def _on_attempt(self, name: str) -> None:
         self._attempted = name, self._due_ms(name)
@@ -306,7 +389,7 @@ class Alarms(DurableTimers):
     If the server's class has no ``handle_info``, its alarms are *held*: they stay saved, and are tried again later.
     """
 
-    __slots__ = ("_held_count", "_held_until_ms", "_loaded", "_postponed", "_restarted_ms", "_ringing", "_size_bytes")
+    __slots__ = ("_held_count", "_loaded", "_postponed", "_restarted_ms", "_ringing", "_size_bytes")
     table = ALARMS
     noun = "alarm"
 
@@ -314,7 +397,6 @@ class Alarms(DurableTimers):
         super().__init__(state)
         self._loaded: set[str] | None = None  # while ``init`` runs: the saved alarms that it has not touched
         self._held_count = 0  # how often an alarm has found no handler
-        self._held_until_ms = 0
         self._postponed: set[str] | None = None  # see ``postpone``
         self._ringing: str | None = None  # the alarm whose handler runs, until that sets it again
         self._restarted_ms = 0  # when this process began, if that was after a failed attempt
@@ -435,6 +517,10 @@ class Alarms(DurableTimers):
         taken = {self._ringing, *(self._postponed or ())}
         return {name: wake_ms for name, wake_ms in self._saved.items() if name not in taken}
 
+    def _due_with(self, name: str) -> list[str]:
+        until_ms = max(self._saved[name], self._state.writer.clock.unix_ms())
+        return [each for each, wake_ms in self._waiting().items() if wake_ms <= until_ms]
+
     def next_due_ms(self) -> int | None:
         waiting = self._waiting()
         if not waiting:
@@ -469,7 +555,7 @@ class Alarms(DurableTimers):
             if self._state.writer.may_log((self._state.store_key.kind, HELD)):
                 log.warning(HELD, *self._state.store_key, name, type(server).__qualname__)
             return None
-        if self._needs_mark(name) or self._state.may_be_stale():
+        if self._needs_mark(name) or self._needs_claim(name) or self._state.may_be_stale():
             return self._ring_later(server, name, None)
         result = self._ring(server, name)
         if isinstance(result, CoroutineType):
@@ -504,9 +590,9 @@ class Alarms(DurableTimers):
     def _finish(self, result: Any) -> Any:
         """Remove or advance the alarm after its handler has returned, unless the handler has reset or postponed it."""
         name = self._ringing
-        if self._postponed and name in self._postponed:
+        if name is not None and name in (self._postponed or ()):
             self._attempted = self._ringing = None
-            self._state.put(MARKS[ALARMS], name, None)
+            self._unmark(name)
         elif name is not None:
             self._advance(name)
         return result
@@ -526,6 +612,18 @@ class Alarms(DurableTimers):
 
     def _advance(self, name: str) -> None:
         self._put(name, self._following_ms(name), self._schedule(name))
+
+
+def claim_running_attempts(states: list[SavedState]) -> None:
+    """Claim the attempts that these servers have begun while their node expected no other program."""
+    for state in states:
+        if runs_handler(state.pid) and isinstance(timers := state.agenda.attempting, DurableTimers):
+            timers.renew_claims()
+
+
+def _tells_of_loss(mark: list[Any] | None) -> bool:
+    """Whether a timer has a mark that is more than the claim of its first attempt."""
+    return mark is not None and bool(mark[1] or mark[2])
 
 
 def _bytes_of(name: object) -> int:

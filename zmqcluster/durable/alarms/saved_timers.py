@@ -60,7 +60,7 @@ class SavedTimers(StateTimers, DurableTimers):
 
     async def admit(self, machine: Any, name: str) -> bool:
         """Return whether the machine may handle a timeout now. If not, it fires again later."""
-        is_checked = self._running[name].ref is not None and self._state.may_be_stale()
+        is_checked = self._running[name].ref is not None and (self._needs_claim(name) or self._state.may_be_stale())
         if (is_checked or self._needs_mark(name)) and not await self._prepare(machine, name):
             if not self._state.is_refused:
                 self._restart(name)
@@ -71,7 +71,7 @@ class SavedTimers(StateTimers, DurableTimers):
         return True
 
     def _left_s(self, name: str) -> float:
-        due_ms = max(self._due_ms(name), self._state.agenda.yields_until_ms)
+        due_ms = max(self._due_ms(name), self._state.agenda.yields_until_ms, self._held_until_ms)
         return max(0, due_ms - self._state.writer.clock.unix_ms()) / 1000
 
     def _restart(self, name: str) -> None:

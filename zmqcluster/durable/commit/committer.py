@@ -154,6 +154,21 @@ class Committer(ChangeQueue):
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return self._staleness is not None and self._staleness.is_cut_off_since(since_s)
 
+    @property
+    def claims_timers(self) -> bool:
+        """Whether an unconnected program may ring the same alarms: see alarms/claims.py."""
+        is_exposed = self._staleness is None or self._staleness.may_have_strangers
+        return is_exposed and not getattr(self.store, "is_in_cluster", False)
+
+    def is_of_cluster(self, name: str) -> bool:
+        """Whether a node is a peer, or was one and has not said goodbye."""
+        return self._staleness is not None and self._staleness.is_of_cluster(name)
+
+    def expect_strangers(self, kind: str, is_expected: bool) -> None:
+        """Say whether an unconnected program may run the workers of a kind. A node without a name always expects it."""
+        if self._staleness is not None:
+            self._staleness.expect_strangers(kind, is_expected)
+
     def calm_ms(self) -> int:
         """Return for how long this node has run without seeing the loss of another."""
         since_s = self.started_s if self._staleness is None else max(self.started_s, self._staleness.peer_lost_s)

@@ -14,6 +14,7 @@ native/process/commit_tracker.pxi.
 A node without peers cannot know whether another program runs the same servers on its store, as under ``uvicorn
 --workers 2``. Each of its replies therefore waits for a revision check too, but only while the store answers. On
 SQLite the check is left out if no other program has committed since the last one: native/process/commit_watch.pxi.
+A node with peers does the same while it expects such a program, a *stranger*: see workers/other_clusters.py.
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ class Staleness:
         self._pause_s = node.timing.suspect_ms / 1000  # half the time after which peers declare this node down
         self._peers: list[str] = []  # clients run no workers, and do not count
         self._lost: list[str] = []
+        self._shared_kinds: set[str] = set()  # those that a stranger may run
         self._joined_s = -SETTLE_S  # when the last peer came
         self.peer_lost_s = -math.inf  # when the last peer went without a goodbye
         self._missing_since_s: dict[str, float] = {}
@@ -59,6 +61,24 @@ class Staleness:
     def is_cut_off_since(self, since_s: float) -> bool:
         """Whether a node is missing, and no node has joined since shortly before ``since_s``."""
         return bool(self._missing_since_s) and self._joined_s + SETTLE_S < since_s
+
+    @property
+    def may_have_strangers(self) -> bool:
+        return not self._peers or bool(self._shared_kinds)
+
+    def is_of_cluster(self, name: str) -> bool:
+        """Whether a node is a peer, or was one and has not said goodbye."""
+        return name in self._peers or name in self._lost
+
+    def expect_strangers(self, kind: str, is_expected: bool) -> None:
+        """Say whether an unconnected program may run the workers of a kind."""
+        if is_expected:
+            self._shared_kinds.add(kind)
+        elif kind in self._shared_kinds:
+            self._shared_kinds.remove(kind)
+            # A server that has not been confirmed since the stranger's last commit is still stale.
+            self._queue.distrust_until(max(self._queue.trusted_from_s, self._loop.time()))
+        self._queue.set_alone(self.may_have_strangers)
 
     def close(self) -> None:
         self._unwatch()
@@ -75,7 +95,7 @@ class Staleness:
         assert self._node.links is not None
         before = self._peers
         self._peers = self._node.nodes_without_clients()
-        self._queue.set_alone(not self._peers)
+        self._queue.set_alone(self.may_have_strangers)
         if len(self._peers) > len(before):
             self._joined_s = self._loop.time()
         self._lost = self._node.links.lost_nodes()

@@ -16,7 +16,7 @@ unchanged. If it has changed an entry, the checksum no longer matches, and the e
     JOBS                       {id: [method, status, attempt, when it was started, when it is due, ...]}
     REPEATS                    {name: [the time of the schedule that rings next, *Schedule]}
     RETRIES[ALARMS], ...       {name: [when it is retried, the time for which it was set, attempts that have failed]}
-    MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun]}
+    MARKS[ALARMS], ...         {name: [when it is due, attempts that were lost, whether one has begun, a claim if any]}
     DEADLINE                   [when ``forget_after_s`` is checked, ...]
 
 A state is due at the earliest time in the first three tables. If they have none, it is due at its DEADLINE.

@@ -26,5 +26,5 @@ a *hint* tells a worker to read its letters.
     inbox_scan.py       finds the inboxes that have due letters, or are full
     revival.py          restarts a worker whose ``init`` registers handlers on a Bus
     stuck_handlers.py   warns of a handler that keeps alarms, letters or jobs waiting
-    other_clusters.py   notices nodes that use the same store, but are not connected
+    other_clusters.py   a cluster and an unconnected program on its store learn of each other
 """

@@ -36,7 +36,6 @@ __all__ = ["SCAN_S", "DueScan"]
 log = logging.getLogger("zmqcluster.cluster")
 
 SCAN_S = 5.0  # the longest delay of a sleeping worker's alarm
-PROBE_S = 1.0  # the interval while probing for another cluster
 EARLY_S_MAX = 0.002  # by which a timer may fire before its time
 GATHER_S = 0.02  # from the start of a shard to the scan, which covers the shards that start meanwhile
 
@@ -55,11 +54,11 @@ class DueScan:
     Each node has one, because any of them may be lost.
     """
 
-    def __init__(self, waker: Waker) -> None:
+    def __init__(self, waker: Waker, clusters: OtherClusters | None) -> None:
         self._waker = waker
         self._scheduler, self._writer = current_scheduler(), current_writer()
         self._directory = directory_of(waker.kind)
-        self._clusters = OtherClusters(waker.kind)
+        self._clusters = clusters
         self._is_store_lost = False
         self._is_watching = False  # whether a StoreChanged will come
         self._draining: set[Pid] = set()  # due workers of this node's shards that still run on their former node
@@ -125,8 +124,6 @@ class DueScan:
 
     def _next_s(self, now_s: float) -> float:
         """Return the time of the next periodic scan. In a test, that skips the scans that would find nothing."""
-        if self._clusters.is_busy and not self._is_store_lost:
-            return now_s + PROBE_S
         first_due_ms = getattr(self._writer.store, "first_due_ms", None)
         if self._is_store_lost or not self._is_watching or first_due_ms is None or not self._watch_listed():
             return self._next_shared_s(now_s)
@@ -148,8 +145,8 @@ class DueScan:
             await self._wake_due(self._writer.clock.unix_ms_after(0.0 if is_periodic else SCAN_S))
             if is_periodic and self._deadlines is not None:
                 await self._deadlines.on_scan()
-            if is_periodic and not getattr(self._writer.store, "is_in_cluster", False):
-                await self._clusters.look()
+            if is_periodic and self._clusters is not None:
+                await self._clusters.look(is_periodic=True)
             self._is_store_lost = False
         except Exception as problem:
             if not self._is_store_lost:
@@ -173,7 +170,6 @@ class DueScan:
         async for key in self._writer.store.due(waker.kind, until_ms):
             pid = self._directory.layout.find(key)
             if pid is None and is_own(key):
-                self._clusters.on_woken()
                 if not await waker.start(key):
                     break  # the work stays in the store, and the next scan finds it
             elif pid is not None and pid.node == me:

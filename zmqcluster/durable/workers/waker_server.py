@@ -13,6 +13,7 @@ from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers.due_scan import DueScan
+from zmqcluster.durable.workers.other_clusters import OtherClusters
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.durable.workers.waker import on_mail, waker_of
 from zmqcluster.ids import Pid
@@ -41,19 +42,25 @@ class WakerServer(GenServer):
     The first scan waits until the node has heard from its peers: until then, every worker seems to belong here.
     """
 
-    def init(self, starter: WorkerStarter, starts_max: int) -> None:
+    async def init(self, starter: WorkerStarter, starts_max: int) -> None:
         waker = self._waker = waker_of(starter.kind)
-        waker.attach(starter, starts_max)
         awake_servers(starter.kind).keep_awake(frozenset(starter.start_keys))
-        at_end(current_pid(), WakerServer, lambda _: waker.detach())
+        node().monitor_sessions(current_pid(), "all")
+        self._clusters: OtherClusters | None = None
         if node().store is not None:
             writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
             writer.kinds_with_rows.add(starter.kind)
             awake_servers(starter.kind).add_class(starter.server._durable)  # the sweep needs it while all sleep
             writer.indexes.host(starter.server._durable)
             writer.subscribe_to_mail(on_mail)
-            spawn_link(DueScan(waker).run)
-        node().monitor_sessions(current_pid(), "all")
+            if not getattr(writer.store, "is_in_cluster", False):
+                clusters = self._clusters = OtherClusters(starter.kind)
+                at_end(current_pid(), OtherClusters, lambda _: clusters.close())
+                await clusters.enter()
+        waker.attach(starter, starts_max)
+        at_end(current_pid(), WakerServer, lambda _: waker.detach())
+        if node().store is not None:
+            spawn_link(DueScan(waker, self._clusters).run)
         me, scheduler = current_pid(), current_scheduler()
         if (join := scheduler.node_local.get(JOINS[starter.supervisor.scope])) is None:
             waker.begin_scan(is_periodic=False)
@@ -63,6 +70,11 @@ class WakerServer(GenServer):
         self._is_settling = False
         self._search: Pid | None = None
         self._plan_search()
+
+    async def terminate(self, reason: Any) -> None:
+        self._waker.detach()
+        if self._clusters is not None:
+            await self._clusters.leave()
 
     def _plan_search(self) -> None:
         if self._starter.server._durable.has_jobs and node().store is not None and not self._is_settling:
@@ -86,6 +98,8 @@ class WakerServer(GenServer):
         return True
 
     def handle_info(self, message: Any) -> None:
+        if isinstance(message, NodeUp | NodeDown) and self._clusters is not None:
+            self._clusters.on_node()
         match message:
             case dict():
                 self._waker.on_forwarded(message)

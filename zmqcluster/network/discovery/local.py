@@ -232,6 +232,7 @@ class AnnounceOnly:
     """A topology that lists a node without ``Local`` for tools of this host, and connects to none."""
 
     any_port = False
+    connects = False
 
     def __init__(self) -> None:
         self._entries = NodeEntries(joins=False)

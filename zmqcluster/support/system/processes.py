@@ -15,7 +15,9 @@ __all__ = [
     "PID_NAMESPACE",
     "ProcessStatus",
     "has_cpu_quota",
+    "has_ended",
     "is_host_overloaded",
+    "pid_space",
     "process_status",
     "program_name",
     "usable_cores_count",
@@ -55,6 +57,25 @@ def process_status(pid: int | None = None) -> ProcessStatus | None:
         return ProcessStatus(Path(f"/proc/{pid or 'self'}/stat").read_bytes())
     except (OSError, IndexError, ValueError):
         return None
+
+
+@cache
+def pid_space() -> str:
+    """Return a text that is equal in two processes only if a process id means the same in both."""
+    try:
+        return f"{BOOT_ID.read_text().strip()}:{PID_NAMESPACE.stat().st_ino}"
+    except OSError:
+        return os.uname().nodename
+
+
+def has_ended(pid: int) -> bool:
+    """Return whether it is certain that a process no longer runs."""
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return isinstance(error, ProcessLookupError)
+    status = process_status(pid)
+    return status is not None and status.is_zombie
 
 
 def is_host_overloaded() -> bool:

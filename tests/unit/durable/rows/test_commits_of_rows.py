@@ -143,7 +143,7 @@ async def test_failed_alarm_saves_its_retry_without_its_rows(store: SlowStore) -
     async with running(lambda _: zc.set_alarm("a", 1)):
         use(write_and_raise)
         await asyncio.sleep(2)
-    assert (store.commits_count, row_count(store)) == (2, 0)
+    assert (store.commits_count, row_count(store)) == (3, 0)  # the alarm, its claim, and its retry
     use(write)
     async with running():
         await asyncio.sleep(1)
