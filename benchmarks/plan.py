@@ -143,6 +143,7 @@ PIPELINE_GOALS = {  # over pyzmq
 }
 COMPUTING_GOALS = {"computing": 2, "computing_queue": 2, "computing_waiting": 2}  # of the median latency, over pyzmq
 PIPELINES = (*PIPELINE_GOALS, "pipeline_distant")
+STREAM_GOALS = {"stream": 0.7, "stream_async": 0.85, "stream_tokens": 1}  # of CPU time, over pyzmq
 VIEW_GOALS = {"views": 0.6, "views_4": 0.3}  # of CPU time, over pyzmq
 REQUEST_GOALS = {"request_100": 6, "request_100_servers": 4}  # over the better of WITH_REQUESTS
 WITH_LIMIT = dict.fromkeys(("bursts", "bursts_blocking", "direct_steady", "frames", "frames_4"), (*BROKERLESS, LIMIT))
@@ -174,6 +175,9 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     shape("request_thread", WITH_REQUESTS),
     shape("stream", BROKERLESS),
     shape("stream_short", BROKERLESS),
+    *(shape(name, ("pyzmq",)) for name in ("stream_async", "stream_method", "stream_large", "stream_frames")),
+    shape("stream_tokens", ("pyzmq",), ("cpu_us",)),
+    *(shape(name, ("pyzmq",)) for name in ("tcp_stream", "tcp_stream_large")),
     shape("tcp_bursts", BROKERLESS),
     shape("tcp_frames", BROKERLESS),
     shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
@@ -556,6 +560,8 @@ GOALS: dict[Pair, float] = {
     **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in VIEW_GOALS.items()},
     **{(f"bus.{name}_rate", "pyzmq"): goal for name, goal in PIPELINE_GOALS.items()},
     **{(f"bus.{name}_p50_us", "pyzmq"): goal for name, goal in COMPUTING_GOALS.items()},
+    **{(f"bus.{name}_cpu_us", "pyzmq"): goal for name, goal in STREAM_GOALS.items()},
+    ("bus.stream_short_p50_us", "zenoh"): 1.1,
     ("bus.steady_blocking_p50_us", "pyzmq"): 1.4,
     ("bus.tcp_bursts_cpu_us", "pyzmq"): 0.6,
     ("bus.tcp_frames_cpu_us", "pyzmq"): 1.1,

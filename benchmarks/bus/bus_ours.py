@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import secrets
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from typing import Any
 
@@ -74,14 +75,45 @@ async def async_echo(value: Tick) -> Tick:
     return value
 
 
-def repeat(count: int, value: Tick) -> Iterator[Tick]:
+def repeat(count: int, long_item: Any, value: Tick) -> Iterator[Any]:
+    item = value if long_item is None else long_item
     for _ in range(count):
+        yield item
+
+
+async def async_repeat(shape: Shape, value: Tick) -> AsyncIterator[Tick]:
+    for _ in range(shape.items_count):
+        if shape.token_s:
+            await asyncio.sleep(roles.token_pause_s(shape))
         yield value
+
+
+class Repeater(zc.GenServer):
+    async def init(self, bus: zc.AsyncBus, count: int) -> None:
+        self.count = count
+        await bus.serve(SERVICE, self.repeat)
+
+    @zc.stream
+    async def repeat(self, value: Tick) -> AsyncIterator[Tick]:
+        for _ in range(self.count):
+            yield value
+
+
+async def serve_method(role: Role) -> None:
+    async with zc.running(name="server@127.0.0.1", topologies=[zc.Local()]), zc.AsyncBus(SCOPE) as bus:
+        await Repeater.start(bus, role.shape.items_count)
+        roles.report_ready()
+        await bus.wait()
 
 
 def read_stream(bus: zc.Bus, shape: Shape, value: Tick) -> Tick:
     with bus.stream(SERVICE, value) as items:
         return roles.last_of_stream(shape, items)
+
+
+async def async_read_stream(bus: zc.AsyncBus, shape: Shape, value: Tick) -> Tick:
+    async with bus.stream(SERVICE, value) as items:
+        return roles.last_of_stream(shape, [item async for item in items])
 
 
 def run_blocking(role: Role) -> None:
@@ -102,7 +134,8 @@ def run_blocking(role: Role) -> None:
                 for message in messages:
                     take(message.value)
         elif role.job == "serve":
-            bus.serve(SERVICE, partial(repeat, role.shape.items_count) if role.shape.items_count else echo)
+            stream = partial(repeat, role.shape.items_count, roles.long_item_of(role.shape))
+            bus.serve(SERVICE, stream if role.shape.items_count else echo)
             roles.report_ready()
             bus.wait()
         elif role.shape.items_count:
@@ -123,6 +156,12 @@ async def run_async(role: Role) -> None:
                 roles.report_ready()
                 async for message in messages:
                     take(message.value)
+        elif role.job == "serve" and role.shape.items_count:
+            await bus.serve(SERVICE, partial(async_repeat, role.shape), concurrency=role.shape.callers_count)
+            roles.report_ready()
+            await bus.wait()
+        elif role.shape.items_count:
+            await roles.call_in_tasks(partial(async_read_stream, bus, role.shape), role.shape.callers_count)
         elif role.job == "serve":
             await bus.serve(SERVICE, async_echo)
             roles.report_ready()
@@ -137,6 +176,8 @@ def run(role: Role) -> None:
     is_lone_caller = role.job == "call" and role.shape.callers_count == 1
     if role.shape.is_blocking or is_lone_caller:
         run_blocking(role)
+    elif role.shape.is_of_server:
+        run_on_best_loop(serve_method(role))
     else:
         run_on_best_loop(run_async(role))
 

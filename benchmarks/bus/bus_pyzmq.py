@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import zmq
@@ -45,7 +47,7 @@ def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
     socket = zmq.Context.instance().socket(kind)
     if not role.shape.payload_bytes:  # a pipeline keeps the default, which gives it back-pressure
         socket.hwm = 0
-    if role.shape.load == "frames":
+    if role.shape.load == "frames" or role.shape.long_item:
         socket.sndbuf = SOCKET_BUFFER_BYTES
         socket.rcvbuf = SOCKET_BUFFER_BYTES
     if role.shape.is_encrypted:
@@ -113,7 +115,14 @@ def serve(role: Role) -> None:
     send = super(zmq.Socket, socket).send
     receive = socket.recv
     more = int(zmq.SNDMORE)
+    long_item = roles.long_item_of(role.shape)
     roles.report_ready()
+    if role.shape.token_s:
+        run_on_best_loop(serve_tokens(role, socket))
+    while role.shape.long_item:
+        caller, _ = socket.recv_multipart()
+        for _ in range(role.shape.items_count):
+            socket.send_multipart([caller, long_item], copy=False)
     while role.shape.items_count:
         caller = receive()
         tick = decode_tick(receive())
@@ -125,6 +134,59 @@ def serve(role: Role) -> None:
         request = receive()
         send(caller, more)
         send(request[:REQUEST_ID_BYTES] + encode_tick(decode_tick(request[REQUEST_ID_BYTES:])))
+
+
+def watch(socket: zmq.Socket[bytes], on_frame: Callable[[], None]) -> Callable[[], None]:
+    """Read a socket on the running loop. Call the result after each send, which may consume the descriptor's event."""
+    get, events, readable = super(zmq.Socket, socket).get, int(zmq.EVENTS), int(zmq.POLLIN)
+
+    def drain() -> None:
+        while get(events) & readable:
+            on_frame()
+
+    asyncio.get_running_loop().add_reader(socket.fileno(), drain)
+    return drain
+
+
+async def serve_tokens(role: Role, socket: zmq.Socket[bytes]) -> None:
+    send, more = super(zmq.Socket, socket).send, int(zmq.SNDMORE)
+
+    async def generate(caller: bytes, request: bytes) -> None:
+        stream_id, tick = request[:REQUEST_ID_BYTES], decode_tick(request[REQUEST_ID_BYTES:])
+        for _ in range(role.shape.items_count):
+            await asyncio.sleep(roles.token_pause_s(role.shape))
+            send(caller, more)
+            send(stream_id + encode_tick(tick))
+            drain()
+
+    def begin_stream() -> None:
+        tasks.create_task(generate(socket.recv(), socket.recv()))
+
+    async with asyncio.TaskGroup() as tasks:
+        drain = watch(socket, begin_stream)
+        drain()
+        await asyncio.Event().wait()
+
+
+async def read_tokens(role: Role, socket: zmq.Socket[bytes]) -> None:
+    numbers = itertools.count()
+    queues: dict[bytes, asyncio.Queue[bytes]] = {}
+
+    def on_frame() -> None:
+        frame = socket.recv()
+        queues[frame[:REQUEST_ID_BYTES]].put_nowait(frame[REQUEST_ID_BYTES:])
+
+    async def read(tick: Tick) -> Tick:
+        stream_id = next(numbers).to_bytes(REQUEST_ID_BYTES)
+        queue = queues[stream_id] = asyncio.Queue()
+        socket.send(stream_id + encode_tick(tick))
+        drain()
+        ticks = [decode_tick(await queue.get()) for _ in range(role.shape.items_count)]
+        del queues[stream_id]
+        return ticks[-1]
+
+    drain = watch(socket, on_frame)
+    await roles.call_in_tasks(read, role.shape.callers_count)
 
 
 def call(role: Role) -> None:
@@ -150,7 +212,16 @@ def call(role: Role) -> None:
         send(encode_tick(tick))
         return roles.last_of_stream(role.shape, [decode_tick(receive()) for _ in range(role.shape.items_count)])
 
-    if role.shape.items_count:
+    def read_long_stream(view: Callable[[zmq.Frame], object], tick: Tick) -> Tick:
+        send(encode_tick(tick))
+        return roles.last_of_stream(role.shape, (view(receive(copy=False)) for _ in range(role.shape.items_count)))
+
+    if role.shape.token_s:
+        run_on_best_loop(read_tokens(role, socket))
+    elif role.shape.long_item:
+        view = roles.image_decoder() if role.shape.long_item == "image" else memoryview
+        roles.call_blocking(partial(read_long_stream, view))
+    elif role.shape.items_count:
         roles.call_blocking(read_stream)
     else:
         run_on_best_loop(roles.call_in_tasks(request, role.shape.callers_count))

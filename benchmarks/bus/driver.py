@@ -40,6 +40,7 @@ FLOOD = Shape("flood", bursts_count=1, burst_size=scaled(100_000), is_blocking=T
 PIPELINE = Shape("flood", bursts_count=1, burst_size=scaled(200_000), payload_bytes=100, is_blocking=True)
 FRAMES = Shape("frames", parts_count=2, bursts_count=4, pause_s=0.05)
 REQUESTS = Shape("requests", callers_count=100)
+STREAM = Shape("requests", items_count=1_000, is_blocking=True)
 SHAPES = {
     "bursts": BURSTS,
     "bursts_bystanders": replace(BURSTS, bystanders_count=14),
@@ -70,8 +71,15 @@ SHAPES = {
     "request_100_servers": replace(REQUESTS, servers_count=3),
     "request": Shape("requests"),
     "request_thread": Shape("requests", is_blocking=True),
-    "stream": Shape("requests", items_count=1_000, is_blocking=True),
-    "stream_short": Shape("requests", items_count=10, is_blocking=True),
+    "stream": STREAM,
+    "stream_short": replace(STREAM, items_count=10),
+    "stream_async": replace(STREAM, is_blocking=False),
+    "stream_method": replace(STREAM, is_blocking=False, is_of_server=True),
+    "stream_tokens": replace(REQUESTS, items_count=25, token_s=0.02),
+    "stream_large": replace(STREAM, items_count=20, long_item="bytes"),
+    "stream_frames": replace(STREAM, items_count=5, long_item="image"),
+    "tcp_stream": replace(STREAM, is_encrypted=True),
+    "tcp_stream_large": replace(STREAM, items_count=20, long_item="bytes", is_encrypted=True),
     "tcp_bursts": replace(BURSTS, is_encrypted=True),
     # These frames come less often, so that one core can encrypt each before the next.
     "tcp_frames": Shape("frames", bursts_count=5, pause_s=0.12, is_encrypted=True),
@@ -282,7 +290,9 @@ def request_rounds(system: System) -> Iterator[Figures]:
         latencies_s = read_report(caller)
         rate = len(latencies_s) / load.elapsed_s()
         figures = figures_of(load.cpu_s() / len(latencies_s), latencies_s)
-        if system.shape.callers_count > 1:
+        if system.shape.token_s:  # the pauses decide the other figures
+            figures = {"cpu_us": figures["cpu_us"] / system.shape.items_count}
+        elif system.shape.callers_count > 1:
             figures = {"rate": rate, **figures}
         yield figures
 

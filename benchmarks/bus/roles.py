@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import random
 import sys
 import time
 import zlib
@@ -23,6 +24,7 @@ FEED = "feed"
 SERVICE = "echo"
 IMAGE = (1080, 1920, 3)
 IMAGE_BYTES = 1080 * 1920 * 3
+LONG_ITEM_BYTES = 1_000_000
 TICK = BATCH[0]
 SMALL_BYTES = bytes(range(64))
 FIRST_CLOSING_ID = 1_000_000  # above the ids of BATCH
@@ -48,7 +50,10 @@ class Shape:
     starting_max: int = 16  # so many subscribers and bystanders start at once
     callers_count: int = 1
     servers_count: int = 1
-    items_count: int = 0  # the service answers with a stream of so many dataclasses
+    items_count: int = 0  # the service answers with a stream of so many items
+    long_item: str = ""  # each is "bytes" or an "image", and not the caller's dataclass
+    token_s: float = 0.0  # the stream pauses for about so long before each item, and the CPU time is that of an item
+    is_of_server: bool = False  # the generator of zmqcluster is the method of a GenServer
     payload_bytes: int = 0  # of a pipeline, whose messages are a number and these bytes, and whose publisher waits
     work: str = ""  # what the subscriber does with each message: see WORK
     round_trip_s: float = 0.0  # of a proxy between the programs
@@ -236,9 +241,21 @@ def call_blocking(request: Callable[[Tick], object]) -> None:
         report(latencies_s)
 
 
-def last_of_stream(shape: Shape, items: Iterable[Tick]) -> Tick:
-    """Raises RuntimeError if an item is missing."""
-    ticks = list(items)
+def long_item_of(shape: Shape) -> Any:
+    """Return None if the items of a stream are the caller's dataclass."""
+    if shape.long_item == "image":
+        return image_decoder()(bytearray(b"\x01" * IMAGE_BYTES))
+    return b"\x01" * LONG_ITEM_BYTES if shape.long_item else None
+
+
+def token_pause_s(shape: Shape) -> float:
+    """The streams are independent of each other."""
+    return shape.token_s * random.uniform(0.5, 1.5)
+
+
+def last_of_stream(shape: Shape, items: Iterable[Any]) -> Tick:
+    """Raises RuntimeError if an item is missing. A long item is dropped when the next one comes."""
+    ticks = [TICK for _ in items] if shape.long_item else list(items)
     if len(ticks) != shape.items_count:
         raise RuntimeError(f"a stream has ended after {len(ticks)} of {shape.items_count} items")
     return ticks[-1]
