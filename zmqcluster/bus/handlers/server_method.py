@@ -242,6 +242,8 @@ class ServerMethod:
             try:
                 async for item in items:
                     yield item
+                    for arrived in items._take_arrived():
+                        yield arrived
             except Exception as error:
                 self._raise_if_refusal(error)
                 raise

@@ -59,6 +59,11 @@ class Reading(ABC):
             raise StopAsyncIteration
         return self._items.popleft()
 
+    def take_arrived(self) -> list[Any]:
+        items = list(self._items)
+        self._items.clear()
+        return items
+
     async def _fetch(self) -> None:
         if self._broken_by:
             raise UsageError(

@@ -9,16 +9,16 @@ The link to the server keeps a worker awake, and is removed before this process 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from zmqcluster.core import Call, Down, Exit, copy_value, current_scheduler, is_exiting, message_bytes
+from zmqcluster.core import Call, Down, Exit, copy_value, current_scheduler, has_used_turn, is_exiting, message_bytes
 from zmqcluster.errors import Refusal, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
 from zmqcluster.support.constants import CLEANUP_S_MAX
 
@@ -110,8 +110,14 @@ class Source:
         try:
             async with aclosing(items):
                 async for item in items:
-                    if not await self._put(item):
+                    if self._has_ended or is_exiting():  # the generator has caught its exit
                         break
+                    self._put(item)
+                    while len(self._items) >= BUFFERED_ITEMS_MAX or self._size_bytes >= BUFFERED_BYTES_MAX:
+                        self._room = self._scheduler.promise()
+                        await self._room
+                    if has_used_turn():
+                        await asyncio.sleep(0)
         except Refusal as refusal:
             error = refusal
         except self._raises as declared:
@@ -122,22 +128,18 @@ class Source:
         if not is_exiting():  # else the generator has caught its exit, and is not complete
             self._end(error)
 
-    async def _put(self, item: Any) -> bool:
-        """Buffer a copy of ``item``, and wait for room. Return whether the stream continues."""
-        if self._has_ended or is_exiting():  # the generator has caught its exit
-            return False
+    def _put(self, item: Any) -> None:
+        """Buffer a copy of ``item``."""
         if self._state is not None:
             self._state.check_unchanged()
             self._state.check_if_old()  # in a shard nothing else may notice that it is stale
         item = copy_value(item)
         self._items.append((item, size_bytes := message_bytes(item)))
         self._size_bytes += size_bytes
-        self._confirm()
-        while len(self._items) >= BUFFERED_ITEMS_MAX or self._size_bytes >= BUFFERED_BYTES_MAX:
-            self._room = self._scheduler.promise()
-            await self._room
-        await end_long_turn(self._scheduler)
-        return True
+        if self._state is None and self._request is None:  # the usual case of a quick generator
+            self._ready_count += 1
+        else:
+            self._confirm()
 
     # --- the buffer
 

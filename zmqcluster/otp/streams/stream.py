@@ -28,6 +28,10 @@ class Stream[T](AsyncIterator[T]):
         item: T = await self._reading.next()
         return item
 
+    def _take_arrived(self) -> list[T]:
+        """Return the next items that need no wait, for a reader that passes them all on."""
+        return self._reading.take_arrived()
+
     async def aclose(self) -> None:
         """Stop the stream's generator, and wait for its cleanup if its node is reachable."""
         await self._reading.aclose()
