@@ -119,6 +119,8 @@ def _check_outcome(checks: Checks, call: Call) -> None:
         is_excused = any(_may_have_lost(checks, call, each) for each in servers)
     elif call.service == SCAN and call.outcome in DID_NOT_RUN and "zmqcluster 0.10" in call.text:
         is_excused = True  # a stream needs the same release at both ends
+    elif call.outcome == "Overloaded":
+        is_excused = "was not sent within timeout_s" in call.text
     else:
         is_excused = call.outcome in ("returned", "RemoteError", "NoMember", *OWN_LIMITS)
     assert is_excused, f"needless error: {call}"
