@@ -266,6 +266,7 @@ def test_no_interpreted_code_runs_in_a_direct_send(program):
     server = """
         probe.watch()
         bus.serve("echo", lambda value: value)
+        bus.serve("count", lambda count: (yield from range(count)))
         bus.serve("report", lambda: (probe.count, sorted(probe.interpreted)))
         bus.serve("rest", lambda: probe.on_loop(probe.scheduler.call_on_traffic, lambda: None))
         bus.on("feed", lambda message: None)
@@ -277,7 +278,12 @@ def test_no_interpreted_code_runs_in_a_direct_send(program):
     source = f"""
         probe.watch()
         large = bytes(25_000)
+        def read(count):
+            with bus.stream("count", count, timeout_s=30) as items:
+                assert list(items) == list(range(count))
         sends = [
+            partial(read, 3),
+            partial(read, 300),
             *(partial(publish, wait=wait) for wait in (None, False, True)),
             partial(publish, wait=True, queue="workers"),
             partial(publish, headers={{"a": "b"}}),

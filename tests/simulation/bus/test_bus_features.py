@@ -14,11 +14,10 @@ from tests.simulation.planted_bugs import search_from
 from tests.support.bus.services import keeps_what_it_hands_back
 from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.handlers.message_handler import MessageHandler
-from zmqcluster.bus.services import generator
 from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.bus.services.instance import ServiceInstance
 from zmqcluster.bus.services.offers import Offers
-from zmqcluster.bus.services.streams import AsyncServiceStream
+from zmqcluster.bus.services.streams import AsyncServiceStream, StreamBlock
 from zmqcluster.bus.subscriptions import plan
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import TaskLoop
@@ -62,8 +61,8 @@ async def takes_an_error_for_the_end(stream, next_item=AsyncServiceStream.__anex
         raise StopAsyncIteration from None
 
 
-def closes_late(loop, writer, cancel=generator._cancel_step_soon):
-    loop.call_later(3, cancel, loop, writer)
+def leaves_late(block, leave=StreamBlock.leave):
+    block.portal.call_soon(block.portal.loop.call_later, 2, leave, block)
 
 
 def counts_each_program_once(inquiries, question, own_attendees=Inquiries._own_attendees):
@@ -85,7 +84,7 @@ def protects_only_queue_groups(backlog, protect=Backlog.protect):
         ("handlers", MessageHandler, "stop", drops_its_backlog, "silent gap"),
         ("handlers", MessageHandler, "stop", does_not_wait, "late call"),
         ("services", AsyncServiceStream, "__anext__", takes_an_error_for_the_end, "false end"),
-        ("services", generator, "_cancel_step_soon", closes_late, "outlived"),
+        ("services", StreamBlock, "leave", leaves_late, "outlived|not withdrawn"),
         ("services", ServiceCaller, "withdraw", lambda *_: None, "not withdrawn|outlived"),
         ("services", ServiceInstance, "_cancel", lambda *_: None, "outlived"),
         ("services", Offers, "_hand_back", keeps_what_it_hands_back, "ran twice"),
