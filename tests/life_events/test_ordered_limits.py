@@ -6,6 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
+from tests.support.program_releases import deploy
 from zmqcluster.durable.jobs import steps
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.testing import SimulatedStore, Simulation
@@ -242,8 +243,9 @@ def test_deploy_without_the_order_ends_the_turn(updates):
 
 
 @pytest.mark.parametrize("change", ["renamed step", "moved limit"])
-def test_job_does_not_wait_for_its_own_turn_after_a_deploy(updates, change):
+def test_job_does_not_wait_for_its_own_turn_after_a_deploy(updates, monkeypatch, change):
     updates.block()
+    deploy(monkeypatch)
     updates.is_whole ^= change == "moved limit"
     updates.deploy(step="send" if change == "renamed step" else "push")
     updates.cluster.eventually(lambda: sorted(updates.done) == ["a1", "a2", "b1"], 60_000, step_ms=1000)
