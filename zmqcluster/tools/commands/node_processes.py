@@ -28,7 +28,7 @@ from zmqcluster.tools.commands.command import DONE, WRONG
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
 from zmqcluster.tools.launcher.program_run import ProgramSpec
-from zmqcluster.tools.launcher.protocol import LaunchPolicy, ProgramNote
+from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
 
 __all__ = ["Service", "claim_child_role", "count_of", "names_of", "run_child", "run_parent"]
 

@@ -25,7 +25,7 @@ from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
 from zmqcluster.tools.launcher.output import MergedOutput
 from zmqcluster.tools.launcher.procfile import read_procfile
 from zmqcluster.tools.launcher.program_run import ProgramSpec
-from zmqcluster.tools.launcher.protocol import LaunchPolicy, ProgramNote
+from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
 from zmqcluster.tools.launcher.shell import search_path, shell_arguments
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 

@@ -3,8 +3,7 @@
 A *program* is one supervised command, together with the processes that it starts. A *stage* is a list of programs that
 are stopped together, such as the copies of one entry of a Procfile.
 
-    protocol.py       the rules: when a program is restarted, and in which order the programs start and stop
-    audit.py          decides from the programs' reports whether messages were lost
+    protocol/         the rules: restarts, the order of starts and stops, and whether messages were lost
     launcher.py       applies the rules to real processes, signals and timers
     program_run.py    starts one program
     sessions.py       finds the processes of a program, and signals them in order

@@ -14,7 +14,7 @@ from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.program_run import STOP_SIGNALS, ProgramRun, ProgramSpec
-from zmqcluster.tools.launcher.protocol import (
+from zmqcluster.tools.launcher.protocol.supervision import (
     DrainProgram,
     KillProgram,
     LaunchEffect,

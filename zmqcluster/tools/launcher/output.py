@@ -24,7 +24,7 @@ from contextlib import suppress
 
 from zmqcluster.support.shown_text import printable
 from zmqcluster.support.system.threads import Thread
-from zmqcluster.tools.launcher.protocol import ProgramNote
+from zmqcluster.tools.launcher.protocol.supervision import ProgramNote
 
 __all__ = ["LineSplitter", "MergedOutput"]
 

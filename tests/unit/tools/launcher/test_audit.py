@@ -2,7 +2,7 @@
 
 import pytest
 
-from zmqcluster.tools.launcher.audit import LossAudit
+from zmqcluster.tools.launcher.protocol.audit import LossAudit
 
 LATE, KILLED = "subscribed too late", "lost a process"
 SKIPPED = "w1 imported 7; w1 skipped"

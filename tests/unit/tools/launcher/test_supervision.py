@@ -4,7 +4,7 @@ from signal import SIGINT, SIGTERM
 
 import pytest
 
-from zmqcluster.tools.launcher.protocol import (
+from zmqcluster.tools.launcher.protocol.supervision import (
     ACTIVE_START_MS,
     FROZEN_MS,
     LEFTOVER_MS,

@@ -24,7 +24,7 @@ from enum import Enum, auto
 from signal import SIGINT, SIGTERM
 
 from zmqcluster.support.up_channel import ChannelEvent
-from zmqcluster.tools.launcher.audit import LossAudit
+from zmqcluster.tools.launcher.protocol.audit import LossAudit
 
 __all__ = [
     "DrainProgram",
