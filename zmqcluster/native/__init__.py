@@ -48,5 +48,5 @@ The Python of the core:
     error_copies.py      copies declared errors for callers on other nodes
     brief_text.py        the short text of a request or a value, for errors
     plain_function.py    the coroutine of a process whose function is not async
-    timer_failed.py      the exit reasons of a durable server that restarts after a failed timer or a refusal
+    timer_failed.py      the exit reason of a durable server whose alarm or letter has raised
 """

@@ -1,11 +1,11 @@
-"""The exit reasons of a durable server that restarts from its saved state, although nothing is wrong with it."""
+"""TimerFailed: the exit reason of a durable server whose alarm, timeout or letter has raised, and will be retried."""
 
 from __future__ import annotations
 
 from zmqcluster.exits import Crashed
 from zmqcluster.native.message_types import register_stand_in
 
-__all__ = ["RefusalRestart", "TimerFailed"]
+__all__ = ["TimerFailed"]
 
 
 class TimerFailed(Crashed):
@@ -17,11 +17,4 @@ class TimerFailed(Crashed):
     __slots__ = ()
 
 
-class RefusalRestart(TimerFailed):
-    """A worker restarts after a refusal, without a backoff or a report: see durable/server/restart.py."""
-
-    __slots__ = ()
-
-
 register_stand_in(TimerFailed, Crashed)
-register_stand_in(RefusalRestart, Crashed)

@@ -340,9 +340,9 @@ class GenServer(Starter):
         """Whether an alarm would reach a handler."""
         return getattr(self.handle_info, "__func__", None) is not GenServer.handle_info
 
-    def _unhandled_messages(self) -> list[Any]:
-        """Return the plain messages that a StateMachine has taken from its mailbox, and not handled."""
-        return []
+    async def _init_again(self) -> Any:
+        """Set up the unsaved attributes of a running worker: see durable/server/restart.py."""
+        return await maybe_await(self.init())
 
     # --- clients
     if not TYPE_CHECKING:  # type checkers know them from Starter

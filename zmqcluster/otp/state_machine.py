@@ -218,9 +218,9 @@ class StateMachine(GenServer):
     def _may_sleep(self) -> bool:
         return not self.__postponed.events and super()._may_sleep()
 
-    def _unhandled_messages(self) -> list[Any]:
-        messages = [event.message for event in (*self.__postponed.take(), *self.__queue) if isinstance(event, Received)]
-        return [each for each in messages if not isinstance(each, Alarm)]  # an alarm stays saved
+    async def _init_again(self) -> Any:
+        first = await maybe_await(self.initial())
+        return first if isinstance(first, Stop | Ignore) else Continue(None)  # with the events that are left
 
     @property
     def __has_methods(self) -> bool:

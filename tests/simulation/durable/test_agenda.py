@@ -6,6 +6,7 @@ import weakref
 from contextlib import contextmanager
 from functools import partial, wraps
 from itertools import pairwise
+from typing import ClassVar
 
 import pytest
 
@@ -358,7 +359,7 @@ def test_a_new_keyword_holds_a_job_and_a_type_error_of_the_handler_does_not(meth
 
 class Chores(zc.GenServer, durable="chores"):
     count: int = 0
-    begun = []
+    begun: ClassVar[list[str]] = []
 
     @zc.call
     def plan(self, *names, traps_exits=False, **schedule):

@@ -20,7 +20,7 @@ class Shop(zc.Supervisor):
     children = [permits, tills]
 
 
-@pytest.mark.parametrize("kind", ["plain", "cached"])
+@pytest.mark.parametrize("kind", ["plain", "cached", "tasked"])
 @pytest.mark.parametrize("seed", range(2))
 def test_only_accepted_calls_have_effects(seed, kind, monkeypatch, caplog):
     key = f"{kind} {seed}"
@@ -33,7 +33,7 @@ def test_only_accepted_calls_have_effects(seed, kind, monkeypatch, caplog):
         cluster.run_ms(5000)
         cluster.run_on("a", lambda: check(key, accepted))
         assert not caplog.messages
-        assert tasks[key] == (kind == "cached")
+        assert tasks[key] == (kind == "tasked")
         cluster.crash("a")
         cluster.restart("a")
         cluster.run_ms(5000)

@@ -1,6 +1,7 @@
 """A worker whose calls make random changes and then may refuse, and a plain model of the calls that were accepted.
 
-A worker whose key begins with "cached" computes with a cache, and has a task. Such a worker restarts after a refusal.
+A worker whose key begins with "cached" computes with a cache, and restarts after a refusal. One whose key begins with
+"tasked" has a task and a reference into its state, and is restored in place.
 """
 
 from __future__ import annotations
@@ -34,12 +35,14 @@ class Till(zc.GenServer, durable="refusal model.tills"):
     def init(self) -> None:
         if zc.own_key().startswith("cached"):
             self._total = self.total
+        if zc.own_key().startswith(("cached", "tasked")):
             self._accepted = self.accepted
+        if zc.own_key().startswith("tasked"):
             zc.spawn_link(keep_pinging, zc.own_key(), Till.at(zc.self()))
 
     @zc.cast
     def ping(self) -> None:
-        assert self._total == self.total
+        assert self._accepted is self.accepted
 
     @zc.call(raises=ValueError)
     def run(self, number: int, actions: list[str], refuses: bool) -> None:

@@ -25,6 +25,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections.abc import Generator
+from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
 from itertools import islice
@@ -428,6 +430,15 @@ class Alarms(DurableTimers):
         super().begin()
         self._state.agenda.plan()
         hide_from_collector(self)
+
+    @contextmanager
+    def in_init(self) -> Generator[None]:
+        """Treat the alarms as at a start, while a running worker calls ``init`` again."""
+        self._loaded = set(self._saved)
+        try:
+            yield
+        finally:
+            self._loaded = None
 
     # --- called by its handlers
 

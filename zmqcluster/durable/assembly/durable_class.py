@@ -41,6 +41,7 @@ from zmqcluster.durable.server.settled_state import SettledState
 from zmqcluster.durable.state.fields import DurableFields, check_annotations_in_init, claim_kind
 from zmqcluster.durable.state.saved_events import SavedEvents
 from zmqcluster.durable.state.state_writer import StateWriter, current_writer
+from zmqcluster.durable.state.unannotated import ClassContainer, watch_containers
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ConfigError, StateUnreachable
@@ -88,6 +89,7 @@ def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope
     annotated = {name for each in cls.__mro__ for name in annotations_of(each)}
     unannotated = tuple(name for name in _variables(cls, base) if name not in annotated | indexes_in(cls).keys())
     durable = DurableClass(cls, kind, hints, has_init, collections, unannotated)
+    watch_containers(cls, unannotated)
     add_durable_methods(cls)
     setattr(cls, GRANT_METHOD.name, GRANT_METHOD)
     keep_s_of(durable)  # raises ConfigError if the setting is invalid
@@ -140,8 +142,8 @@ def _has_only_alarms(cls: type[Any], base: type[Any]) -> bool:
 def _variables(cls: type[Any], base: type[Any]) -> list[str]:
     """Return the public attributes of a class that are neither methods nor settings."""
     values = {name: value for each in reversed(_own_classes(cls, base)) for name, value in vars(each).items()}
-    public = (name for name, value in values.items() if name[0] != "_" and not hasattr(value, "__get__"))
-    return [name for name in public if name not in SETTINGS and name not in DURABLE_SETTINGS]
+    names = (name for name, each in values.items() if type(each) is ClassContainer or not hasattr(each, "__get__"))
+    return [name for name in names if name[0] != "_" and name not in SETTINGS and name not in DURABLE_SETTINGS]
 
 
 class DurableClass(DurableFields):

@@ -87,7 +87,7 @@ class WriterProcess(StateWriter):
                 else:
                     self._on_node_message(message)
         finally:
-            with closing(self.orphaned_messages):
+            with closing(self.orphaned_casts):
                 await self.save_last_changes(self._has_awake_servers)
             await self.store.close()
 

@@ -591,7 +591,7 @@ class Inbox(Feature):
         """
         yield first
         for _ in range(PAGE_LETTERS_MAX - 1):
-            if self._is_waiting or self._state.is_leaving or not self._letters:
+            if self._is_waiting or self._state.is_leaving or self._state.is_restarting or not self._letters:
                 return
             yield self._deliver(server, self._take())
 

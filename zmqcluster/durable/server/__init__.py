@@ -7,7 +7,7 @@ has returned, and the state is encoded for the next commit.
     lost_starts.py     backoff for a worker whose ``init`` may be what kills its nodes
     rollback.py        undoes the changes of a call that is refused
     kept_objects.py    the objects that a rollback restores in place, because something else refers to them
-    restart.py         restarts a worker with unsaved attributes after a rollback, and passes on its mailbox
+    restart.py         calls ``init`` again after a rollback, in a worker with unsaved attributes
     renamed.py         refuses to load a state whose attribute seems to be renamed without a migration
     settled_state.py   the last settled state, for a stream that runs beside the mailbox
     store_upgrade.py   migrates an older store before the node's first load

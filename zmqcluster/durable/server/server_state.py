@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Any
 
 from zmqcluster.core import (
@@ -52,7 +53,7 @@ from zmqcluster.durable.rows.stored_format import ROWS
 from zmqcluster.durable.server.kept_objects import keep_fields
 from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
 from zmqcluster.durable.server.renamed import check_not_renamed
-from zmqcluster.durable.server.restart import RestartDue, hand_over, restart, should_restart
+from zmqcluster.durable.server.restart import RestartDue, should_restart, take_down
 from zmqcluster.durable.server.rollback import roll_back
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
@@ -75,6 +76,7 @@ from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, Usag
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
+from zmqcluster.otp.server.attributes import attributes_of, set_attributes
 from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
@@ -256,10 +258,10 @@ class ServerState(IndexingState):
             self.fields.warn_of_unknown(saved_names, self.store_key.name)
         self.writer.add(self)
         self.hide(server)  # from the garbage collector
-        if self.writer.orphaned_messages:  # these were left in the mailboxes of earlier instances
-            messages = self.writer.orphaned_messages.pop(self.store_key, None)
-            if messages:
-                put_first(messages)
+        if self.writer.orphaned_casts:  # these were left in the mailboxes of crashed instances
+            casts = self.writer.orphaned_casts.pop(self.store_key, None)
+            if casts:
+                put_first(casts)
         if self.extra_fields or self._agenda is not None:
             self._begin_features()
         self.settle(server, None, None)
@@ -318,6 +320,25 @@ class ServerState(IndexingState):
             self.is_restarting = True
             put_first([RestartDue()], self.pid)
 
+    async def restart(self, server: Any) -> Any:
+        """Handle ``RestartDue``, and return what ``init`` returns."""
+        self.unannotated = None
+        attributes = attributes_of(server)
+        await take_down(self, server)
+        self._before_init = self.fields.encoded_fields(server)
+        alarms = self.find(Alarms)
+        try:
+            with nullcontext() if alarms is None else alarms.in_init():
+                result = await server._init_again()
+            self.check_init(server)
+        except BaseException:
+            set_attributes(server, attributes | attributes_of(server))  # ``terminate`` follows, and needs them
+            raise
+        self.is_restarting = False
+        if self.fields.unannotated:
+            self.unannotated = UnannotatedAttributes(server, self.fields.unannotated)
+        return result
+
     def on_shared_call(self, server: Any) -> None:
         """A call begins while something besides the process refers to the server, or to the value of a field."""
         self.kept_objects = keep_fields(server)
@@ -371,13 +392,9 @@ class ServerState(IndexingState):
     def on_casts_left(self, casts: list[Any], reason: Any) -> None:
         """Keep or report the plain casts left in the mailbox at exit. Their senders do not retry them."""
         if isinstance(reason, Crashed | BadReturn):
-            self.writer.orphaned_messages.keep(self.store_key, casts)
+            self.writer.orphaned_casts.keep(self.store_key, casts)
         else:
             report_lost_casts(self.store_key.kind, self.key, len(casts), f"it has exited with {reason!r}")
-
-    def on_messages_left(self, messages: list[Any]) -> None:
-        """Take the mailbox of a worker that restarts after a refusal."""
-        hand_over(self.writer, self.store_key, messages)
 
     def on_exit(self) -> None:
         """Clean up after the process has exited, if ``begin`` was called."""
@@ -454,7 +471,7 @@ def handle_info(server: Any, message: Any) -> Any:
         # The server is idle, or its state was refused. It must stop even though it traps exits.
         return Stop(message.reason)
     if isinstance(message, RestartDue):
-        return restart(state, server)
+        return state.restart(server)
     if isinstance(message, Forgotten):
         return _stop_after_check(state) if state.has_unsaved() else state.on_answer(False)
     return server.handle_info(message)

@@ -6,7 +6,7 @@ The *state writer* is the one object of a node that commits for its servers. Thi
 
     saved_state.py         the state of one server, as its features and its handlers see it
     fields.py              which attributes of a class are saved, and their defaults
-    unannotated.py         refuses an assignment to a class attribute that is not saved
+    unannotated.py         refuses a change of a class attribute that is not saved
     state_format.py        the stored form of a state
     feature.py             the interface of a feature
     agenda.py              the timer for a server's later work, and the rules by which that work is retried

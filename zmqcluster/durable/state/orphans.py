@@ -1,4 +1,4 @@
-"""Orphans: what a durable server leaves for its restart on this node, such as the casts in its mailbox."""
+"""Orphans: what a crashed durable server leaves for its restart on this node, such as the casts in its mailbox."""
 
 from __future__ import annotations
 
@@ -23,18 +23,13 @@ class Orphans[T](dict[Key, list[T]]):
 
     def keep(self, key: Key, orphans: list[T]) -> None:
         scheduler = current_scheduler()
-        scheduler.loop.call_later(KEPT_S, self.drop, key, self.add(key, orphans), context=scheduler.context.copy())
-
-    def add(self, key: Key, orphans: list[T]) -> list[T]:
-        """As ``keep``, without a time limit: the caller must ``drop`` the result."""
         kept = self[key] = [*self.get(key, ()), *orphans]
-        return kept
+        scheduler.loop.call_later(KEPT_S, self._drop, key, kept, context=scheduler.context.copy())
 
     def close(self) -> None:
         for key, orphans in list(self.items()):
-            self.drop(key, orphans)
+            self._drop(key, orphans)
 
-    def drop(self, key: Key, orphans: list[T]) -> None:
-        """Give up the result of ``add``, unless an instance has taken it, or more were added."""
+    def _drop(self, key: Key, orphans: list[T]) -> None:
         if self.get(key) is orphans:
             self._on_dropped(key, self.pop(key))

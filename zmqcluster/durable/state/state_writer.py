@@ -24,7 +24,7 @@ from collections.abc import Callable, Collection, Container, Generator, Iterable
 from contextlib import contextmanager
 from typing import Any, Protocol
 
-from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, fail_unhandled, hide_from_collector
+from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.commit.store_queries import AnswerReceiver
 from zmqcluster.durable.commit.store_requests import CatalogLease
@@ -160,7 +160,7 @@ class StateWriter(Committer):
         gate: loads the states of starting servers, unless a sweep is rewriting them.
         forgotten_s: when this node was last told of a ``forget``.
         refused: the stale servers that have not exited yet. A server that traps exits does so later.
-        orphaned_messages: the messages that servers have left for their restarts.
+        orphaned_casts: the casts that crashed servers have left for their restarts.
     """
 
     def __init__(self, store: Store, indexes: HostedIndexes, limits: Limits) -> None:
@@ -170,7 +170,7 @@ class StateWriter(Committer):
         self.gate = StartGate(self)
         self.forgotten_s = -math.inf
         self.refused: dict[Key, SavedState] = {}
-        self.orphaned_messages = Orphans[object](_drop_orphaned_messages)
+        self.orphaned_casts = Orphans[object](_report_orphaned_casts)
         self._kinds = current_scheduler().node_local.setdefault(AWAKE, {})
 
     # --- the awake servers
@@ -246,9 +246,8 @@ class StateWriter(Committer):
             current_scheduler().offer_internal((LISTENER, peer), news)
 
 
-def _drop_orphaned_messages(key: Key, messages: list[object]) -> None:
-    if lost_count := fail_unhandled(messages):
-        report_lost_casts(key.kind, key.name, lost_count, NOT_RESTARTED)
+def _report_orphaned_casts(key: Key, casts: list[object]) -> None:
+    report_lost_casts(key.kind, key.name, len(casts), NOT_RESTARTED)
 
 
 def awake_servers(kind: str) -> AwakeServers:

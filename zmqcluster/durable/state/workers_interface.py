@@ -37,12 +37,9 @@ class NodeWorkers(Protocol):
     def leave_stopped(self, worker: Key) -> None:
         """Undo ``start_again``."""
 
-    def would_restart(self, worker: Key, pid: Pid) -> bool:
-        """Return whether a server of this node is a worker that is started again after a crash."""
+    def is_worker(self, worker: Key, pid: Pid) -> bool:
+        """Return whether ``Workers`` have started a server of this node."""
         ...
-
-    async def start(self, worker: Key) -> Pid | None:
-        """Start a worker unless it runs, and wait for its ``init``. Raises ClusterError."""
 
 
 NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")

@@ -18,7 +18,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from zmqcluster.core import LocalMessage, at_end, current_scheduler
+from zmqcluster.core import STATE_WRITER, LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
@@ -38,6 +38,7 @@ log = logging.getLogger("zmqcluster.cluster")
 SCAN_S = 5.0  # the longest delay of a sleeping worker's alarm
 EARLY_S_MAX = 0.002  # by which a timer may fire before its time
 GATHER_S = 0.02  # from the start of a shard to the scan, which covers the shards that start meanwhile
+AT_EXIT = f"{STATE_WRITER}.scan"  # key of an ``at_end``; one without this prefix counts as the program's
 
 
 class NewKeys(LocalMessage):
@@ -120,7 +121,7 @@ class DueScan:
                 scheduler.deliver(me, StoreChanged())
 
         states = map(awake_servers(self._waker.kind).find, self._start_keys)
-        return all(state is not None and at_end(state.pid, DueScan, on_end) for state in states)
+        return all(state is not None and at_end(state.pid, AT_EXIT, on_end) for state in states)
 
     def _next_s(self, now_s: float) -> float:
         """Return the time of the next periodic scan. In a test, that skips the scans that would find nothing."""

@@ -44,7 +44,6 @@ from zmqcluster.durable.workers.store_news import listen_to_store_problems
 from zmqcluster.durable.workers.waker import WAKERS, waker_of
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoProcessError, Overloaded, UsageError
 from zmqcluster.ids import Pid
-from zmqcluster.network.protocol.restart_policy import TEMPORARY
 from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
@@ -84,17 +83,12 @@ class RunningWorkers:
     def leave_stopped(self, worker: Key) -> None:
         leave_stopped(worker)
 
-    def would_restart(self, worker: Key, pid: Pid) -> bool:
+    def is_worker(self, worker: Key, pid: Pid) -> bool:
         try:
-            directory = directory_of(worker.kind)
             # The program may also start a server of the class by itself. A worker that drains may have lost its name.
-            is_worker = directory.layout.find(worker.name) == pid or is_draining_at(pid)
+            return directory_of(worker.kind).layout.find(worker.name) == pid or is_draining_at(pid)
         except UsageError:
             return False
-        return is_worker and directory.starter.restart != TEMPORARY
-
-    async def start(self, worker: Key) -> Pid | None:
-        return await directory_of(worker.kind).starter.start(worker.name)
 
 
 class WorkersSupervisor(Supervisor):

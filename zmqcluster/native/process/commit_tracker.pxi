@@ -42,7 +42,6 @@ cdef class CommitTracker(UseEntry):
     cdef public dict kept_objects       # None, or what a rollback restores in place: see durable/server/rollback.py
     cdef public list undo_log           # None, or functions that the rollback calls
     cdef public object unannotated      # None, or what checks assignments: see durable/state/unannotated.py
-    cdef list timer_messages            # None, or those in its mailbox: see ``note_timer_message``
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
     cdef uint64_t sent_number
@@ -66,6 +65,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag has_served       # it has taken a call or a cast
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
     cdef public Flag is_restarting      # after a refusal: see durable/server/restart.py
+    cdef readonly Flag has_set_timer    # the program's code has called ``send_after`` in it
     cdef Flag has_notes                 # a state had some, which durable/state/state_format.py must move
     cdef Flag is_hurried                # see draining.pxi, also for the next two
     cdef int unretried_count            # messages with unsaved changes that no sender would retry, such as broadcasts

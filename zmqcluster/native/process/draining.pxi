@@ -162,64 +162,6 @@ cdef int hand_over_casts(Process process, object reason) except -1:
     return 0
 
 
-cdef int hand_over_mailbox(Process process, object reason) except -1:
-    """A durable server has ended. If it restarts after a refusal, give the layer above its calls and messages too.
-
-    The calls of a Bus stay and fail, because their handler may have ended with the worker.
-    """
-    cdef CommitTracker state = getattr(process.server, "_saved", None)
-    if state is None or not state.is_restarting or not isinstance(reason, Crashed):
-        return hand_over_casts(process, reason)
-    waiting = []
-    staying = []
-    for message in ring_list(&process.mailbox):
-        if type(message) is Call and (is_sent_by_bus(<Call>message) or is_once_of_bus(<Call>message)):
-            staying.append(message)
-        elif state.timer_messages is None or not remove_same(state.timer_messages, message):
-            waiting.append(message)
-    replace_mailbox(process, staying)
-    state.on_messages_left(waiting)
-    return 0
-
-
-cdef bint is_once_of_bus(Call call) except -1:
-    method = call.request[0] if call.method == "@once" and type(call.request) is tuple and call.request else None
-    return type(method) is str and (<str>method).startswith(HANDLER_PREFIX)
-
-
-cdef int note_timer_message(Process process) except -1:
-    """The last message of a durable server is from ``send_after``. It must end with the server, as its timers do.
-
-    Otherwise a timer that ``init`` sets, and that its handler sets again, would exist twice after a restart.
-    """
-    cdef CommitTracker state = getattr(process.server, "_saved", None)
-    if state is not None:
-        if state.timer_messages is None:
-            state.timer_messages = []
-        state.timer_messages.append(<object>ring_at(&process.mailbox, process.mailbox.used - 1))
-        del state.timer_messages[:-<Py_ssize_t>process.mailbox.used]        # ``receive`` has taken these
-    return 0
-
-
-cdef bint remove_same(list objects, object wanted) except -1:
-    for position, each in enumerate(objects):
-        if each is wanted:
-            del objects[position]
-            return True
-    return False
-
-
-def fail_unhandled(list messages not None):
-    """Tell the callers among these messages that their calls did not run. Return the number of the other messages."""
-    cdef Py_ssize_t count = 0
-    for message in messages:
-        if type(message) is Call and not has_lost_sender(message):
-            (<Call>message).fail_with(NoProcessError((<Call>message).server))
-        else:
-            count += 1
-    return count
-
-
 def put_first(list messages not None, Pid pid=None):
     """Put messages into the mailbox of the running process, or of a busy one, before those that are there."""
     cdef Process process

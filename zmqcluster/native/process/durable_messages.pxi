@@ -112,8 +112,6 @@ cdef object take_durable(Process process, object message):
             except Exception as error:          # a task has left a state that cannot be saved
                 handle_exception(process, message, error)
                 return NOTHING
-    elif state.timer_messages is not None and remove_same(state.timer_messages, message) and not state.timer_messages:
-        state.timer_messages = None
     return message
 
 

@@ -192,7 +192,7 @@ cdef int end_process(Process process, object reason) except -1:
     if is_durable(process):
         end_state(process)
         if process.mailbox.used:
-            hand_over_mailbox(process, reason)
+            hand_over_casts(process, reason)
         if process.scheduler.addresses is not None:
             end_address(process, reason)
     fail_callers(process, reason)
@@ -291,11 +291,9 @@ cdef bint invites_retries(Process process) except -1:
 
 cdef object as_unhandled(Call call, bint may_repeat):
     """Mark a call for ``fail_caller``. A Bus always learns that its call did not run, and delivers it elsewhere."""
-    return (call,) if is_sent_by_bus(call) or (may_repeat and not is_system_call(call)) else call
-
-
-cdef bint is_sent_by_bus(Call call) except -1:
-    return call.is_of_bus or call._was_direct or (call.method is not None and call.method.startswith(HANDLER_PREFIX))
+    if call.is_of_bus or call._was_direct or (call.method is not None and call.method.startswith(HANDLER_PREFIX)):
+        return (call,)
+    return (call,) if may_repeat and not is_system_call(call) else call
 
 
 def take_refused_calls(Process process):

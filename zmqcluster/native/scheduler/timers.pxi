@@ -148,14 +148,8 @@ cdef class SendAfter(Runnable):
         disarm(self)
 
     cdef int on_timer(self) except -1:
-        cdef bint is_local = type(self.dest) is Pid and self.scheduler.is_local(<Pid>self.dest)
-        cdef Process process = self.scheduler.find_pid(<Pid>self.dest) if is_local else None
-        cdef uint32_t count = 0 if process is None else process.mailbox.used
         self.scheduler.timers.pop(self.ref, None)
-        send_or_drop(self.scheduler, self.dest, self.message)
-        if is_durable(process) and process.mailbox.used > count and not isinstance(self.message, LocalMessage):
-            note_timer_message(process)
-        return 0
+        return send_or_drop(self.scheduler, self.dest, self.message)
 
 
 cdef Ref send_after(Scheduler scheduler, double delay_s, object dest, object message):
@@ -172,9 +166,16 @@ cdef Ref send_after(Scheduler scheduler, double delay_s, object dest, object mes
     if scheduler.hides_processes and type(dest) is Pid and not PyObject_GC_IsTracked(message):
         PyObject_GC_UnTrack(<PyObject*>send_timer)      # see process_table.pxi: there may be one for each process
     arm(send_timer, delay_s)
+    if is_durable(running_process()) and not isinstance(message, LocalMessage):
+        note_timer(getattr(running_process().server, "_saved", None))
     if scheduler.start_observer is not None:
         scheduler.start_observer(send_timer.ref)
     return send_timer.ref
+
+
+cdef inline void note_timer(CommitTracker state) noexcept:
+    if state is not None:
+        state.has_set_timer = 1
 
 
 cdef object seconds_left(SendAfter send_timer):

@@ -15,7 +15,7 @@ from zmqcluster.core import Call
 from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import report_server_crash
-from zmqcluster.native.timer_failed import RefusalRestart, TimerFailed
+from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp.server.handler_call_format import handler_call_of
@@ -47,7 +47,7 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     Args:
         cause: a cause shared by many crashes, such as an unusable store. One crash a minute is logged per cause.
     """
-    if is_expected(reason) or isinstance(reason, RefusalRestart):
+    if is_expected(reason):
         return
     now_ms = int(core.current_scheduler().loop.time() * 1000)
     is_by_message = is_crash_by_message(reason)

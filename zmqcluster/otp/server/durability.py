@@ -220,7 +220,7 @@ class Durability(Protocol):
         ...
 
     def is_restarting(self, machine: Any) -> bool:
-        """Return whether the machine has refused a call, and must leave its further events to its next instance."""
+        """Return whether the machine has refused a call, and must handle no further event before its restart."""
         ...
 
     def admit_timeout(self, machine: Any, name: str) -> Awaitable[bool]:

@@ -66,7 +66,7 @@ from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.frozen import mutable
 
-__all__ = ["ServerStart", "start_server", "start_server_on"]
+__all__ = ["VIA", "ServerStart", "start_server", "start_server_on"]
 
 VIA = "otp.via"  # the key of ``_release_name`` for ``at_end``
 

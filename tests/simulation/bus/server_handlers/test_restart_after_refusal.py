@@ -1,4 +1,4 @@
-"""A worker that restarts after a refusal gets each message of its handlers once, and its callers get their refusals."""
+"""A refusal does not restart a worker that has handlers, so the worker gets each of their messages once."""
 
 import asyncio
 
@@ -36,7 +36,7 @@ def test_publications(world, till):
     worker = till(lambda server, bus: bus.on("t", server.take))
     world.publish(*VALUES)
     world.pass_s(5)
-    assert world.seen == list(zip([0, 1, 1, 2, 3, 3], VALUES, strict=True))
+    assert world.seen == [(0, value) for value in VALUES]
     assert world.run("b", worker.read) == 3
 
 

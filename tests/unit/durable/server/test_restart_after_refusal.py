@@ -25,8 +25,7 @@ class Hall(zc.GenServer, durable="restart after refusal.halls"):
     def init(self) -> None:
         counts["init"] += 1
         self._taken = set(self.seats)
-        if zc.own_key() == "ticking":
-            zc.send_after(1, zc.self(), "tick")
+        IN_INIT.get(zc.own_key(), lambda _: None)(self)
 
     def terminate(self, reason: object) -> None:
         counts["terminate"] += 1
@@ -50,12 +49,11 @@ class Hall(zc.GenServer, durable="restart after refusal.halls"):
         self.notes.append(note)
 
     def handle_info(self, message: object) -> None:
-        if message == "tick":
-            counts["tick"] += 1
-            if counts["tick"] < 15:
-                zc.send_after(1, zc.self(), "tick")
-        else:
-            self.notes.append(message)
+        self.notes.append(str(message) if isinstance(message, zc.Alarm) else message)
+
+    @zc.call
+    def tie(self, name: str) -> None:
+        TIES[name](self)
 
     @zc.call(read_only=True)
     def read(self) -> tuple[str, list[object], zc.Pid]:
@@ -90,13 +88,31 @@ class Hall(zc.GenServer, durable="restart after refusal.halls"):
         return zc.current_job().attempt
 
 
+async def watch(hall: Hall | None = None) -> None:
+    await asyncio.sleep(100)
+
+
 halls = zc.Workers(Hall, max_restarts=0)
+news, groups = zc.PubSub("news"), zc.Groups("groups")
+TIES = {
+    "subscription": lambda _: news.subscribe("topic"),
+    "group": lambda _: groups.join("halls"),
+    "name": lambda _: zc.register("main hall", zc.self()),
+    "timer": lambda _: zc.send_after(1, zc.self(), "tick"),  # which has fired when the slow call is refused
+    "monitor": lambda _: zc.monitor(zc.spawn(watch)),
+    "linked task": lambda _: zc.spawn_link(watch),
+    "asyncio task": lambda hall: asyncio.create_task(watch(hall)),
+}
+IN_INIT = {
+    "subscriber": TIES["subscription"],
+    "alarm": lambda _: zc.set_alarm("report", every_s=10),
+}
 
 
 @pytest.fixture
 async def hall(node, shards, caplog):
     counts.clear()
-    await zc.Supervisor.start_link([halls])
+    await zc.Supervisor.start_link([news, groups, halls])
     await halls["x"].book("A")
     yield halls["x"]
     assert not caplog.get_records("call")
@@ -153,47 +169,65 @@ async def test_waiting_messages_that_nobody_would_send_again_are_handled(hall):
     seats, notes, next_pid = await Hall.at(pid).read()
     await refused
     assert (seats, notes) == ("A", ["message", "cast"])
-    assert next_pid != pid
+    assert (next_pid, counts["init"]) == (pid, 2)
 
 
-async def test_waiting_calls_fail_at_once_if_the_next_instance_does_not_start(hall, monkeypatch, caplog):
+async def test_a_call_by_pid_or_name_finds_the_worker_at_any_moment(hall):
+    *_, pid = await hall.read()
+    for _ in range(5):
+        await refuse(hall.book)
+        for place in pid, halls.names.via("x"):
+            assert await Hall.at(place).read() == ("A", [], pid)
+    assert counts["init"] == 6
+
+
+async def test_waiting_calls_fail_at_once_if_init_fails(hall, monkeypatch, caplog):
     monkeypatch.setattr(Hall, "init", lambda _: 1 / 0)
     answers = await asyncio.gather(hall.book("BA"), hall.read.within(60)(), return_exceptions=True)
     assert [type(each) for each in answers] == [ValueError, zc.StartFailed]
     caplog.clear()
 
 
-async def test_a_subscriber_gets_its_waiting_broadcasts_and_learns_of_those_during_the_restart(hall):
-    class Foyer(Hall, durable="restart after refusal.foyers"):
-        async def init(self) -> None:
-            Hall.init(self)
-            if self.seats:
-                news.broadcast("topic", "missed")
-            news.subscribe("topic")
-
-        def handle_info(self, message: object) -> None:
-            self.notes.append("lagged" if isinstance(message, zc.Lagged) else message)
-
-    news, foyers = zc.PubSub("news"), zc.Workers(Foyer)
-    await zc.Supervisor.start_link([news, foyers])
-    await foyers["x"].book("A")
-    refused = asyncio.ensure_future(refuse(foyers["x"].book_slowly))
-    await asyncio.sleep(0.1)
-    news.broadcast("topic", "waiting")
-    await refused
-    await asyncio.sleep(1)
-    assert (await foyers["x"].read())[1] == ["waiting", "lagged"]
+async def test_a_subscriber_misses_no_broadcast(hall):
+    subscriber = halls["subscriber"]
+    await subscriber.book("A")
+    for number in range(30):
+        await refuse(subscriber.book, chr(200 + number) + "A")
+        news.broadcast("topic", number)
+    assert (await subscriber.read())[:2] == ("A", list(range(30)))
 
 
-async def test_the_timer_of_init_exists_once(hall):
-    await halls["ticking"].book("A")
-    for _ in range(3):
-        await refuse(halls["ticking"].book_slowly)  # a tick waits in the mailbox
-    await halls["ticking"].read()
-    counts.clear()
-    await asyncio.sleep(10.5)
-    assert counts == {"tick": 10}
+@pytest.mark.parametrize("tie", TIES)
+async def test_what_init_would_lose_or_repeat_prevents_the_restart(hall, tie):
+    await hall.tie(tie)
+    await refuse(hall.book_slowly)
+    assert ((await hall.read())[0], counts["init"]) == ("A", 1)
+    await asyncio.sleep(100)  # until the tasks have ended
+
+
+async def test_restarts_do_not_postpone_the_alarm_of_init(hall):
+    await halls["alarm"].book("A")
+    for _ in range(5):
+        await asyncio.sleep(5.1)
+        await refuse(halls["alarm"].book)
+    assert (len((await halls["alarm"].read())[1]), counts["init"]) == (2, 7)
+
+
+async def test_each_of_many_letters_finds_a_fresh_cache(hall, caplog):
+    class Agent(zc.GenServer, durable="restart after refusal.agents"):
+        orders: int = 0
+
+        @zc.call
+        def order(self) -> None:
+            for number in range(300):
+                halls["x"].book.on_commit(chr(200 + number) + "A")
+                halls["x"].book.on_commit(chr(200 + number))
+
+    await zc.Supervisor.start_link([agents := zc.Workers(Agent)])
+    await agents["x"].order()
     await asyncio.sleep(10)
+    assert len((await hall.read())[0]) == 301
+    caplog.clear()
 
 
 async def test_a_deferred_reply_prevents_the_restart(hall):
@@ -245,7 +279,7 @@ async def test_a_stop_during_the_refused_call_saves_nothing_of_it(node, shards):
 
 
 @pytest.mark.parametrize("stop_ms", [100, 1400, 1510, 3000])
-def test_a_node_that_stops_leaves_the_waiting_calls_to_a_fresh_instance(stop_ms, caplog):
+def test_a_node_that_stops_answers_the_waiting_calls_with_a_fresh_cache(stop_ms, caplog):
     async def book_all() -> None:
         book = halls["x"].book_slowly.within(60)
         calls = [book(seats) for seat in "BCDE" for seats in (seat + "A", seat)]
@@ -265,21 +299,10 @@ def test_a_node_that_stops_leaves_the_waiting_calls_to_a_fresh_instance(stop_ms,
         cluster.run_ms(30_000)
         assert [type(each) for each in answers] == [ValueError, type(None)] * 4
         assert cluster.run_on(other, halls["x"].read)[0] == "ABCDE"
-    assert not caplog.messages
+    assert all(each.startswith("stopping: waiting") for each in caplog.messages)
 
 
-async def test_a_backoff_does_not_delay_the_restart(node, shards):
-    class Annex(Hall, durable="restart after refusal.annexes"):
-        pass
-
-    annexes = zc.Workers(Annex, supervisor=zc.ClusterSupervisor("annexes", backoff=zc.Backoff(first_s=30, max_s=60)))
-    await zc.Supervisor.start_link([annexes])
-    await annexes["x"].book("A")
-    await refuse(annexes["x"].book)
-    await annexes["x"].book("B")
-
-
-async def test_a_state_machine_leaves_its_postponed_events_to_its_next_instance(node, shards):
+async def test_a_state_machine_handles_its_postponed_events_after_the_restart(node, shards):
     class Gate(zc.StateMachine, durable="restart after refusal.gates"):
         passed: list[str] = []
 

@@ -20,6 +20,10 @@ class Wallet(Defaults, zc.GenServer, durable="unannotated.wallets"):
     shared: ClassVar[int] = 0
     balance = 0
     items = []
+    carts = {"ada": []}
+    prices = {}
+    locks = []
+    seen: ClassVar[list[int]] = []
     client = None
     timer = None
     region = ""
@@ -28,6 +32,7 @@ class Wallet(Defaults, zc.GenServer, durable="unannotated.wallets"):
 
     def init(self) -> None:
         self.region = "eu"
+        self.prices["tea"] = len(self.prices)
 
     def terminate(self, reason: object) -> None:
         self.region = "closed"
@@ -58,7 +63,15 @@ WRONG = {
     "region": assign("region", lambda _: "us"),
     "inherited": assign("inherited", lambda _: "some"),
 }
+CHANGES = {
+    "items": lambda wallet: wallet.items.append("x" * 2000),
+    "carts": lambda wallet: wallet.carts["ada"].append("tea"),
+}
 RIGHT = {
+    "read a table": lambda wallet: wallet.prices["tea"],
+    "change through the class": lambda wallet: (len(wallet.prices), Wallet.prices.update(coffee=3)),
+    "resources": lambda wallet: wallet.locks.append(Lock()),
+    "shared list": lambda wallet: wallet.seen.append(1),
     "read": lambda wallet: (wallet.balance, wallet.rate),
     "same value": assign("region", lambda _: "EU".lower()),
     "never opened": assign("client", lambda _: None),
@@ -70,7 +83,7 @@ RIGHT = {
     "class variable": assign("shared", lambda _: 1),
     "setting": assign("sleep_after_s", lambda _: 5),
 }
-ACTIONS = WRONG | RIGHT
+ACTIONS = WRONG | RIGHT | {f"change {name}": change for name, change in CHANGES.items()}
 
 
 @pytest.mark.parametrize("name", WRONG)
@@ -79,6 +92,21 @@ async def test_assignment_that_would_be_lost_fails_its_call_and_saves_nothing(no
     with pytest.raises(zc.ServerExited, match=rf"Wallet\.{name} was assigned, but has no annotation.*write `{name}: "):
         await wallet.run(name)
     assert await (await Wallet.start_link(name="x")).run("read") == 1
+
+
+@pytest.mark.parametrize("name", CHANGES)
+async def test_change_of_a_container_of_the_class_fails_each_time(node, name):
+    for _ in range(2):
+        wallet = await Wallet.start(name="x")
+        with pytest.raises(zc.ServerExited, match=rf"Wallet\.{name} was changed, but has no annotation.*ClassVar"):
+            await wallet.run(f"change {name}")
+
+
+async def test_a_subclass_may_annotate_the_container(node):
+    class Purse(Wallet, durable="unannotated.purses"):
+        carts: dict[str, list[str]]
+
+    assert await (await Purse.start_link(name="x")).run("change carts") == 1
 
 
 async def test_assignment_in_a_cast_is_noticed_too(node, caplog):

@@ -19,7 +19,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     RestartLimitReached,
 )
 from zmqcluster.exits import NameConflict
-from zmqcluster.native.timer_failed import RefusalRestart
 from zmqcluster.network.protocol.effects import Effect, Emit
 from zmqcluster.network.protocol.restart_policy import (
     IGNORED,
@@ -99,7 +98,7 @@ class ChildRestarts:
             return self._fail(run, reason, now_ms)
         self.count += 1
         self._hosted.write_state(run, STARTING, None, now_ms)
-        if self._backoff is None or isinstance(reason, RefusalRestart):
+        if self._backoff is None:
             return [self._hosted.start(run)]
         lived_s = (now_ms - run.started_ms) / 1000
         run.pause_s = self._backoff.after_s(None if self._backoff.is_over(lived_s) else run.pause_s)

@@ -88,7 +88,6 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.native.timer_failed import RefusalRestart
 from zmqcluster.network.protocol.replication.entries import PID
 from zmqcluster.network.protocol.restart_policy import counts_towards_limit, restarts, with_restart
 from zmqcluster.otp.gen_server import GenServer, call
@@ -427,8 +426,6 @@ class WorkerRestarts:
         """Return in how many seconds a worker that has exited starts again; None: when it gets a message."""
         if not restarts(self._restart, reason):
             return None
-        if isinstance(reason, RefusalRestart):
-            return 0.0
         now_s = self._scheduler.loop.time()
         self._forget_old(now_s)
         times_ms, pause_s, started_s = self._recent.pop(key, ((), None, now_s))
