@@ -16,11 +16,13 @@ Rules:
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
+from sys import getrefcount
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -46,6 +48,8 @@ MIXED = (
 )
 
 CHANGED_RECORDS: WeakValueDictionary[int, Any] = WeakValueDictionary()  # by any step in this OS process, by their ids
+SLOTTED_RECORDS: OrderedDict[int, Any] = OrderedDict()  # the same, for those that allow no weak reference
+SLOTTED_MAX = 10_000
 
 
 @dataclass(slots=True)
@@ -110,11 +114,11 @@ class ChangedArguments:
     def _claim(self, objects: Iterable[Any]) -> bool:
         """Note the objects along the path to a change. Return False if one of them is not this attempt's."""
         for record in filter(is_record, objects):
-            if id(record) in CHANGED_RECORDS and id(record) not in self._own_ids:
+            if id(record) not in CHANGED_RECORDS and id(record) not in SLOTTED_RECORDS:
+                self._own_ids.add(id(record))
+                _note_changed(record)
+            elif id(record) not in self._own_ids:
                 return False
-            self._own_ids.add(id(record))
-            with suppress(TypeError):  # it has slots
-                CHANGED_RECORDS[id(record)] = record
         return True
 
     def _tell_others(self, name: str, ids: Iterable[int]) -> list[OpenStep]:
@@ -195,6 +199,18 @@ class ChangedArguments:
                     return LOST.format(due.name, error)
             self._tell_others(due.name, [id(each.data) for each in due.rewrites])
         return None
+
+
+def _note_changed(record: object) -> None:
+    try:
+        CHANGED_RECORDS[id(record)] = record
+    except TypeError:
+        for _ in range(2):  # each new record looks at two old ones, and drops those that nothing else refers to
+            with suppress(KeyError):
+                oldest = SLOTTED_RECORDS.popitem(last=False)
+                if getrefcount(oldest[1]) > 2 and len(SLOTTED_RECORDS) < SLOTTED_MAX:  # the pair and the argument
+                    SLOTTED_RECORDS[oldest[0]] = oldest[1]
+        SLOTTED_RECORDS[id(record)] = record
 
 
 def _entry(along: list[Any], path: Path, change: DataChange | None) -> bytes:

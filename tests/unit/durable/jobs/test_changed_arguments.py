@@ -348,3 +348,34 @@ def test_random_changes_are_repeated_on_a_copy():
         for rewrite in [Rewrite(replayed, change) for change in changes]:
             rewrite.write()
         assert repr(replayed) == repr(roots), seed
+
+
+async def test_a_shared_client_with_slots_holds_no_job(script):
+    @dataclass(slots=True)
+    class Meter:
+        calls: int = 0
+
+    async def use(meter):
+        meter.calls += 1
+
+    async def body():
+        own = [Meter() for _ in range(50)]
+        for number, meter in enumerate([shared, shared, *own]):
+            await zc.step(f"use {number}", use, meter)
+        await leave_memory()
+        return sum(each.calls for each in own)
+
+    shared = Meter()
+    await script.start(body)
+    assert (await script.result(), shared.calls) == (50, 2)
+
+
+def test_records_with_slots_are_not_kept_after_their_jobs():
+    @dataclass(slots=True)
+    class Meter:
+        calls: int = 0
+
+    count = len(changed_arguments.SLOTTED_RECORDS)
+    for _ in range(1000):
+        changed_arguments._note_changed(Meter())
+    assert len(changed_arguments.SLOTTED_RECORDS) <= 2 * count + 2
