@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.testing import Simulation
 
 WAYS_TO_GO = [("a", "cancel"), ("a", "timeout"), ("a", "close")]
@@ -152,6 +154,25 @@ def test_a_stream_waits_for_its_turn_and_is_withdrawn(lab, name, way):
     assert lab.texts() == ["first0 begins"]
     lab.cluster.run_ms(40_000)
     assert sorted(lab.texts()) == ["end", "end", "first0 begins", "next0 begins"]
+
+
+def test_a_stream_that_is_given_up_without_a_withdrawal_frees_its_place(lab, monkeypatch):
+    """None is sent if the caller is cancelled just as its call times out, and a server under pressure refuses one."""
+    monkeypatch.setattr(ServiceCaller, "withdraw", lambda *_: None)
+
+    async def give_up(bus):
+        await lab.read(bus, "first", 0, 0)
+        lab.cluster.stall("a")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await lab.read(bus, "gone", 1, 0)
+
+    lab.serve("a", lab.steps)
+    lab.call("b", give_up)
+    lab.cluster.resume("a")
+    lab.call("b", lab.read, "next", 1, 0)
+    lab.cluster.run_ms(10_000)
+    assert lab.events == ["end", "next0 begins", 0, "end"]
 
 
 @pytest.mark.parametrize("stage", ["start", "item"])

@@ -476,8 +476,8 @@ cdef int receive_items(PeerConnection connection, Cursor* cursor) except -1:
     get_varint(cursor, &number)
     cdef Call call = connection.calls.find(number)
     cdef StreamInbox inbox = None if call is None else inbox_of(call)
-    if inbox is None:                               # the call has timed out
-        return 0
+    if inbox is None:       # it was given up, perhaps without a withdrawal, and an open stream has no deadline
+        return write_credit(connection, number, Amount(0, 0), HAS_LEFT)
     try:
         get_varint(cursor, &state)
         while cursor.at < cursor.end:
