@@ -21,11 +21,9 @@ __all__ = ["ErrorClasses", "Raises", "declare", "is_builtin", "known_classes", "
 ErrorClasses = tuple[type[Exception], ...]
 Raises = type[Exception] | ErrorClasses
 
-# Two classes are excluded, because an ``await`` or a loop would mistake them for its own end.
+_ENDS = (StopIteration, StopAsyncIteration)  # never built: an ``await`` or a loop would mistake one for its own end
 _BUILTINS: dict[str, type[Exception]] = {
-    wire_name(each): each
-    for each in vars(builtins).values()
-    if isinstance(each, type) and issubclass(each, Exception) and each not in (StopIteration, StopAsyncIteration)
+    wire_name(each): each for each in vars(builtins).values() if isinstance(each, type) and issubclass(each, Exception)
 }
 _declared: WeakValueDictionary[str, type[Exception]] = WeakValueDictionary()  # by wire name
 
@@ -57,7 +55,7 @@ def known_classes(names: tuple[str, ...], only: ErrorClasses | None = None) -> l
     if any(name not in known for name in names):
         roots = [declared[name] for name in names if name in declared]
         known = {wire_name(each): each for root in roots for each in _subclasses(root) if not is_builtin(each)} | known
-    return [known[name] for name in names if name in known]
+    return [known[name] for name in names if name in known and not issubclass(known[name], _ENDS)]
 
 
 def _subclasses(cls: type[Exception]) -> Iterator[type[Exception]]:

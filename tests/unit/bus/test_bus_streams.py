@@ -130,6 +130,16 @@ def test_an_error_follows_the_items_before_it(bus, is_async, kind, caplog):
     assert caplog.text.count(f"a request failed with {kind}") == 1
 
 
+def test_stop_async_iteration_in_a_plain_generator_is_an_error(bus):
+    def scan():
+        yield 0
+        raise StopAsyncIteration
+
+    bus.serve("scan", scan)
+    with pytest.raises(zc.RemoteError, match="StopAsyncIteration"):
+        read(bus)
+
+
 def test_wrong_arguments_and_no_server_raise_at_the_start(bus):
     with pytest.raises(zc.NoMember), bus.stream("scan", timeout_s=0.1):
         pass

@@ -16,6 +16,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error
+from zmqcluster.native import declared_errors
 
 if TYPE_CHECKING:
     from fractions import Fraction as OnlyForCheckers
@@ -236,6 +237,23 @@ def test_a_stream_checks_its_arguments_and_its_items(bus):
 # --- errors
 
 
+class SoldOut(StopIteration, StopAsyncIteration):
+    pass
+
+
+async def test_an_expected_error_is_never_taken_for_the_end_of_a_stream(node):
+    def items() -> Iterator[int]:
+        yield 1
+        raise zc.Refusal(SoldOut())
+
+    async with zc.AsyncBus("shop") as bus:
+        await bus.serve("items", items)
+        async with bus.proxy("items", items, raises=SoldOut)() as stream:
+            assert await anext(stream) == 1
+            with pytest.raises(zc.RemoteError, match="SoldOut"):
+                await anext(stream, None)
+
+
 def fail(how):
     raise {
         "declared": UnknownItem("gold"),
@@ -324,10 +342,11 @@ def test_plain_requests_get_a_refusal_as_a_remote_error(bus):
     assert isinstance(reply.error, ValueError) and isinstance(reply.error, zc.RemoteError)
 
 
-def test_a_declared_base_does_not_hide_an_argument_or_result_that_does_not_fit(bus, caplog):
+def test_a_declared_base_does_not_hide_an_argument_or_result_that_does_not_fit(bus, caplog, monkeypatch):
     def double(number: int):
         return object()
 
+    monkeypatch.setattr(declared_errors, "_declared", {})  # or every error would count as declared in later tests
     bus.serve("double", double, raises=Exception)
     for argument, kind in [("1", "DecodeError"), (1, "EncodeError")]:
         with pytest.raises(zc.RemoteError, match=kind):

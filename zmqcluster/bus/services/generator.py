@@ -129,7 +129,7 @@ class ServiceGenerator(ServiceFunction):
                 close(None)
                 raise
             return await result_of_thread(close(error))
-        return await result_of_thread(close(None))
+        return await result_of_thread(close(steps.error))
 
     def _abandon_later(self, abandoned: threading.Event) -> None:
         self._scheduler.loop.call_later(STEP_GRACE_S, abandoned.set)

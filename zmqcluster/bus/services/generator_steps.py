@@ -83,9 +83,13 @@ class VirtualSteps:
 
     The virtual clock must stand still during a quick step, and go on while the generator waits for its reader. So the
     task asks for each step, and waits for it.
+
+    Attributes:
+        error: a StopAsyncIteration that the generator has raised, which the task takes for the end of the items.
     """
 
     def __init__(self, runner: HandlerRunner, context: Context) -> None:
+        self.error: StopAsyncIteration | None = None
         self._generator: Iterator[Any] = iter(())
         self._work = new_queue()
         thread = DaemonThreads(1, "zmqcluster-stream")  # an idle one of the pool would slow the test's clock down
@@ -112,7 +116,11 @@ class VirtualSteps:
 
     async def __anext__(self) -> Any:
         await asyncio.sleep(0)  # the item before it leaves, because the clock cannot tell whether this step is slow
-        item = await result_of_thread(self.submit(next, self._generator, END))
+        try:
+            item = await result_of_thread(self.submit(next, self._generator, END))
+        except StopAsyncIteration as error:
+            self.error = error
+            raise
         if item is END:
             raise StopAsyncIteration
         return item
