@@ -53,7 +53,10 @@ NO_REPLY = NoReply()
 USE_STREAM = (
     "the service {0!r} is a generator, so the request did not run: write `with bus.stream({0!r}, ...) as items:`"
 )
-USE_REQUEST = "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`"
+USE_REQUEST = (
+    "the service {0!r} is no generator, so it did not run: write `bus.request({0!r}, ...)`. If its function returns an "
+    "iterator, let the function `yield` the items instead"
+)
 OLD_READER = "it runs a later release, whose streams zmqcluster 0.10 cannot read, so upgrade this program"
 
 
