@@ -107,6 +107,10 @@ class Endpoint:
             self._on_services_started(self.services)
         return self.services
 
+    def retains(self, topic: str) -> bool:
+        """Return whether a later subscriber still gets a value of ``topic`` from this node."""
+        return topic in self._shared.retainer
+
     def on_server_started(self) -> None:
         self.has_state = True
         report_to_job(ChannelEvent.READY)

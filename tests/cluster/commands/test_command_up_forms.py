@@ -14,13 +14,13 @@ pytestmark = pytest.mark.cluster
 
 # After its stop, it still needs its pool, and then prints its result. A second SIGTERM would end it at once.
 WORK = """
-import multiprocessing, os, sys
+import contextlib, multiprocessing, os, sys
 from concurrent.futures import ProcessPoolExecutor
 import zmqcluster as zc
 
 pool = ProcessPoolExecutor(1, multiprocessing.get_context("fork"))
 pool.submit(abs, 0).result()
-with zc.Bus("job") as bus:
+with contextlib.suppress(SystemExit), zc.Bus("job") as bus:  # SIGTERM may come just before the wait
     bus.on("rows", print)
     print("ready", file=sys.stderr)
     open(os.environ["READY"], "w").close()

@@ -109,7 +109,7 @@ with zc.Bus("job") as bus, zc.Bus("other") as other, (second := eval(sys.argv[1]
         print(message.value)
 """
 CLIENT = """
-import sys
+import sys, time
 import zmqcluster as zc
 
 with zc.Bus("job") as bus:
@@ -239,7 +239,7 @@ def test_client_gets_the_server_that_is_listed_above_it(job, call):
 
 
 STAGE = """
-import os, time
+import os, threading, time
 import zmqcluster as zc
 
 def refuse(message):
@@ -248,6 +248,11 @@ def refuse(message):
 def retried(message):
     assert message.tries > 1
 
+def fail_in_loop():
+    with bus.subscribe("rows") as rows:
+        for row in rows:
+            1 / 0
+
 with zc.Bus("job", store="job.db") as bus:
     {}
     bus.wait()
@@ -255,6 +260,8 @@ with zc.Bus("job", store="job.db") as bus:
 ENQUEUE = "bus.consume('tasks', {}, queue='q', retries={}); bus.enqueue('tasks', 1); bus.stored_queue('q').join()"
 OUTCOMES = {
     "exception": ("bus.on('rows', lambda row: 1 / 0)", "had an exception in a handler"),
+    "loop in a thread": ("threading.Thread(target=fail_in_loop).start()", "had an exception in a handler or a loop"),
+    "wait after a subscription": ("with bus.subscribe('rows') as rows: rows.get()", None),
     "type": ("bus.on('rows', print, str)", "rejected a value"),
     "dead letter": (ENQUEUE.format("retried", 0), "left a dead letter"),
     "late": ("bus.publish('status', 0); time.sleep(600)", "subscribed too late"),
@@ -274,6 +281,39 @@ def test_status_says_whether_every_message_was_handled(job, tmp_path, case):
     with job("stage: python stage.py" + " | cat" * ("pipe" in case)) as system:
         assert system.wait() == bool(problem), system.output()
         assert problem is None or any(problem in each and "stage.1" in each for each in system.lines_of("up"))
+
+
+CRASHING_SERVER = f"""
+import zmqcluster as zc
+
+bus = zc.AsyncBus("job")
+
+class Stage(zc.GenServer):
+    async def init(self):
+        await bus.on("rows", self.handle)
+
+    @zc.cast
+    def handle(self, row):
+        assert row.value < {COUNT - 1}
+
+zc.run([bus, Stage], name="stage@127.0.0.1", topologies=[zc.Local()])
+"""
+
+
+def test_message_that_crashes_a_server_fails_the_job(job, tmp_path):
+    (tmp_path / "stage.py").write_text(CRASHING_SERVER, encoding="utf-8")
+    with job("stage: python stage.py") as system:
+        assert system.wait() == 1, system.output()
+        system.expect("had an exception in a handler or a loop: stage.1")
+
+
+def test_late_stage_has_not_missed_a_retained_value(job):
+    first = (
+        "bus.publish('rate', 1, retain=True), time.sleep(0.2), bus.serve('go', int), bus.request('done', timeout_s=30)"
+    )
+    late = "bus.request('go', timeout_s=30), bus.on('rate', print), bus.serve('done', int), bus.wait()"
+    with job(f'first: python client.py "{first}"\nlate: python client.py "{late}"', until="first") as system:
+        assert system.wait() == 0 and START_TIMED_OUT in system.output(), system.output()
 
 
 SAVES = f"""

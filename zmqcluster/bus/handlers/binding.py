@@ -39,6 +39,7 @@ from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.otp.server.init_origin import current_origin
 from zmqcluster.otp.supervision.lineage import Lineage, lineage_of
 from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.up_channel import LossCause, report_loss
 
 __all__ = ["HandlerBinding", "Start"]
 
@@ -277,7 +278,9 @@ class HandlerBinding:
         if not (isinstance(cause.reason, Crashed) and cause.reason.bus_handler == method.name):  # as of a linked server
             if type(message) is Message:
                 self._calls.on_interrupted()
-        elif self.identity is not None and type(message) is Message:
+            return True
+        report_loss(LossCause.RAISED)
+        if self.identity is not None and type(message) is Message:
             if self._calls.was_waiting_at_last_crash():
                 bad_messages().end_streak(self.identity)
             bad_messages().on_crash(self.identity, self._serial, message)

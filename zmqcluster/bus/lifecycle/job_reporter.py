@@ -20,6 +20,7 @@ from urllib.parse import quote
 from weakref import WeakSet
 
 from zmqcluster.bus.endpoint import Endpoint
+from zmqcluster.bus.lifecycle.signals import is_waiting_for_signal
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.readers import Readers
 from zmqcluster.core import current_scheduler
@@ -65,17 +66,19 @@ class JobReporter:
 
     def end(self, event: ChannelEvent = ChannelEvent.CLOSED) -> None:
         """In any thread: the launcher need not wait for this Bus any longer."""
-        self._report_topics()
+        self._report_topics(is_last=True)
         if self._is_reading and not self._has_ended:
             self._channel.write(self._name, event, self._key)
         self._has_ended = True
 
-    def _report_topics(self) -> None:
+    def _report_topics(self, *, is_last: bool = False) -> None:
+        """A retained value can be missed only after the end of its Bus."""
         published = self._endpoint.topics.published
-        if self._topics_count < min(len(published), TOPICS_MAX):
+        if is_last or self._topics_count < min(len(published), TOPICS_MAX):
             self._topics_count = len(published)
             for tally in published.busiest(TOPICS_MAX):
-                report_to_job(ChannelEvent.PUBLISHED, quote(tally.name))
+                if is_last or not self._endpoint.retains(tally.name):
+                    report_to_job(ChannelEvent.PUBLISHED, quote(tally.name))
 
     def _on_subscribing(self, backlog: Backlog) -> None:
         """Report it before a publisher can learn of it, so that a publisher that has waited does not seem early."""
@@ -88,7 +91,9 @@ class JobReporter:
 
     def _is_at_work(self) -> bool:
         """Return whether the program continues after its subscriptions."""
-        return not any(map(_waits_for_messages, self._endpoints)) and any(map(Readers.is_owner_running, self._blocks))
+        if any(map(_waits_for_messages, self._endpoints)):
+            return False
+        return any((owner := each.running_owner()) and not is_waiting_for_signal(owner) for each in self._blocks)
 
     def _on_subscribed(self) -> None:
         if not (self._is_reading or self._has_ended):

@@ -60,6 +60,7 @@ __all__ = [
     "forget_block",
     "is_block",
     "is_terminating",
+    "is_waiting_for_signal",
     "leave_at_sigterm",
     "note_closing",
     "time_after_sigterm_s",
@@ -94,6 +95,7 @@ class WorkerExit(SystemExit):
 
 
 _waits: dict[Callable[[], None], float] = {}  # the callback and ``shutdown_s`` of each; they may end in any order
+_waiters: dict[Callable[[], None], Consumer] = {}  # the thread or task of each wait
 _replaced: dict[int, Any] = {}  # the handlers that the waits have replaced by ``_on_signal``
 _last_of_wait: int | None = None  # the signal that has ended the latest wait
 _blocks: dict[object, SigtermBlock] = {}  # by their owners, the innermost last
@@ -115,6 +117,7 @@ def call_at_signal(callback: Callable[[], None], shutdown_s: float) -> None:
     if not _is_main_thread():
         return
     _waits[callback] = shutdown_s
+    _waiters[callback] = current_consumer()
     _replace_handler(signal.SIGINT)
     _update_handler()
     _replace_handler(signal.SIGTERM)
@@ -134,7 +137,13 @@ def forget_at_signal(callback: Callable[[], None]) -> None:
     if list(_waits) == [callback]:
         _restore()
     _waits.pop(callback, None)
+    _waiters.pop(callback, None)
     _update_handler()
+
+
+def is_waiting_for_signal(consumer: Consumer) -> bool:
+    """In any thread: return whether this thread or task is in a ``bus.wait()`` that a signal would end."""
+    return consumer in _waiters.copy().values()
 
 
 def was_ctrl_c() -> bool:
@@ -383,7 +392,7 @@ def _after_fork() -> None:
     if signal.getsignal(signal.SIGTERM) is _on_sigterm:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _default_action = _phase = None
-    for collection in (_waits, _blocks, _busy_loops):
+    for collection in (_waits, _waiters, _blocks, _busy_loops):
         collection.clear()
 
 

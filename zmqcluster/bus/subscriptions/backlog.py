@@ -13,10 +13,10 @@ from zmqcluster.bus.subscriptions.readers import Readers
 from zmqcluster.core import Delivery, Gap, ReentrantLock
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import HoldingBacklog
 from zmqcluster.support.constants import REPLAY_S
+from zmqcluster.support.up_channel import LossCause, report_loss
 
 if TYPE_CHECKING:
     from zmqcluster.bus.handlers.callbacks import BusCallback
-from zmqcluster.support.up_channel import LossCause, report_loss
 
 __all__ = ["BACKLOG_MAX", "Backlog"]
 
@@ -51,9 +51,9 @@ class GapCounts:
         """The subscription wants every message."""
         self._fails_job = True
 
-    def report(self, cause: str) -> None:
+    def report(self, cause: LossCause) -> None:
         if self._fails_job:
-            report_loss(LossCause.REJECTED if cause == "invalid" else LossCause.GAP)
+            report_loss(cause)
 
     def add(self, gap: Gap, now_s: float) -> None:
         """Count messages that did not arrive."""
@@ -74,7 +74,7 @@ class GapCounts:
 
     def _of(self, cause: str) -> GapsOfCause:
         if cause not in self.by_cause:
-            self.report(cause)
+            self.report(LossCause.REJECTED if cause == "invalid" else LossCause.GAP)
             self.by_cause[cause] = GapsOfCause()
         return self.by_cause[cause]
 
@@ -184,5 +184,5 @@ class Backlog(HoldingBacklog):
     def on_rejected(self, delivery: Delivery, problem: str) -> None:
         """A reader cannot decode a message."""
         self.last_rejection = RejectedMessage(delivery.topic, delivery.publisher, problem, time.monotonic())
-        self.gaps.report("invalid")
+        self.gaps.report(LossCause.REJECTED)
         self.reject(delivery)

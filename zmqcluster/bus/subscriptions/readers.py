@@ -51,9 +51,9 @@ class Readers:
         self.loops[loop] = current_consumer()
         self.has_had_loop = True
 
-    def is_owner_running(self) -> bool:
-        """Return whether the thread or task that has begun the block still runs."""
-        return _is_running(self._owner)
+    def running_owner(self) -> Consumer | None:
+        """Return the thread or task that has begun the block, if it still runs."""
+        return self._owner if _is_running(self._owner) else None
 
     def add_caller(self) -> None:
         """The calling thread or task reads the subscription."""

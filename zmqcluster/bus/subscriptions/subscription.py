@@ -35,7 +35,7 @@ from zmqcluster.core import Reader, TaskLoop, TaskReader, ThreadLoop, ThreadRead
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.interrupts import GuardedBlock
-from zmqcluster.support.up_channel import report_abandoned
+from zmqcluster.support.up_channel import LossCause, report_abandoned
 
 __all__ = ["AsyncSubscription", "Subscription"]
 
@@ -54,6 +54,13 @@ def _report_unread(backlog: Backlog) -> None:
     elif is_terminating() and not backlog.latest and (unread_count := len(backlog)):
         log.warning(TERMINATED, backlog.topic, unread_count)
         report_abandoned()
+
+
+def _report_failed_loop(backlog: Backlog, error_type: object) -> None:
+    """The program may still exit with 0, as when the loop ran in a thread. A timeout of ``get`` is an ordinary end."""
+    has_failed = isinstance(error_type, type) and issubclass(error_type, Exception) and error_type is not TimeoutError
+    if has_failed and backlog.readers is not None and backlog.readers.has_had_loop:
+        backlog.gaps.report(LossCause.RAISED)
 
 
 class BaseSubscription[R: Reader]:
@@ -101,6 +108,7 @@ class BaseSubscription[R: Reader]:
             ack_state = self._consumers.ack_state(current_consumer(), may_fail=error_type is not None)
         else:
             _report_unread(block.backlog)
+            _report_failed_loop(block.backlog, error_type)
         reader.end()
         self._has_ended = True
         subscriptions = block.attachment.endpoint.subscriptions

@@ -8,7 +8,8 @@
    ``timeout`` are skipped, so they pass on the exit code, and send no second signal.
 2. When those have ended, each other process gets SIGTERM once its parent has ended. A program may need its children
    in order to stop gracefully.
-3. A *filter*, whose input is a pipe, gets no SIGTERM in the second step. The end of its input stops the filter.
+3. A *filter*, whose input is a pipe, gets no SIGTERM. The end of its input stops the filter. A user counts as a
+   filter only if another user does not, because nothing would stop ``tail -f log | python work.py`` otherwise.
 
 No process gets SIGTERM twice, because many programs abandon their work at the second signal.
 
@@ -66,7 +67,8 @@ class SessionStop:
         """Return the processes that get SIGTERM now."""
         if self._users is None:
             users = {_master_of(pid, members) for pid in self._importers if pid in members}
-            self._users = [pid for pid in sorted(users) if users.isdisjoint(_ancestors_of(pid, members))]
+            topmost = [pid for pid in sorted(users) if users.isdisjoint(_ancestors_of(pid, members))]
+            self._users = [pid for pid in topmost if not members[pid].reads_pipe] or topmost
         shell = [self.leader] if self._is_shell and self.leader in members else []
         due = [pid for pid in self._users if pid in members] or [
             pid

@@ -27,6 +27,7 @@ def table(tree):
         ("bash/ timeout/  python/   python", True, [3], [[1, 3], [2, 4]]),
         ("uv/ python/  python/  python", False, [3, 4], [[2], [1, 3, 4]]),  # only the workers of a web server import it
         ("bash/ tail/ |python/ |sort", True, [3], [[1, 3], [2]]),
+        ("bash/ python/ |python", True, [2, 3], [[1, 2]]),
         ("npm/ sh/  node", False, [], [[1], [2], [3]]),
         ("bash/ bash/  server/  |sort", True, [], [[1, 2], [3]]),
     ],

@@ -246,6 +246,7 @@ def test_drain_lasts_while_the_program_reports():
         assert system.tell("tick") + system.report("w1", "draining") == []
     assert system.wait() == ["term w1", "term w2"]
     assert system.notes[1:] == ["w1 is finishing its messages", "w1 has not answered for 60 s"]
+    assert system.rules.audit.problems() == ["these programs have lost a process with an open subscription: w1"]
 
 
 def test_crash_ends_the_drain_of_a_program():

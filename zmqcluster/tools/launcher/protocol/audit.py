@@ -3,7 +3,7 @@
 A program reports most losses itself. Two follow only from the reports of several programs of a job:
 
     late     the job has started without the program, and an earlier stage has published what the program missed
-    killed   the program has exited with 0, but one of its Buses has vanished, as in ``python work.py | tee log``
+    killed   the program has not failed, but one of its Buses has vanished: behind a ``|``, or in a web server's worker
 """
 
 from collections import defaultdict
@@ -18,7 +18,7 @@ DESCRIPTIONS: dict[str, str] = {
     LossCause.ABANDONED: "have abandoned messages",
     LossCause.GAP: "have had a gap in a subscription",
     LossCause.REJECTED: "have rejected a value that does not fit its type",
-    LossCause.RAISED: "have had an exception in a handler",
+    LossCause.RAISED: "have had an exception in a handler or a loop",
     LossCause.DEAD_LETTER: "have left a dead letter",
     LossCause.CRASHED: "have ended with an exception",
     LossCause.KILLED: "have lost a process with an open subscription",
@@ -40,6 +40,7 @@ class LossAudit:
         self._ready: set[str] = set()
         self._open: set[tuple[str, str]] = set()  # the programs and keys of the Buses that have subscribed
         self._finished: set[str] = set()
+        self._silent: set[str] = set()
 
     def on_report(self, name: str, event: str, key: str) -> None:
         if name not in self._stage_of:
@@ -69,9 +70,13 @@ class LossAudit:
         """The program has exited with 0, without having been stopped."""
         self._finished.add(name)
 
+    def on_silent(self, name: str) -> None:
+        """A Bus of the program has not answered in its drain. If the Bus was only frozen, it still closes."""
+        self._silent.add(name)
+
     def problems(self) -> list[str]:
         """Return a line for each cause of a loss, when all programs have ended."""
-        self._losses[LossCause.KILLED] |= {name for name, _ in self._open} & self._finished
+        self._losses[LossCause.KILLED] |= {name for name, _ in self._open} & (self._finished | self._silent)
         for name in (self._skipped & self._importers) - self._ready - self._finished:
             if any(not any(matches(each, topic) for each in self._patterns) for topic in self._topics_before(name)):
                 self._losses[LossCause.LATE].add(name)

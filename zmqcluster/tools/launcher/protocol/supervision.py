@@ -204,6 +204,7 @@ class Supervision:
                 effects.append(ProgramNote(program.name, text))
             elif program.frozen_ms is not None and program.frozen_ms <= now_ms:
                 program.frozen_ms = None
+                self.audit.on_silent(program.name)
                 effects.append(ProgramNote(program.name, f"has not answered for {FROZEN_MS // 1000} s"))
                 effects += self._continue_stop(now_ms)
         return effects + self._continue_start(now_ms)
