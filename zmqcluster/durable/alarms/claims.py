@@ -67,5 +67,5 @@ def claim_in(mark: list[Any]) -> TimerClaim | None:
 
 def _own_identity() -> tuple[str, int, str, int]:
     scheduler = current_scheduler()
-    process = ("", 0) if scheduler.virtual else (pid_space(), os.getpid())  # a seed always gives the same states
-    return scheduler.node, scheduler.incarnation, *process
+    space, pid = ("", 0) if scheduler.virtual else (pid_space(), os.getpid())  # a seed always gives the same states
+    return scheduler.node, scheduler.incarnation, space, pid

@@ -313,7 +313,7 @@ class Rewrite:
         values = list(change.values)
         for position, path in change.moved.items():
             *_, values[position] = objects_along(roots, path)
-        self._parts = self._present()
+        self._parts: dict[Any, Any] = self._present()
         if self._kind.form == "sequence":
             fits = self._splice(change, values)
         else:

@@ -20,7 +20,7 @@ SKIPPED = "w1 imported 7; w1 skipped"
         (f"{SKIPPED}; w2 subscribing rows,q; read published rows; w1 subscribing rows,q; w1 ready", None),
         (f"{SKIPPED}; write subscribing rows,; read published rows", None),  # w1 only publishes
         ("w1 skipped; read published status", None),  # w1 is a database server
-        ("w1 ready; read published rows; w1 subscribing rows,", None),  # it takes a sample
+        ("w1 ready; read published rows; w1 subscribing rows,", LATE),  # it was ready through a service
         ("w1 reading 7.1; w1 finished", KILLED),
         ("w1 reading 7.1; w1 closed 7.1; w1 finished", None),
         ("w1 lost nonsense; stranger lost gap", None),

@@ -2,7 +2,7 @@
 
 A program reports most losses itself. Two follow only from the reports of several programs of a job:
 
-    late     the job has started without the program, and an earlier stage has published what the program missed
+    late     an earlier stage has published a topic before the program subscribed to it, or while it was still starting
     killed   the program has not failed, but one of its Buses has vanished: behind a ``|``, or in a web server's worker
 """
 
@@ -88,8 +88,7 @@ class LossAudit:
 
     def _on_subscribing(self, name: str, key: str) -> None:
         pattern, queue = map(unquote, key.partition(",")[::2])
-        may_have_missed = name in self._skipped and key not in self._joined
-        if may_have_missed and any(matches(pattern, topic) for topic in self._topics_before(name)):
+        if key not in self._joined and any(matches(pattern, topic) for topic in self._topics_before(name)):
             self._losses[LossCause.LATE].add(name)
         self._patterns.add(pattern)
         if queue:
