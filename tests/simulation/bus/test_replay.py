@@ -588,6 +588,13 @@ def test_queue_and_mailbox_get_a_gap_and_no_replay(pair):
     assert (got[1].cause, got[1].publisher) == ("lost", pair.name_of("a"))
 
 
+def test_queue_gets_no_gap_for_the_other_topics_of_a_publisher_that_returns(pair):
+    member, reader = pair.subscribe("orders", queue="q"), pair.subscribe()
+    pair.publish(0, every_ms=100)
+    outage(pair, 1)
+    assert (member.read(), reader.read()) == ([], [0, 1])
+
+
 def test_missed_broadcast_of_a_pubsub_is_a_gap_beside_the_replay(pair):
     pubsub = zc.PubSub(SCOPE)
 

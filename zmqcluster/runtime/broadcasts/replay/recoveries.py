@@ -1,7 +1,7 @@
 """``Recoveries``: the subscriptions of the Buses of one node, and what they are told about each publisher.
 
     what happens                      a subscription gets                            a member of a queue gets
-    a session begins again            a replay, and no gap of the ledger             the ledger's gap
+    a session begins again            a replay, and no gap of the ledger             only its own: see queue_losses.py
     the publisher stays away          a gap after RETURN_S, or its longer replay_s   a gap after RETURN_S
     it is seen to die                 a gap at once, if it has had or missed a message of that publisher
     it says goodbye                   a gap, if a replay was still due
@@ -237,6 +237,8 @@ class Recoveries:
             return set(recovery.holes)
         if report.key is not None:  # a hole without a position may end without a replay, and release older messages
             return {*filter(recovery.lacks_messages, recovery.holes), *self._past_skipped(report, str(report.key))}
+        if account.lost_s > -inf:  # the publisher knows what it has assigned or skipped, and tells each queue of that
+            return set(self._of_scopes([report.scope]))
         return self.subscribers
 
     def _past_skipped(self, report: ReportGap, topic: str) -> Iterator[ReplayTarget]:
