@@ -99,8 +99,9 @@ OWN_SUBSCRIPTION = (
 Room = CreditWindow | Allowance
 Rooms = tuple[Room, ...]  # a message needs one of them. An ordinary subscription is a group of one
 
-PERIOD_S = 10.0  # a publisher is slowed down if it waits for most of this time
-RECENT_S = 0.3  # the tools name a cause until its last wait is this old
+PERIOD_S = 10.0  # the log says that a publisher is slowed down if it waits for most of this time
+SLOWED_SHARE = 0.2  # the tools say so if it waits for this share
+RECENT_S = 0.3  # the tools name a cause for at least this long after its last wait
 
 
 class WaitingCall:
@@ -805,7 +806,8 @@ class Pace[K: Hashable]:
     def __init__(self) -> None:
         self.topics: dict[K, str] = {}
         self._waiting: Counter[K] = Counter()
-        self._ended_s: dict[K, float] = {}
+        self._began_s: dict[K, float] = {}
+        self._named_until_s: dict[K, float] = {}
         self._waited_s: dict[K, float] = {}  # in this period
         self._slow_s: dict[K, float] = {}  # in the periods before, while the cause has set the pace
         self._any_waited_s = 0.0
@@ -817,15 +819,19 @@ class Pace[K: Hashable]:
             self._slow_s = {}
             self._begin_period(now_s)
         self._count(cause, now_s)
+        self._began_s.setdefault(cause, now_s)
         self._waiting[cause] += 1
         self.topics[cause] = topic
 
     def end_wait(self, cause: K, now_s: float) -> None:
         self._count(cause, now_s)
-        self._ended_s[cause] = now_s
         self._waiting[cause] -= 1
         if not self._waiting[cause]:
             del self._waiting[cause]
+            # Room comes in batches, so a wait may be followed by a longer time without one. A stall is no batch.
+            waited_s = now_s - self._began_s.pop(cause)
+            between_s = min(waited_s * (1 / SLOWED_SHARE - 1), PERIOD_S / 2) if waited_s < HELD_S else 0.0
+            self._named_until_s[cause] = max(now_s + max(RECENT_S, between_s), self._named_until_s.get(cause, -inf))
 
     def review(self, now_s: float) -> K | None:
         """At the end of a period in which the publisher has mostly waited, return the main cause."""
@@ -834,18 +840,19 @@ class Pace[K: Hashable]:
         for cause in self._waiting:
             self._count(cause, now_s)
         longest_s = max(self._waited_s.values(), default=0.0)
-        is_slow = 2 * self._any_waited_s > now_s - self._period_s
+        share = self._any_waited_s / (now_s - self._period_s)
+        is_slow = share > SLOWED_SHARE
         causes = {cause: each_s for cause, each_s in self._waited_s.items() if is_slow and 2 * each_s >= longest_s}
         self._slow_s = {cause: self._slow_s.get(cause, 0.0) + each_s for cause, each_s in causes.items()}
         self._begin_period(now_s)
-        return max(causes, key=causes.__getitem__, default=None)
+        return max(causes, key=causes.__getitem__, default=None) if share > 0.5 else None
 
     def causes(self, now_s: float) -> dict[K, float]:
         """Return those that set the pace, each with the time for which the publisher has waited for it."""
         return {
             cause: each_s + self._waited_s.get(cause, 0.0) + (now_s - self._changed_s[cause] if is_waiting else 0.0)
             for cause, each_s in self._slow_s.items()
-            if (is_waiting := cause in self._waiting) or now_s < self._ended_s[cause] + RECENT_S
+            if (is_waiting := cause in self._waiting) or now_s < self._named_until_s[cause]
         }
 
     def _count(self, cause: K, now_s: float) -> None:
@@ -860,4 +867,4 @@ class Pace[K: Hashable]:
         self._any_waited_s = 0.0
         self._waited_s = {}
         for ended in self.topics.keys() - self._slow_s.keys() - self._waiting.keys():
-            del self.topics[ended], self._changed_s[ended], self._ended_s[ended]
+            del self.topics[ended], self._changed_s[ended], self._named_until_s[ended]

@@ -80,7 +80,7 @@ SILENT_REASONS = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF, nodedown_r
 
 
 class Stall(NamedTuple):
-    """A topic for which ``publish`` has long been waiting, or waits most of the time. The tools show it."""
+    """A topic for which ``publish`` has long been waiting, or waits much of the time. The tools show it."""
 
     scope: str
     topic: str
