@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.web.browser import OpenPage, chromium, expect, open_page
+from tests.support.web.browser import OpenPage, chromium, expect, open_page, unreached_by_tab
 
 pytestmark = pytest.mark.cluster
 
@@ -114,6 +114,11 @@ def test_the_keyboard_is_enough(opened: OpenPage) -> None:
     expect(page.locator("#story")).to_contain_text("The network is cut: a b c | d e", timeout=RUN_MS_MAX)
     page.locator("#reset").press("Enter")
     expect(page.locator("#story li")).to_have_count(0, timeout=RUN_MS_MAX)
+
+
+def test_tab_reaches_every_control(opened: OpenPage) -> None:
+    expect(opened.page.get_by_role("button", name="node b, up")).to_be_visible()
+    assert unreached_by_tab(opened.page) == unreached_by_tab(opened.page, "Shift+Tab") == []
 
 
 def test_phone_in_the_dark(browser: Any, address: str) -> None:

@@ -10,9 +10,18 @@ from typing import Any
 
 import pytest
 
-__all__ = ["OpenPage", "chromium", "expect", "open_page"]
+__all__ = ["OpenPage", "chromium", "expect", "open_page", "unreached_by_tab"]
 
 OPTIONS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-component-update"]
+
+MARK_CONTROLS = """() => {
+    const all = document.querySelectorAll("a[href], button, input, select, textarea, summary, [tabindex]")
+    const controls = [...all].filter(each => each.checkVisibility() && !each.disabled && each.tabIndex >= 0)
+    window.unreached = new Set(controls.filter(each => each.type !== "radio" || each.checked))
+    for (const each of unreached) each.addEventListener("focus", () => unreached.delete(each))
+    document.activeElement.blur()
+    return controls.length
+}"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +47,15 @@ def chromium() -> Iterator[Any]:
 
 def expect(locator: Any) -> Any:
     return pytest.importorskip("playwright.sync_api").expect(locator)
+
+
+def unreached_by_tab(page: Any, key: str = "Tab") -> list[str]:
+    """Press ``key`` for two rounds of the page, and return the visible controls that never had the focus."""
+    count = page.evaluate(MARK_CONTROLS)
+    assert count > 0
+    for _ in range(2 * count + 4):
+        page.keyboard.press(key)
+    return list(page.evaluate("[...unreached].filter(each => each.isConnected).map(each => each.outerHTML)"))
 
 
 def open_page(browser: Any, address: str, **options: Any) -> OpenPage:

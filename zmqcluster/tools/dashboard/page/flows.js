@@ -12,6 +12,7 @@ const FLOW_HEIGHT = 50, PROGRAM_HEIGHT = 30 // of a box and the gap below it, in
 const COLUMNS = { senders: [0, 21], flows: [34, 66], receivers: [79, 100] } // left and right edge, in percent
 const NARROW_COLUMNS = { senders: [0, 22], flows: [28, 72], receivers: [78, 100] }
 const NARROW = 560 // pixels
+const SPLITTABLE = /^[ -~\p{Script=Latin}\p{Script=Greek}\p{Script=Cyrillic}\p{Script=Han}]*$/u
 const LINE_MIN = 1.5, LINE_MAX = 9
 
 let chosen = null // the key of the box that is pointed at: only its lines are in full colour
@@ -86,8 +87,12 @@ function spread(boxes, height) {
   return runs.flatMap(run => run.map(({ name }, index) => ({ name, y: top(run) + (index + 0.5) * PROGRAM_HEIGHT })))
 }
 
-// A long name loses its middle, because similar names differ at the end.
-const ends = name => [[...name].slice(0, -3), [...name].slice(-3)].map(part => element("span", {}, part.join("")))
+// A long name loses its middle, because similar names differ at the end. Two boxes would reorder the text of a script
+// that runs from right to left, and break up joined letters, so such a name loses its end.
+function ends(name) {
+  if (!SPLITTABLE.test(name)) return [element("span", { dir: "auto" }, name)]
+  return [[...name].slice(0, -3), [...name].slice(-3)].map(part => element("span", {}, part.join("")))
+}
 
 // Logarithmic: a camera sends a million times the bytes of a sensor.
 const widthOf = ({ per_s, bytes_per_s }) => Math.max(LINE_MIN, Math.min(LINE_MAX, 1.4 * Math.log10(Math.max(per_s * 10, bytes_per_s / 10))))

@@ -72,12 +72,19 @@ export class Picture {
     const { x, y } = this.places.get(name)
     const isButton = Boolean(this.onNode)
     const disc = element("g", { transform: `translate(${x} ${y})`, "data-node": name, ...isButton && { tabindex: 0, role: "button",
-      onkeydown: event => (event.key === "Enter" || event.key === " ") && (event.preventDefault(), this.onNode(name, disc)) } },
+      onkeydown: event => this.#onKey(event, name) } },
       element("circle", { r: this.nodeRadius }))
     const note = element("text", { class: "note", x, y: y + this.nodeRadius + 25 })
     this.layers.nodes.append(disc)
     this.layers.labels.append(element("text", { x, y: y + this.nodeRadius + 14 }, labelOf(name)), note)
     this.nodes.set(name, { disc, note })
+  }
+
+  // It returns nothing, because a handler that returns false cancels the key.
+  #onKey(event, name) {
+    if (event.key !== "Enter" && event.key !== " ") return
+    event.preventDefault()
+    this.onNode(name, this.nodes.get(name).disc)
   }
 
   #drawEdges(edges) {
