@@ -110,7 +110,7 @@ def look_until(kinds: set[str], *arguments: str) -> dict[str, str]:
         if ended.returncode == 0:
             document = json.loads(ended.stdout)
             problems = {each["kind"]: each["text"] for each in document["findings"] if each["is_problem"]}
-            if problems.keys() == kinds:
+            if problems.keys() - {"cluster"} == kinds:  # which also has each overload
                 return problems
         assert time.monotonic() < deadline_s, ended.stdout + ended.stderr
 
@@ -147,6 +147,7 @@ def test_factory_is_healthy_until_seven_mistakes_are_made(start: Start) -> None:
     expected = {
         "mistyped_topic": ["typo", "'camrea.*'", "'camera.belt'"],
         "mistyped_scope": ["astray", "'factroy'", "'factory'"],
+        "went_down": ["grader", "sensor"],
         "dead_publisher": ["sensor, the publisher of 'sensor.oven'"],
         "slow_subscriber": ["slow reads 'camera.*'"],
         "no_server": ["nobody serves 'grade'", "one"],

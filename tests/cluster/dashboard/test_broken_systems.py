@@ -16,7 +16,7 @@ import pytest
 
 from tests.cluster.dashboard.test_bus_page import SHOWN_MS_MAX, first_line, kill
 from tests.support.releases import NEW, OLD, needs_release
-from tests.support.web.browser import chromium, expect, open_page
+from tests.support.web.browser import chromium, expect, open_page, unreached_by_tab
 
 pytestmark = pytest.mark.cluster
 
@@ -211,6 +211,33 @@ def test_a_frozen_or_ended_server_and_a_page_that_has_slept_mark_the_figures_as_
     expect(page.locator("#page")).to_have_class(re.compile("old"))
 
 
+def test_an_old_page_is_pale_and_a_click_says_why_it_fails(host):
+    host.start(TICKER)
+    page = host.open()
+    host.shows("All is well")
+    host.page.context.clear_cookies()  # as for a dashboard that was restarted with a new token
+    host.shows("The figures below are old")
+    assert page.locator("section.nodes").evaluate("each => getComputedStyle(each).opacity") == "0.4"
+    page.locator("#nodes").get_by_role("button", name="ticker").click()
+    host.shows("open the URL that it printed", "#details")
+
+
+def test_tab_reaches_every_control(host):
+    host.start(SHOP)
+    host.start(TICKER.replace('name="ticker"', 'name="ticker", topologies=[zc.Local()]'))
+    page = host.open()
+    host.shows("ticks", "#flows")
+    expect(page.get_by_role("button", name="node shop, up")).to_be_visible()
+    assert unreached_by_tab(page) == unreached_by_tab(page, "Shift+Tab") == []
+
+
+def test_a_name_that_runs_from_right_to_left_stays_in_one_piece(host):
+    host.start(TICKER.replace("ticks", "טמפרטורה"))
+    page = host.open()
+    host.shows("טמפרטורה", "#flows")
+    assert page.locator(".flow b span").all_inner_texts() == ["טמפרטורה"]
+
+
 def test_a_frozen_program_is_in_the_headline_until_it_resumes(host):
     ticker = host.start(TICKER)
     host.start(IDLE, "other")
@@ -265,8 +292,8 @@ def test_a_queue_outlives_its_only_consumer_and_the_copied_command_shows_its_dea
 
     kill(billing)
     host.shows("no program consumes the stored queue 'mailing'")
-    host.shows("1 failed")
-    host.shows(re.compile(r"mailing.*counted \d+ s ago"), "#stored-queues")
+    host.shows("has given up on 1 message")
+    host.shows("our store.db")
 
 
 def test_a_store_that_cannot_be_read_is_in_the_headline(host, tmp_path):

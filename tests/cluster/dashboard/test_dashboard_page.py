@@ -113,9 +113,9 @@ def test_a_killed_node_is_reported_and_its_workers_move(
 ) -> None:
     nodes["c"].kill()
     page = opened.page
-    down = re.compile(r"c went down \d+ s ago. 30 workers run on the other 2. Its process ended, or .*")
+    down = re.compile(r"c went down \d+ s ago. 30 workers run on the other 2. Its process ended.*")
     expect(page.locator("#sentences")).to_have_text(down, timeout=SHOWN_MS_MAX)
-    expect(page.locator("#events")).to_contain_text("its process ended, or the connection broke")
+    expect(page.locator("#events")).to_contain_text("c went down: its process ended")
 
 
 def test_no_error_and_no_request_elsewhere(opened: OpenPage) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -42,6 +43,7 @@ from zmqcluster.core import PendingRequest, RequestRoute, Scheduler, at_end, cur
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.network.discovery.end_notes import crash_name
 from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
@@ -141,6 +143,8 @@ class BusAttachment:
         self._has_had_ctrl_c = False
         self._assigning_thread: int | None = None  # the thread that is giving it a node
         self._own_node: OwnNode | None = None
+        self._is_tool = is_tool
+        self._block_error: object = None
         self._scheduler: Scheduler | None = None
         self._watcher: Pid | None = None
         self._closing: asyncio.Task[list[str]] | None = None
@@ -299,9 +303,16 @@ class BusAttachment:
     def on_block_ended(self, error_type: object) -> None:
         """Its last block ends, with an exception of this type or with None."""
         self.closed.add_done_callback(lambda _: forget_block(self))  # the caller may not wait for that
+        self._block_error = error_type
         if isinstance(error_type, type) and not issubclass(error_type, Exception | SystemExit):
             self._was_block_interrupted = not is_terminating()  # SIGTERM cancels a task, but allows for ``shutdown_s``
             self._has_had_ctrl_c = self._has_had_ctrl_c or issubclass(error_type, KeyboardInterrupt)
+
+    def crash(self) -> str:
+        """Return the class of the exception that has ended its block or its program, or ""."""
+        is_uncaught = HOST.is_exiting and not hasattr(sys, "ps1")  # a prompt keeps the last exception of any input
+        error_type = self._block_error or (type(getattr(sys, "last_exc", None)) if is_uncaught else None)
+        return "" if self._is_tool else crash_name(error_type)
 
     def may_wait_for_tasks(self) -> bool:
         self.check()

@@ -18,6 +18,7 @@ from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.own_node import BusOptions, dial_round_s, has_addresses, own_node, unreached_addresses
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import UsageError
+from zmqcluster.network.discovery.end_notes import CRASH
 from zmqcluster.program.client_options import JOIN_S_MAX
 from zmqcluster.program.host.futures import settle
 from zmqcluster.program.host.lease import Lease
@@ -180,6 +181,7 @@ class SharedNode:
             with suppress(asyncio.CancelledError):  # the loop ends, and waits for this task
                 await lease.until_released()
             await self._close_attachments()
+            node.scheduler.node_local[CRASH] = "" if self._last is None else self._last.crash()
         self._unreached = stopping.unreached
 
     async def _close_attachments(self) -> None:

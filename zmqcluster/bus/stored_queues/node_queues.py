@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Hashable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -12,9 +13,11 @@ from zmqcluster.bus.lifecycle.own_node import has_addresses
 from zmqcluster.bus.stored_queues.throttle import FetchThrottle, QueuePause
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import ConfigError
+from zmqcluster.network.discovery.store_notes import note_store
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
+from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
@@ -67,14 +70,26 @@ class NodeQueues:
 
     async def open(self, scope: str) -> None:
         """Idempotent. Raises OSError and ConfigError."""
+        was_open = bool(self.store.identity)
         await self.store.open()
+        if not was_open:
+            self._note_store()
         self.wakeups.add_scope(scope)
+
+    def _note_store(self) -> None:
+        """Let the tools find the store when no program has it any more."""
+        node, store = self.node, self.node.store
+        if self.store.identity and isinstance(store, SqlStore):
+            file = str(getattr(store, "path", ""))
+            with suppress(ConfigError):  # no run directory is left
+                note_store(node.run_directories(), node.cluster, self.store.identity, file, node.name)
 
     async def release(self) -> None:
         self.users_count -= 1
         if self.users_count:
             return
         self.node.scheduler.node_local.pop(NODE_QUEUES, None)
+        self._note_store()
         self.wakeups.close()
         if self._deleting is not None:
             self._deleting.cancel()

@@ -13,6 +13,8 @@
     protocol/dial_plan.py  decides whom a Bus dials, and for whom its messages wait
     entry_cache.py      the entries of the run directory that a node has read
     loss_notes.py       tells a subscriber that did not answer that it has lost messages
+    end_notes.py        tells the tools which programs have crashed or were killed
+    store_notes.py      tells the tools which stores have queues
     static.py           ``Static``: a fixed list
     hosts_file.py       ``HostsFile``: a list in a file that may change
     multicast.py        ``Multicast``: the nodes of one network

@@ -26,6 +26,7 @@ from zmqcluster.core import Scheduler, hash64
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Address, Host
+from zmqcluster.network.discovery.end_notes import CRASH, note_end, note_kill
 from zmqcluster.network.discovery.entry_cache import EntryCache
 from zmqcluster.network.discovery.hidden_programs import has_hidden_programs, stamps_of
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
@@ -98,6 +99,7 @@ class NodeEntries:
         self._patterns: set[tuple[int, str]] | None = None  # see ``NodeEntry``
         self._published: PublishedTopics | None = None  # during the close
         self._entry: NodeEntry | None = None
+        self._scheduler: Scheduler | None = None
         self._locks: NameLocks | None = None
         self._file_name = ""  # of the entry
         self._written: NodeEntry | None = None
@@ -293,7 +295,7 @@ class NodeEntries:
         self._entry = entry
         self._written = None
         self._locks = locks
-        scheduler = getattr(host, "scheduler", None)
+        scheduler = self._scheduler = getattr(host, "scheduler", None)
         self._follow_scopes(scheduler)
         self.meetings = None
         if dial_needed is not None and scheduler is not None and scheduler.node_local[LOCAL_NODES] is self:
@@ -458,13 +460,15 @@ class NodeEntries:
             self._keeping.cancel()
         if self.meetings is not None:
             self.meetings.close()
-        if self._locks:
+        if self._locks and self._entry:
+            crash = "" if self._scheduler is None else self._scheduler.node_local.get(CRASH, "")
             for directory in self._locks.held:
+                note_end(directory.parent, self._entry, crash)
                 with contextlib.suppress(OSError):
                     (directory / self._file_name).unlink()
             self._locks.release()
             remove_notes(self._directories, self._name)
-        self._locks = self._keeping = None
+        self._locks = self._keeping = self._scheduler = None
         self.is_incomplete = False
 
 
@@ -488,6 +492,7 @@ def _remove(directory: Path, name: str) -> None:
     lock = NameLock(directory, name)
     with contextlib.suppress(ConfigError, OSError):  # NameInUse is one; or the disk is full or read-only
         lock.acquire()
+        note_kill(directory.parent, name)
         for suffix in (SUFFIX, DRAFT_SUFFIX):
             (directory / f"{name}{suffix}").unlink(missing_ok=True)
         remove_stale_sockets(directory.parent, name)

@@ -10,6 +10,7 @@
         4c1f…9a.blocked        exists while the node's event loop is blocked; see ``loop_watchdog``
         created                empty; its time is the age of the directory; see ``discovery.hidden_programs``
         nodes/                 the entries; see ``discovery.local``
+        ends/, stores/         notes for the tools; see ``discovery.end_notes`` and ``discovery.store_notes``
 
 4c1f…9a is a hash of the node's full name, because the path of a socket has at most 100 bytes.
 Rule: a node has its files in every directory, and searches every one. Two nodes find each other if their environments

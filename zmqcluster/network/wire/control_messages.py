@@ -2,7 +2,7 @@
 
     HELLO   {name, incarnation, cluster, versions, capabilities, links, gossip, to, epoch, attempt}
     WELCOME {... all of HELLO, echo}      REFUSED {epoch, reason, detail}
-    READY   {name, epoch}      GOODBYE {epoch}      GOODBYE_ACK {epoch}
+    READY   {name, epoch}      GOODBYE {epoch, and perhaps crash}      GOODBYE_ACK {epoch}
     NEIGHBOURS {epoch, nodes: [[name, incarnation, [endpoint, ...]], ...]}
     PING    {number}      ACK {number}      LOST {by, target, epoch}
     PING_REQUEST {target, incarnation, number}      ALIVE, SUSPECT {the same}
@@ -169,6 +169,8 @@ def _encode(message: Control | Probe) -> bytes:
         fields |= zip(NODE_DESCRIPTION, node_description_values(message.node), strict=True)
     elif isinstance(message, Neighbours):
         fields["nodes"] = [(each.name, each.incarnation, each.endpoints) for each in message.nodes]
+    elif isinstance(message, Goodbye) and message.crash:
+        fields["crash"] = message.crash
     return bytes((kind,)) + pack(fields, CONTROL_BYTES_MAX - 1)
 
 
@@ -187,6 +189,8 @@ def decode_control(frame: bytes) -> Control | Probe:
     fields = _checked(packed, checks)
     if message in (Hello, Welcome):
         fields["node"] = NodeDescription(*_checked(packed, NODE_DESCRIPTION).values())
+    elif message is Goodbye and "crash" in packed:
+        fields |= _checked(packed, {"crash": _text})
     return message(**fields)
 
 

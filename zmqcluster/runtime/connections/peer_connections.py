@@ -26,6 +26,7 @@ from random import Random
 from zmqcluster.core import PeerConnection, Scheduler
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.end_notes import CRASH
 from zmqcluster.network.node_identity import NAME_THE_NODE, NO_NAME
 from zmqcluster.network.protocol.failure_detector.probes import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons
@@ -378,10 +379,11 @@ class PeerConnections:
         for name in stuck:
             self.disconnect(name, nodedown_reasons.STOPPED)
         left_s = max(deadline_s - self._loop.time(), round_trip_s)
-        await self.relay.say_goodbye(left_s / 2)
+        request = LeaveRequested(self._scheduler.node_local.get(CRASH, ""))
+        await self.relay.say_goodbye(request, left_s / 2)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(max(deadline_s, self._loop.time() + round_trip_s)):
-                await self._say_goodbye(bystanders)
+                await self._say_goodbye(request, bystanders)
         if unanswered := [*stuck, *self.up]:
             log.info("%s shuts down; its goodbye was not acknowledged by %s", self.own.name, ", ".join(unanswered))
         for peer in self.peers.all():
@@ -402,10 +404,10 @@ class PeerConnections:
         connections = [peer.connection for peer in self.peers.active_except(()) if peer.name in self.up]
         return [connection.node for connection in connections if connection and connection.buffered_bytes]
 
-    async def _say_goodbye(self, bystanders: Set[str]) -> None:
+    async def _say_goodbye(self, request: LeaveRequested, bystanders: Set[str]) -> None:
         for peer in self.peers.all():
             is_up = peer.name in self.up
-            self._driver.handle(peer, LeaveRequested() if is_up else EndRequested(nodedown_reasons.STOPPED))
+            self._driver.handle(peer, request if is_up else EndRequested(nodedown_reasons.STOPPED))
         while self.up:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._timing.round_trip_ms / 1000):

@@ -372,6 +372,8 @@ class SessionDriver:
         # The peer may or may not have handled the unacknowledged messages; they are not sent again.
         unacked_count = peer.connection.unacked_count if peer.connection else 0
         fields = {"reason": down.reason, "unacked_count": unacked_count}
+        if down.crash:
+            fields["crash"] = down.crash
         self._drop_connection(peer, down.reason)
         extra = log_fields("node.down", node=self._name, peer=peer.name, **fields)
         if down.reason != nodedown_reasons.STOPPED:  # otherwise this node is stopping, and the peer is healthy

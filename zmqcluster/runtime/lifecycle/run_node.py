@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.network.discovery.end_notes import CRASH, crash_name
 from zmqcluster.runtime.computing import adaptive_switch_interval
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.collector import frozen_objects, paced_collections
@@ -151,6 +152,9 @@ async def _run(node: Node, main: Main, arguments: tuple[Any, ...], time: Shutdow
             time.stop_now.add_done_callback(lambda _: ended.cancel())
             try:
                 return await ended
+            except Exception as error:
+                node.scheduler.node_local[CRASH] = crash_name(type(error))
+                raise
             finally:
                 is_own_end = not ended.cancelled() and not time.was_told
                 if is_own_end and (on_own_end := node.scheduler.node_local.get(ON_OWN_END)):

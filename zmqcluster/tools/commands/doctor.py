@@ -6,7 +6,7 @@
     cause: port. start the node, or give its port in the name                                       (exit code 11)
 
 With one node as argument, a hidden node tries to connect to it from here; with two, the first one tries.
-Without any, it checks the traffic of the programs of this host, and of their peers: see tools/monitoring/traffic.
+Without any, it checks the programs of this host, and their peers: see tools/dashboard/checkup.py.
 
 Rule: with a node as argument, only the connection decides the exit code, because scripts wait for it.
 """
@@ -23,11 +23,11 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_text, security_of
 from zmqcluster.tools.commands.running_scopes import required_nodes_of_this_host
+from zmqcluster.tools.dashboard.checkup import check_up
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.connection_diagnosis import CAUSES, FIREWALL, PORT, Diagnosis
 from zmqcluster.tools.monitoring.hidden_node import PATIENT_TIMING, connect_to, full_name_of, run_hidden_node
-from zmqcluster.tools.monitoring.traffic.collect import measure
-from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
+from zmqcluster.tools.monitoring.traffic.findings import Finding, verdict
 
 __all__ = ["DOCTOR", "EXIT_CODES"]
 
@@ -69,13 +69,12 @@ def _check_host(options: Options) -> int:
     found = run_hidden_node(_check_traffic, names, purpose="doctor", **security_of(options))
     print_text(f"programs on this host: {len(names)}")
     _print_findings(found)
-    if any(each.is_problem for each in found):
-        return TRAFFIC_EXIT_CODE
-    return 0
+    return TRAFFIC_EXIT_CODE if verdict(found) == "problem" else 0
 
 
 async def _check_traffic(seeds: Sequence[str]) -> list[Finding]:
-    return findings(await measure(seeds))
+    _, found = await check_up(seeds)
+    return found
 
 
 async def _diagnose(first: NodeName, second: NodeName) -> tuple[Diagnosis, list[Finding]]:
@@ -124,6 +123,8 @@ def _print_findings(found: Sequence[Finding]) -> None:
     problems = [f"problem: {each.with_command()}" for each in found if each.is_problem]
     if problems:
         print_text(*notes, *problems)
+    elif verdict(found) == "attention":
+        print_text(*notes, "check whether the notes above are expected")
     elif notes:
         print_text(*notes, "nothing is wrong, if the notes above are expected")
     else:

@@ -20,10 +20,11 @@ from zmqcluster.tools.commands.command import (
 )
 from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.commands.running_scopes import required_nodes_of_this_host
+from zmqcluster.tools.dashboard.checkup import check_up
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.text_table import columns, count, listed, short_duration, size
-from zmqcluster.tools.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S, measure
-from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
+from zmqcluster.tools.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S
+from zmqcluster.tools.monitoring.traffic.findings import Finding, verdict
 from zmqcluster.tools.monitoring.traffic.rows import Flow, LinkRow, ServiceRow, SubscriptionRow, Summary, TopicRow
 from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
 
@@ -50,11 +51,10 @@ def _configure(options: argparse.ArgumentParser) -> None:
 def _perform(options: Options) -> None:
     if options.interval == 0 or options.timeout == 0:
         raise ConfigError("--interval and --timeout take a number of seconds greater than 0")
-    summary = _measure(options)
+    summary, found = _check_up(options)
     if not summary.peers:
         reasons = [f"{node}: {reason}" for node, reason in summary.silent.items()]
         raise UsageError("\n".join(["no node answers", *reasons]))
-    found = findings(summary)
     if options.scope is not None:
         summary = _of_scope(summary, options.scope)
         found = [each for each in found if each.scope in (None, options.scope) or each.kind == "mistyped_scope"]
@@ -65,7 +65,7 @@ def _perform(options: Options) -> None:
         print(to_json(_document(summary, found)))
 
 
-def _measure(options: Options) -> Summary:
+def _check_up(options: Options) -> tuple[Summary, list[Finding]]:
     if options.node is None:
         peer = None
         seeds = required_nodes_of_this_host()
@@ -73,7 +73,7 @@ def _measure(options: Options) -> Summary:
         peer = full_name_of(options.node)
         seeds = [str(peer)]
     security = security_to_watch(options, peer)
-    return run_hidden_node(measure, seeds, options.interval, options.timeout, peer=peer, purpose="topics", **security)
+    return run_hidden_node(check_up, seeds, options.interval, options.timeout, peer=peer, purpose="topics", **security)
 
 
 def _of_scope(summary: Summary, scope: str) -> Summary:
@@ -110,14 +110,15 @@ def _document(summary: Summary, found: list[Finding]) -> dict[str, Any]:
     for row in document["hangs"]:
         row.update(row.pop("hang"))
     del document["crashes"], document["down_children"]  # the findings have them
-    return {"findings": [asdict(each) for each in found], **document}
+    return {"findings": [asdict(each) for each in found], "verdict": verdict(found), **document}
 
 
 def _sentences(found: list[Finding]) -> list[str]:
     """The problems come last, where a terminal still shows them."""
     notes = [f"Note: {each.with_command()}" for each in found if not each.is_problem]
     problems = [f"Problem: {each.with_command()}" for each in found if each.is_problem]
-    return notes + (problems or ["No problems found."])
+    last_line = "No problems found." if verdict(found) == "well" else "Check whether the notes above are expected."
+    return notes + (problems or [last_line])
 
 
 class Tables:

@@ -9,10 +9,11 @@ A *flow* is a topic or a service, with the programs that send to it and those th
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
+from zmqcluster.support.own_command import own_command
 from zmqcluster.support.shown_text import printable
 from zmqcluster.tools.dashboard.last_counts import LastCounts, UncountedQueue
 from zmqcluster.tools.dashboard.view import (
@@ -46,8 +47,7 @@ FLOWS_SHOWN = 16
 MESSAGE_BYTES = 100  # what a message weighs beside its value, which has no size unless it is encoded
 
 TOPICS_MAX = 3  # in the name of a subscription
-# A healthy program can cause these findings too, but beside them nobody can say that all is well.
-HEADLINE_NOTES = ("waiting_publisher", "slow_subscriber", "failing_handler", "uncounted_queues")
+OF_STORES = ("failed_messages", "no_member", "unmatched_messages", "unknown_queues")
 FAILED_REQUESTS = ("hung_service", "timeouts", "no_server", "failing_service", "crashing_server", "server_down")
 
 
@@ -105,7 +105,7 @@ class BusHistory:
         gaps = gap_lines(self._summary)
         queues = [_queue_line(*each) for each in uncounted]
         queues += [_queue_line(each) for each in self._summary.stored_queues.rows[:LINES_SHOWN]]
-        queue_problems = list(_of_uncounted(uncounted, clock_ms))[:LINES_SHOWN]
+        queue_problems = list(_of_uncounted(uncounted, self._summary.stored_queues.unknown, clock_ms))[:LINES_SHOWN]
         return BusView(
             flows=[replace(each, scope=printable(each.scope), name=printable(each.name)) for each in drawn],
             flows_left_out=len(flows) - sum(1 + each.others for each in drawn),
@@ -120,7 +120,7 @@ class BusHistory:
             is_partial=bool(self._summary.partial_scopes),
             clock_ms=clock_ms,
             explains_failures=any(each.is_problem and each.kind in FAILED_REQUESTS for each in self._findings),
-            queue_problems=queue_problems,
+            queue_problems=[*queue_problems, *(_sentence(each) for each in self._findings if each.kind in OF_STORES)],
             problems=[*queue_problems, *(_sentence(each) for each in self._findings if _is_problem(each))],
             notes=[_sentence(each) for each in self._findings if not _is_problem(each)],
         )
@@ -146,7 +146,7 @@ class BusHistory:
 
 def _is_problem(finding: Finding) -> bool:
     """The headline has its own sentences for silent nodes."""
-    return finding.kind in HEADLINE_NOTES or (finding.is_problem and finding.kind != "not_answering")
+    return finding.needs_attention and finding.kind != "not_answering"
 
 
 def _sentence(finding: Finding) -> Sentence:
@@ -158,11 +158,12 @@ def _sentence(finding: Finding) -> Sentence:
     return Sentence(level, f"{title}:", text, command=printable(finding.command))
 
 
-def _of_uncounted(queues: Iterable[UncountedQueue], clock_ms: int) -> Iterator[Sentence]:
+def _of_uncounted(queues: Iterable[UncountedQueue], unknown: Container[str], clock_ms: int) -> Iterator[Sentence]:
+    """The ``unknown`` stores have a finding already."""
     for row, counted_ms in queues:
         queue = row.queue
         backlog = queue.waiting + queue.running + row.delayed
-        if not queue.failed and (row.members or not backlog):
+        if not queue.failed and (row.members or (not backlog and row.store in unknown)):
             continue
         name = f"the stored queue {queue.name!r} in {queue.scope!r}"
         counts = (
@@ -170,10 +171,17 @@ def _of_uncounted(queues: Iterable[UncountedQueue], clock_ms: int) -> Iterator[S
             f"{capped_count(backlog, QUEUE_COUNT_MAX)} unfinished and {capped_count(queue.failed, QUEUE_COUNT_MAX)} "
             "failed messages."
         )
+        command = ""
+        if queue.failed:
+            counts += " To see, retry or drop them, run this where the store is, with the settings of its programs:"
+            command = printable(own_command("queues", *(("--store", row.store_file) if row.store_file else ())))
         if row.members:
-            yield Sentence("look", "Failed messages:", printable(f"{name} cannot be counted now. {counts}"))
+            what, more = "Failed messages:", f"{name} cannot be counted now."
+        elif backlog or queue.failed:
+            what, more = "No consumer:", f"no program consumes {name}."
         else:
-            yield Sentence("look", "No consumer:", printable(f"no program consumes {name}. {counts}"))
+            what, more = "Unknown queues:", f"{name} has no consumer, and the dashboard cannot read its store."
+        yield Sentence("look", what, printable(f"{more} {counts}"), command=command)
 
 
 def _weight(flow: Flow | FlowRow) -> float:

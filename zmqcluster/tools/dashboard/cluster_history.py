@@ -2,8 +2,9 @@
 
     add(clock_ms, reports)  once a second  ──> ClusterHistory ──view──> View
 
-It has no clock and no I/O. A lost node is kept as ``down`` for ``GONE_MS``, one that has left gracefully is
-forgotten, and one that only the others see is ``unreachable``. Times of events are converted to the local clock.
+It has no clock and no I/O. A node that was lost or has raised an exception is kept as ``down`` for ``GONE_MS``, one
+that has left gracefully is forgotten, and one that only the others see is ``unreachable``. Times of events are
+converted to the local clock.
 
 A client, such as a web process, is no node of the view: it runs no workers, comes and goes with its web server, and
 need not see other clients. Its calls, queues, events and traffic count. A client is a *program* if it has a Bus, or if
@@ -21,25 +22,28 @@ from dataclasses import dataclass, field, fields, replace
 from itertools import combinations
 from typing import Any
 
-from zmqcluster.ids import Pid
+from zmqcluster.ids import Pid, other_spelling
+from zmqcluster.network.discovery.end_notes import KILLED, LEFT, ProgramEnd
 from zmqcluster.network.node_identity import INCARNATION_RANDOM_BITS, is_client_name
 from zmqcluster.tools.dashboard.bus_history import BusHistory
 from zmqcluster.tools.dashboard.call_history import CallHistory
 from zmqcluster.tools.dashboard.kind_history import KindHistory
 from zmqcluster.tools.dashboard.last_counts import LastCounts
-from zmqcluster.tools.dashboard.lost_programs import successors
-from zmqcluster.tools.dashboard.merged_events import IS_UP, SAME_MS, MergedEvents, join_nodes, out_of_reach
+from zmqcluster.tools.dashboard.lost_programs import repeated_losses, successors
+from zmqcluster.tools.dashboard.merged_events import IS_UP, SAME_MS, MergedEvents, has_raised, join_nodes, out_of_reach
 from zmqcluster.tools.dashboard.sentences import sentences
 from zmqcluster.tools.dashboard.view import GONE_MS, SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
 from zmqcluster.tools.monitoring.inspect import NodeReport, ProcessInfo
-from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS, Event
+from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS, RAISED, Event
+from zmqcluster.tools.monitoring.server_faults import WINDOW_S
 from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.web.edge import Edge
 
 __all__ = ["ClusterHistory"]
 
-OWN_NAME = "the dashboard"  # as the reporter of an event
+OWN_NAME, HOST_NAME = "the dashboard", "the run directory"  # as reporters of an event
+ENDS = {KILLED: "went down: its process ended", LEFT: "left"}
 CRASHES_MS = 60_000
 GROWTH_SAMPLES = 10
 CLOCK_MS_MAX = 2_000  # a smaller difference may be the latency of the response
@@ -78,6 +82,7 @@ class ClusterHistory:
         self._last_counts = last_counts or LastCounts()
         self._first_ms: int | None = None  # the time of the first poll
         self._running_here: Set[str] = frozenset()
+        self._ends: Sequence[ProgramEnd] = ()
         self._stores: dict[str, Mapping[str, Any]] = {}
         self._clock_ms = 0
         self._nodes: dict[str, _Node] = {}
@@ -117,16 +122,19 @@ class ClusterHistory:
 
     def add_own_event(self, event: Event) -> None:
         """Add an event of the dashboard's hidden node, which may be the only peer of a client, or of the last node."""
-        if event.kind == "node.down" and (event.level == "good" or is_client_name(event.about)):
+        if event.kind == "node.down" and (event.level == "good" or has_raised(event) or is_client_name(event.about)):
             self._events.add(OWN_NAME, event)
 
-    def add_host(self, running: Set[str], killed: Set[str]) -> None:
-        """Add what the run directory says of the cluster's clients on this host, before the results of a poll."""
+    def add_host(self, running: Set[str], ends: Sequence[ProgramEnd]) -> None:
+        """Add what the run directory says of the cluster's programs on this host, before the results of a poll."""
         self._running_here = running
-        for name in sorted((self._nodes.keys() & killed) - self._losses().keys()):
-            text = "went down: its process ended, at that time or since"
-            seen_ms = self._nodes[name].seen_ms or self._clock_ms
-            self._events.add(OWN_NAME, Event(0, seen_ms, "node.down", "bad", name, text))
+        known = {(each.node, each.started_ms) for each in self._ends}
+        for end in ends:
+            if (end.node, end.started_ms) not in known:
+                text = ENDS.get(end.cause, f"{RAISED}{end.cause}")
+                event = Event(0, end.ended_ms, "node.down", "good" if end.cause == LEFT else "bad", end.node, text)
+                self._events.add(HOST_NAME, event)
+        self._ends = ends
 
     def last_event(self, node: str) -> int:
         """Return the number of the last event that is known of ``node``."""
@@ -157,9 +165,11 @@ class ClusterHistory:
         seen = {peer for report in answers for peer in _peers(report)}
         self._add_lost(seen)
         self._add_unconnected({*seen, *self._running_here} - reports.keys())
+        noted, losses = {each.node for each in self._ends}, self._losses()
         for name, node in list(self._nodes.items()):
             node.is_client = node.is_client or name in clients or is_client_name(name)
             node.has_bus = node.has_bus or label_of(name) is not None  # only a Bus gives its client a name
+            node.has_bus = node.has_bus or (node.is_client and name in noted)
             if name in reports or name in self._running_here:
                 node.missed_ms = None
             if name in self._running_here:  # it need not have peers, and is not lost when they have given it up
@@ -170,9 +180,12 @@ class ClusterHistory:
                 node.add_sample("unreachable" if name in seen else "down")
                 if node.seen_ms is None and name not in seen:
                     node.seen_ms = clock_ms
-                node.missed_ms = None if name in seen else node.missed_ms or max(node.seen_ms or 0, self._first_ms)
+                missed_ms = node.missed_ms or max(node.seen_ms or 0, losses.get(name, self._first_ms))
+                node.missed_ms = None if name in seen else missed_ms
                 if self._has_left(name) or clock_ms - (node.missed_ms or clock_ms) > GONE_MS:
                     del self._nodes[name]
+            elif reports[name] is None and self._has_left(name, since_ms=node.started_ms or 0):  # during this poll
+                del self._nodes[name]
             else:
                 is_lost = reports[name] is None and node.seen_ms is not None and answers and name not in seen
                 node.add_sample("down" if is_lost else node.state)
@@ -186,12 +199,20 @@ class ClusterHistory:
         self._work = rows
 
     def add_traffic(self, snapshot: Snapshot) -> None:
-        """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
+        """Add the traffic of the last poll. A silent node that the others have lost counts as gone.
+
+        A node that a topology lists is not missed after a graceful stop, because the cluster may have been scaled in.
+        """
         running = {name for name, node in self._nodes.items() if node.state != "down"}
         silent = {name: why for name, why in snapshot.silent.items() if name in running}
         for name in snapshot.reports.keys() & self._nodes.keys():
             self._nodes[name].has_bus |= bool(snapshot.reports[name].scopes)
-        self.bus.add(self._clock_ms, replace(snapshot, silent=silent), running)
+        unreached = {
+            name: why
+            for name, why in snapshot.unreached.items()
+            if not any(each in self._nodes or self._has_left(each) for each in (name, other_spelling(name) or name))
+        }
+        self.bus.add(self._clock_ms, replace(snapshot, silent=silent, unreached=unreached), running)
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see tools/monitoring/worker_requests.py."""
@@ -233,6 +254,7 @@ class ClusterHistory:
             clients,
             bus=bus,
             has_workers=has_workers,
+            repeated=self._repeated_losses(),
         )
         reported = [out_of_reach(each) if self._has_survived(each) else each for each in newest]
         events = [replace(each, about=self._shorten(each.about), text=self._shorten(each.text)) for each in reported]
@@ -306,11 +328,21 @@ class ClusterHistory:
         self._nodes |= {name: _Node() for name in names & self._unconnected if name not in self._nodes}
         self._unconnected = names
 
-    def _has_left(self, name: str) -> bool:
-        ends = [event for event in self._events.since(0, "node.down") if event.about == name]
+    def _has_left(self, name: str, since_ms: int = 0) -> bool:
+        ends = [event for event in self._events.since(since_ms, "node.down") if event.about == name]
         if is_client_name(name):  # it never starts again under this name
-            return any(event.level == "good" for event in ends)
-        return bool(ends) and max(ends, key=lambda event: event.clock_ms).level == "good"
+            return any(event.level == "good" for event in ends) and not any(map(has_raised, ends))
+        last = max(ends, key=lambda event: event.clock_ms + CLOCK_MS_MAX * has_raised(event), default=None)
+        return last is not None and last.level == "good"
+
+    def _repeated_losses(self) -> dict[str, list[EventRow]]:
+        """A node that keeps its name may have been lost only to the network, so only its exceptions count."""
+        lost = self._lost_programs()
+        ends = self._events.since(self._clock_ms - 1000 * WINDOW_S, "node.down")
+        recent = [each for each in ends if each.level == "bad"]
+        of_clients = {each.about: each for each in recent if each.about in lost}
+        of_nodes = [each for each in recent if has_raised(each) and not is_client_name(each.about)]
+        return repeated_losses([*of_clients.values(), *of_nodes], self._starts_ms())
 
     def _losses(self) -> dict[str, int]:
         """Return when each node was last reported as lost."""
@@ -338,6 +370,7 @@ class ClusterHistory:
     def _starts_ms(self) -> dict[str, int]:
         """Return when each client has started, whether or not it still runs."""
         starts_ms = {each.about: each.clock_ms for each in self._events.since(0, "node.up")} | self._earlier_starts_ms
+        starts_ms |= {each.node: each.started_ms for each in self._ends}
         starts_ms |= {name: node.started_ms for name, node in self._nodes.items() if node.started_ms is not None}
         return {name: ms for name, ms in starts_ms.items() if is_client_name(name)}
 
@@ -365,7 +398,7 @@ class ClusterHistory:
         shown = [name for name, node in self._nodes.items() if node.state != "down" or not node.is_client]
         shown += missing
         mentioned = [each.about for each in events if each.kind.startswith("node.")]
-        mentioned += [node for each in events for node in each.by if node != OWN_NAME]
+        mentioned += [node for each in events for node in each.by if node not in (OWN_NAME, HOST_NAME)]
         return program_names([*self._nodes, *self.peers(), *mentioned]) | program_names(shown)
 
     def _shorten(self, text: str) -> str:
@@ -380,11 +413,15 @@ class ClusterHistory:
     def _node_rows(self) -> list[NodeRow]:
         rows = []
         peers = {name: _peers(node.report) for name, node in self._running_members()}
-        whys = {event.about: event.text for event in self._events.since(self._clock_ms - GONE_MS, "node.down")}
+        losses = [each for each in self._events.since(0, "node.down") if each.level == "bad"]
+        last = {each.about: each for each in sorted(losses, key=lambda each: each.clock_ms)}
         for name, node in sorted(self._nodes.items()):
             others = [seen for other, seen in peers.items() if other != name]
             seen_by = sum(name in seen for seen in others)
             overview = node.report.overview if node.report else None
+            loss = last.get(name)
+            # After a pause of the polling, a node may have run for long since it was last seen.
+            gone_ms = max(node.seen_ms or self._clock_ms, loss.clock_ms if loss else 0)
             rows.append(
                 NodeRow(
                     self._short[name],
@@ -396,8 +433,8 @@ class ClusterHistory:
                     len(others),
                     list(node.workers),
                     list(node.states),
-                    (self._clock_ms - (node.seen_ms or self._clock_ms)) / 1000 if node.state == "down" else None,
-                    _as_sentence(whys.get(name, "")) if node.state == "down" else "",
+                    max(0, self._clock_ms - gone_ms) / 1000 if node.state == "down" else None,
+                    _as_sentence(loss.text) if loss and node.state == "down" else "",
                     node.ahead_ms / 1000,
                     (self._clock_ms - node.reported_ms) / 1000 if overview else 0.0,
                     node.has_bus,

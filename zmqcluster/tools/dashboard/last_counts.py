@@ -1,4 +1,4 @@
-"""The last count of each store's queues. Only running programs count, so a queue would vanish with its last consumer.
+"""The last count of each store's queues. A store that the dashboard cannot read would vanish with its last program.
 
 It has no clock and no I/O.
 """
@@ -9,9 +9,8 @@ from collections.abc import Set
 from dataclasses import replace
 from typing import NamedTuple
 
-from zmqcluster.tools.dashboard.view import GONE_MS
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow
+from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, StoredQueueRow
 
 __all__ = ["LastCounts", "UncountedQueue"]
 
@@ -26,23 +25,27 @@ class UncountedQueue(NamedTuple):
 
 
 class LastCounts:
-    """A store is forgotten ``GONE_MS`` after its last count, unless it had failed messages: those wait for a person."""
+    """A store is forgotten after ``UNKNOWN_S``, or once another has its queues. Failed messages wait for a person."""
 
     def __init__(self) -> None:
         self._stores: dict[str, list[UncountedQueue]] = {}  # by identity, the one that was counted last at the end
 
     def add(self, clock_ms: int, snapshot: Snapshot, rows: list[StoredQueueRow]) -> None:
         """Take the ``rows`` that were counted in ``snapshot``."""
-        for store in _counted_stores(snapshot):
+        counted = _counted_stores(snapshot)
+        for store in counted:
             self._stores.pop(store, None)
             self._stores[store] = [
                 UncountedQueue(row, clock_ms - round(1000 * row.age_s)) for row in rows if row.store == store
             ]
-        self._stores = {
-            store: queues
-            for store, queues in list(self._stores.items())[-STORES_MAX:]
-            if any(each.row.queue.failed or clock_ms - each.clock_ms < GONE_MS for each in queues)
-        }
+        names = {(row.queue.scope, row.queue.name) for row in rows}
+
+        def is_kept(queue: UncountedQueue) -> bool:
+            is_replaced = queue.row.store not in counted and (queue.row.queue.scope, queue.row.queue.name) in names
+            return bool(queue.row.queue.failed) or (clock_ms - queue.clock_ms < 1000 * UNKNOWN_S and not is_replaced)
+
+        latest = list(self._stores.items())[-STORES_MAX:]
+        self._stores = {store: queues for store, queues in latest if any(map(is_kept, queues))}
 
     def missing_from(self, snapshot: Snapshot, running: Set[str]) -> list[UncountedQueue]:
         """Return the queues of the stores that no node has counted. A member that still runs may be frozen."""

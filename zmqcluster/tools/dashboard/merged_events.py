@@ -11,11 +11,12 @@ from itertools import islice
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.tools.dashboard.view import NAMES_MAX, EventRow
-from zmqcluster.tools.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, Event
+from zmqcluster.tools.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, RAISED, Event
 from zmqcluster.tools.monitoring.text_table import listed
 
 __all__ = [
-    "IS_UP", "SAME_MS", "MergedEvents", "crash_class", "join_nodes", "out_of_reach", "overload_count", "overload_text",
+    "IS_UP", "SAME_MS", "MergedEvents", "crash_class", "has_raised", "join_nodes", "out_of_reach", "overload_count",
+    "overload_text",
 ]  # fmt: skip
 
 EVENTS_MAX = 500
@@ -114,6 +115,11 @@ def _candidates(alike: Sequence[EventRow], node: str, event: Event) -> Iterable[
     return () if is_other_end else (nearest,)
 
 
+def has_raised(event: Event | EventRow) -> bool:
+    """Return whether ``event`` is the end of a program with an exception. A peer of release 0.10 says that it left."""
+    return event.kind == "node.down" and event.text.startswith(RAISED)
+
+
 def out_of_reach(event: EventRow) -> EventRow:
     """Return the loss of a node that survived: it was frozen, or the connection broke."""
     why = event.text.removeprefix("went down: ").removeprefix("its process ended, or ")
@@ -188,7 +194,7 @@ def _subject(event: Event | EventRow) -> tuple[str, ...]:
     """What two reports of one change have in common. Each node moves children of its own."""
     if event.kind.startswith("supervisor.") and event.kind != TAKEN:
         return event.kind, event.about, event.text
-    if event.kind == REFUSED:
+    if event.kind == REFUSED or has_raised(event):
         return event.kind, event.about, event.text
     if event.kind in OWN_CRASHES:
         return event.kind, event.about, event.text.partition(": ")[0], crash_class(event)

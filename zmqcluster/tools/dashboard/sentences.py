@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
 from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
@@ -20,6 +20,7 @@ from zmqcluster.tools.dashboard.view import (
     StoreRow,
     WorkRow,
 )
+from zmqcluster.tools.monitoring.server_faults import WINDOW_S
 from zmqcluster.tools.monitoring.text_table import duration, listed
 from zmqcluster.tools.monitoring.worker_counts import shards_setting
 from zmqcluster.tools.web.edge import Edge
@@ -72,6 +73,7 @@ def sentences(
     *,
     bus: BusView,
     has_workers: bool,
+    repeated: Mapping[str, Sequence[EventRow]],
 ) -> list[Sentence]:
     """Return the summary at the top of the page.
 
@@ -79,15 +81,18 @@ def sentences(
         clients: those that run, and the lost programs that have not been restarted.
         crashes: the events of the last minute about crashed servers.
         overloads: the events of recent overloads, one of each node.
+        repeated: the recent losses of each program that keeps going down.
     """
     needed = nodes if has_workers else [*nodes, *clients]  # a bus can consist of clients alone
     if all(node.state == "down" for node in needed):
         why = "all known nodes are down, replaced, or cut off from the dashboard."
-        return [Sentence("bad", "No node can be reached:", why), *bus.queue_problems][:SHOWN]
+        unreached = Sentence("bad", "No node can be reached:", why, kind="unreachable")
+        return [unreached, *_of_repeated(repeated, clock_ms), *_of_lost(needed, False), *bus.queue_problems][:SHOWN]
     if bus.explains_failures:
         calls = [each for each in calls if each.method != UNTYPED]
     judged = [each for each in clients if each.has_bus or not has_workers or each.state in ("up", "stalled")]
     found = [
+        *_of_repeated(repeated, clock_ms),
         *_of_lost(nodes, has_workers),
         *_of_lost(judged, has_workers=False),
         *_of_nodes([*nodes, *judged]),
@@ -156,14 +161,22 @@ def _of_lost(nodes: Sequence[NodeRow], has_workers: bool) -> Iterator[Sentence]:
             "bad",
             f"{listed([node.name for node in lost], NAMES_MAX)} went down{last} {ago(lost[0].gone_s or 0)}.",
             " ".join(more).rstrip(),
+            kind="went_down",
         )
+
+
+def _of_repeated(repeated: Mapping[str, Sequence[EventRow]], clock_ms: int) -> Iterator[Sentence]:
+    for name, losses in repeated.items():
+        last = f"{ago(max(0, clock_ms - losses[-1].clock_ms) / 1000)}, {losses[-1].text.removeprefix('went down: ')}"
+        more = f"at least {len(losses):,} times in {WINDOW_S // 60} minutes. The last time, {last}."
+        yield Sentence("bad", f"{name} keeps going down:", more, kind="went_down")
 
 
 def _of_nodes(nodes: Sequence[NodeRow]) -> Iterator[Sentence]:
     for state, why in STATES.items():
         if found := [node for node in nodes if node.state == state and not _has_just_begun(node)]:
             who = f"{listed([node.name for node in found], NAMES_MAX)} {'is' if len(found) == 1 else 'are'}"
-            yield Sentence("look", f"{who} {state}:", f"{why}{_part(found, nodes)}")
+            yield Sentence("look", f"{who} {state}:", f"{why}{_part(found, nodes)}", kind="unreachable")
     for node in nodes:
         if node.ahead_s:
             side = "ahead of" if node.ahead_s > 0 else "behind"
@@ -195,7 +208,8 @@ def _of_cuts(nodes: Sequence[NodeRow], edges: Sequence[Edge]) -> Iterator[Senten
         workers = (
             f" They run {listed([f'{count:,}' for count in counts], NAMES_MAX)} workers.{twice}" if any(counts) else ""
         )
-        yield Sentence("bad", "The network is partitioned:", f"{' | '.join(map(' '.join, sides))}.{workers}")
+        more = f"{' | '.join(map(' '.join, sides))}.{workers}"
+        yield Sentence("bad", "The network is partitioned:", more, kind="unreachable")
         return
     known = {frozenset((edge.one, edge.other)) for edge in edges}
     for one, other in combinations(running, 2):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from zmqcluster.network.discovery.end_notes import KEPT_MS
 from zmqcluster.tools.monitoring.recent_events import Level
 from zmqcluster.tools.web.edge import Edge
 
@@ -14,7 +15,7 @@ __all__ = [
     "WorkRow",
 ]
 
-GONE_MS = 600_000  # for how long something that was lost is shown
+GONE_MS = KEPT_MS  # for how long something that was lost is shown
 NAMES_MAX = 4  # a longer list of names is abbreviated
 SAMPLES_MAX = 120  # of a trend, one for each poll
 UNTYPED = "services and untyped servers"  # in place of a method, for the calls that a node counts as handle_call
@@ -22,13 +23,17 @@ UNTYPED = "services and untyped servers"  # in place of a method, for the calls 
 
 @dataclass(frozen=True, slots=True)
 class Sentence:
-    """A line of the summary: ``what`` is bold, and ``more`` continues it. A ``command`` is offered to copy."""
+    """A line of the summary: ``what`` is bold, and ``more`` continues it. A ``command`` is offered to copy.
+
+    ``kind`` is that of its finding in ``topics``: see checkup.py.
+    """
 
     level: Level
     what: str
     more: str
     link: str = ""
     command: str = ""
+    kind: Literal["cluster", "went_down", "unreachable"] = "cluster"
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,7 +259,7 @@ class BusView:
         is_partial: a node has reported only its busiest topics.
         clock_ms: when the nodes were asked. On a large bus, that does not happen at each poll.
         explains_failures: one of the ``problems`` says why requests fail.
-        queue_problems: those of the ``problems`` that are about the last counts of queues.
+        queue_problems: those of the ``problems`` that are about stored queues, and so outlast all programs.
         gaps: the first of the ``gaps_count`` subscriptions that have had any.
         notes: the findings that a healthy program can also cause, except those that belong in the headline.
     """

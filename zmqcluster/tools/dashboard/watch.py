@@ -11,25 +11,34 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Sequence
+from typing import Any
 
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
+from zmqcluster.network.discovery.end_notes import read_ends
 from zmqcluster.network.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.network.node_identity import is_client_name, is_command_name
 from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.runtime.node import Node
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.dashboard.open_work import OpenWork
+from zmqcluster.tools.dashboard.unattended_stores import UnattendedStores
 from zmqcluster.tools.dashboard.view import View
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import NodeReport
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.tools.monitoring.recent_events import RecentEvents, record_events
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
+from zmqcluster.tools.monitoring.traffic.collect import (
+    add_queues,
+    add_server_faults,
+    add_unreached,
+    store_at,
+    traffic_at,
+)
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
+from zmqcluster.tools.monitoring.unconnected_programs import runs_on_this_host, with_unconnected_programs
 
 __all__ = ["ANSWER_S_MAX", "ClusterWatch"]
 
@@ -56,6 +65,7 @@ class ClusterWatch:
         self.node = node
         self.targets = targets
         self.open_work = OpenWork()
+        self.unattended_stores = UnattendedStores(node)
         self._own = [str(node.name)] if targets is None else []
         self._history = history or ClusterHistory(node.cluster)
         self._own_events: RecentEvents | None = None  # a member reports its events as the others do
@@ -99,6 +109,11 @@ class ClusterWatch:
             await anext(views, None)
         return self.members()
 
+    async def look_without_traffic(self, names: Sequence[str], timeout_s: float) -> View:
+        """Poll these connected nodes once, for a command that measures the traffic itself."""
+        await self._add_work(await self._poll_nodes(names, timeout_s), timeout_s)
+        return self._history.view()
+
     async def _poll_while_read(self) -> None:
         loop = asyncio.get_running_loop()
         if not self._own and self._own_events is None:
@@ -132,29 +147,43 @@ class ClusterWatch:
 
     async def _poll(self) -> None:
         names = self.members()
-        clients = {name for name in names if self.node.is_client(None if name in self._own else name)}
         traffic = Snapshot({}, {})
         is_traffic_due = self._history.bus.is_due()
         # In this order a report does not count the other requests as queued at the inspector.
-        stores, _, reports, _ = await asyncio.gather(
-            asyncio.gather(*(store_at(name, ANSWER_S_MAX) for name in names)),
+        _, stores = await asyncio.gather(
             asyncio.gather(*(self._add_traffic(name, traffic) for name in names if is_traffic_due)),
-            asyncio.gather(*map(self._report, names)),
-            self._connect_to_others(),
+            self._poll_nodes(names, ANSWER_S_MAX, self._connect_to_others()),
         )
-        self._history.add_stores(dict(zip(names, stores, strict=True)))
-        self._add_own_observations(names)
-        states = {name: self.node.state(name) for name in names}
-        self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
         if is_traffic_due:
-            add_server_faults(traffic, dict(zip(names, stores, strict=True)))
-            await add_queues(traffic, dict(zip(names, stores, strict=True)), ANSWER_S_MAX)
+            add_server_faults(traffic, stores)
+            await asyncio.gather(add_queues(traffic, stores, ANSWER_S_MAX), add_unreached(traffic, ANSWER_S_MAX))
+            await self.unattended_stores.add_to(traffic, ANSWER_S_MAX)
             self._add_blocked_loops(traffic)
             self._history.add_traffic(traffic)
         else:
             self._history.bus.skip()
-        self.open_work.add(dict(zip(names, stores, strict=True)))
-        self._history.add_work(await self.open_work.rows(ANSWER_S_MAX))
+        await self._add_work(stores, ANSWER_S_MAX)
+
+    async def _poll_nodes(
+        self, names: Sequence[str], timeout_s: float, *meanwhile: Awaitable[None]
+    ) -> dict[str, dict[str, Any]]:
+        """Add the reports of these nodes to the history, and return what the nodes say of their stores."""
+        clients = {name for name in names if self.node.is_client(None if name in self._own else name)}
+        answers, reports, _ = await asyncio.gather(
+            asyncio.gather(*(store_at(name, timeout_s) for name in names)),
+            asyncio.gather(*(self._report(name, timeout_s) for name in names)),
+            asyncio.gather(*meanwhile),
+        )
+        stores = dict(zip(names, answers, strict=True))
+        self._history.add_stores(stores)
+        self._add_own_observations(names)
+        states = {name: self.node.state(name) for name in names}
+        self._history.add(time.time_ns() // 1_000_000, dict(zip(names, reports, strict=True)), states, clients)
+        return stores
+
+    async def _add_work(self, stores: dict[str, dict[str, Any]], timeout_s: float) -> None:
+        self.open_work.add(stores)
+        self._history.add_work(await self.open_work.rows(timeout_s))
 
     def _add_own_observations(self, members: Sequence[str]) -> None:
         """Add what no node may report: a Bus connects only to the programs that it needs."""
@@ -164,8 +193,12 @@ class ClusterWatch:
             self._last_own_event = event.number
         ours = set(with_unconnected_programs([*members, *self._history.clients()]))
         programs = [each for each in entries if each.name in ours and is_client_name(each.name) and each.bus_cluster]
-        running = {each.name for each in programs if each.is_alive}
-        self._history.add_host(running, {each.name for each in programs} - running)
+        run_dirs = self.node.run_directories()
+        is_here = run_dirs and runs_on_this_host([*members, *(self.targets or ())])
+        ends = read_ends(run_dirs, self.node.cluster) if is_here else []
+        elsewhere = {each.name for each in entries if each.is_alive} - set(members)  # restarted, and not connected
+        ends = [each for each in ends if each.node not in elsewhere]
+        self._history.add_host({each.name for each in programs if each.is_alive}, ends)
 
     async def _connect_to_others(self) -> None:
         """Connect to the nodes that the others see and this one does not, as a hidden node has to.
@@ -212,8 +245,8 @@ class ClusterWatch:
                 if reason := explain_silence(name, without_file=None):
                     traffic.silent[name] = reason
 
-    async def _report(self, name: str) -> NodeReport | None:
+    async def _report(self, name: str, timeout_s: float) -> NodeReport | None:
         try:
-            return await inspect.at(name).report.within(ANSWER_S_MAX)(self._history.last_event(name))
+            return await inspect.at(name).report.within(timeout_s)(self._history.last_event(name))
         except ClusterError:
             return None

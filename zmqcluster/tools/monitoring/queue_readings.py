@@ -25,6 +25,7 @@ from zmqcluster.tools.monitoring.worker_counts import directories
 
 if TYPE_CHECKING:
     from zmqcluster.stores.queues.store import QueueStore
+    from zmqcluster.stores.store import Store
 
 __all__ = [
     "QueueReadings",
@@ -101,7 +102,7 @@ def _consumers(node: Node) -> list[Any]:
 
 
 class QueueReadings:
-    """The counts of one node.
+    """The counts of one node, of its own store or of another ``store``.
 
     Attributes:
         last: None before the first count, and after one has failed.
@@ -109,10 +110,11 @@ class QueueReadings:
             because the fields of a ``CountedQueue`` are part of the wire format.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, store: Store | None = None) -> None:
         self.last: StoreCounts | None = None
         self.delayed: list[tuple[str, str, int]] = []
         self._node = node
+        self._other_store = store
         self._loop = node.scheduler.loop
         self._problem = ""
         self._ended_s = -inf
@@ -130,6 +132,10 @@ class QueueReadings:
         with suppress(RuntimeError):  # the loop has just been closed
             self._loop.call_soon_threadsafe(self._start)
 
+    def expire(self) -> None:
+        """Let the next report count again."""
+        self._ended_s = -inf
+
     async def report(self, wait_s: float) -> QueueReport:
         """Wait so long for a count that is due."""
         self._start()
@@ -140,11 +146,12 @@ class QueueReadings:
         counts = self.last if age_s <= CACHED_S + LATE_S else None
         problem = self._problem or ("the store does not answer" if self.late_s > LATE_S else "")
         shared = self._shared_store()
-        return QueueReport(counts, age_s, problem, shared.identity if shared else "", tuple(members_of(self._node)))
+        members = tuple(members_of(self._node)) if self._other_store is None else ()
+        return QueueReport(counts, age_s, problem, shared.identity if shared else "", members)
 
     def _shared_store(self) -> QueueStore | None:
         queues = self._node.scheduler.node_local.get(NODE_QUEUES)
-        return None if queues is None else queues.store
+        return None if queues is None or self._other_store is not None else queues.store
 
     def _start(self) -> None:
         now_s = self._loop.time()
@@ -169,7 +176,7 @@ class QueueReadings:
     async def _read(self) -> tuple[StoreCounts, list[tuple[str, str, int]]]:
         from zmqcluster.stores.queues.store import QueueStore  # slow to import
 
-        store = self._shared_store() or QueueStore(self._node.store)
+        store = self._shared_store() or QueueStore(self._other_store or self._node.store)
         try:
             return await _count(store, shows_values=self._node.inspect_values)
         finally:

@@ -30,7 +30,7 @@ from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.server_faults import CRASH_HISTORY, CrashHistory
 from zmqcluster.tools.monitoring.worker_counts import directories
 
-__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RECENT_EVENTS", "Event", "RecentEvents", "record_events"]
+__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RAISED", "RECENT_EVENTS", "Event", "RecentEvents", "record_events"]
 
 EVENTS_MAX = 500
 ABOUT_CHARS_MAX, TEXT_CHARS_MAX, DETAIL_CHARS_MAX = 200, 1_000, 4_000
@@ -38,6 +38,7 @@ FULL_MS = 10_000  # minimum time between two events of full mailboxes, which may
 PREFIX = "zmqcluster."
 OVERLOAD = "overload"  # the kind of its events is followed by a dot and the reason
 OVERLOAD_GAP_MS = 30_000  # without a report for so long, an overload has ended
+RAISED = "went down: it raised "  # followed by the class of the exception
 STAYS_DOWN = "stays down after too many restarts"
 MILD_REASONS = ("sender_paused", "node_unreachable", "no_receiver", "message_invalid")
 WHY_DOWN = {
@@ -192,6 +193,7 @@ FORMATS = {
     ),
 }
 LEFT = EventFormat("good", _peer, lambda _: "left")
+CRASHED = EventFormat("bad", _peer, lambda f: f"{RAISED}{f['crash']}")
 
 
 def record_events() -> RecentEvents:
@@ -258,6 +260,8 @@ class RecentEvents:
             self._keep_as_last_crash((fields["kind"], fields["key"]))
         elif kind == "supervisor.child_failed" and any(key == fields["child"] for _, key in self._crashes):
             self._append(now_ms, kind, self._of_worker(kind, STAYS_DOWN), fields)
+        elif kind == "node.down" and "crash" in fields:
+            self._append(now_ms, kind, CRASHED, fields)
         else:
             form = LEFT if fields.get("reason") == nodedown_reasons.LEFT else FORMATS[kind]
             self._append(now_ms, kind, form, fields)

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
+from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
+from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.tools.monitoring.node_overview import Overview
 
-__all__ = ["unconnected_counts", "with_unconnected_programs"]
+__all__ = ["runs_on_this_host", "unconnected_counts", "with_unconnected_programs"]
+
+
+def runs_on_this_host(nodes: Collection[str]) -> bool:
+    """Return whether the notes of this host may concern a cluster with these nodes. Its name is often the default."""
+    own_host = own_node().name.host
+    if not nodes or any(is_of_this_host(NodeName.parse(each), own_host) for each in nodes):
+        return True
+    return any(each.name in nodes for each in list_entries())
 
 
 def with_unconnected_programs(nodes: Iterable[str]) -> list[str]:

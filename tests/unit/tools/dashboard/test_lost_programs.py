@@ -5,21 +5,23 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.tools.dashboard.test_cluster_history import NAMES, add, report, summary
+from zmqcluster.network.discovery.end_notes import KILLED, LEFT, ProgramEnd
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.dashboard.merged_events import EVENTS_MAX
 from zmqcluster.tools.dashboard.view import GONE_MS
 from zmqcluster.tools.monitoring.recent_events import Event
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
+from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, CountedQueue, QueueReport, StoreCounts
 
 A, B = NAMES[:2]
 STEADY = "steady-client-1-000000@h"
 WORK = [f"work-client-{pid}-000000@h" for pid in range(10, 15)]
 
 
-def poll(history, clock_ms, starts_ms, *, frozen=(), killed=(), events=None):
+def poll(history, clock_ms, starts_ms, *, frozen=(), killed=(), ends=(), events=None):
     """The programs of ``starts_ms`` answer. None has a peer."""
-    history.add_host({*starts_ms, *frozen}, set(killed))
+    kills = [ProgramEnd(clock_ms - 1_000, 1, 0, KILLED, name) for name in killed]
+    history.add_host({*starts_ms, *frozen}, [*ends, *kills])
     reports = {
         name: replace(report(name, [], 0, events=(events or {}).get(name, ()), incarnation=ms << 8), children={})
         for name, ms in starts_ms.items()
@@ -59,13 +61,48 @@ def test_a_loss_is_remembered_over_a_pause_and_one_during_the_pause_is_found():
     assert lost(history) == []
 
 
-def test_a_loss_during_a_long_pause_may_be_recent():
+def test_a_kill_during_a_long_pause_has_its_own_age():
     history = ClusterHistory()
     poll(history, 10_000, {STEADY: 1, WORK[0]: 1})
-    for clock_ms in (5 * GONE_MS, 5 * GONE_MS + 1_000):
+    for age_s in (20, 21):
         history = history.resumed()
-        poll(history, clock_ms, {STEADY: 1}, killed=WORK[:1])
-        assert lost(history) == WORK[:1]
+        poll(history, 5 * GONE_MS + 1000 * age_s, {STEADY: 1}, ends=[ProgramEnd(5 * GONE_MS, 1, 0, KILLED, WORK[0])])
+        assert summary(history) == [f"work went down {age_s} s ago. Its process ended."]
+
+
+@pytest.mark.parametrize("name", [WORK[0], "work@h"])
+def test_an_exception_counts_although_a_peer_of_an_earlier_release_saw_the_program_leave(name):
+    history = ClusterHistory()
+    left = Event(1, 9_010, "node.down", "good", name, "left")
+    poll(history, 10_000, {STEADY: 1}, ends=[ProgramEnd(9_000, 1, 0, "KeyError", name)], events={STEADY: [left]})
+    assert summary(history) == ["work went down 1 s ago. It raised KeyError."]
+
+
+@pytest.mark.parametrize(("starts_ms", "first"), [((1, 2_500, 3_500), "work keeps going down"), ((1, 1, 1), "All is")])
+def test_three_losses_in_a_row_are_a_problem_after_a_restart_and_three_at_once_are_not(starts_ms, first):
+    history = ClusterHistory()
+    ends = [ProgramEnd(2_000 + 1_000 * index, ms, 0, "KeyError", WORK[index]) for index, ms in enumerate(starts_ms)]
+    ends += [ProgramEnd(6_000, 5_000, 0, LEFT, WORK[3])]
+    poll(history, 10_000, dict.fromkeys([WORK[4], "work-client-99-000000@h"], 9_000), ends=ends)
+    assert [each[: len(first)] for each in summary(history)] == [first]
+
+
+@pytest.mark.parametrize("name", [WORK[0], "work@h"])
+def test_a_program_that_leaves_during_a_poll_is_never_down(name):
+    history = ClusterHistory()
+    poll(history, 10_000, {STEADY: 1, name: 1})
+    history.add_host({STEADY}, [])
+    history.add_own_event(Event(1, 10_900, "node.down", "good", name, "left"))
+    steady = at(11_000, replace(report(STEADY, [], 0, incarnation=1 << 8), children={}))
+    history.add(11_000, {STEADY: steady, name: None}, {STEADY: "up", name: "down"})
+    assert summary(history) == ["All is well: one program runs."]
+
+
+def test_a_listed_node_that_nobody_reaches_is_a_problem_unless_it_has_left():
+    history = ClusterHistory()
+    poll(history, 10_000, {STEADY: 1}, events={STEADY: [Event(1, 9_000, "node.down", "good", B, "left")]})
+    history.add_traffic(Snapshot({}, {}, unreached=dict.fromkeys([A, B], "no answer")))
+    assert summary(history) == [f"Unreachable: {A} is listed in a topology, but cannot be reached: no answer."]
 
 
 def test_a_new_program_does_not_take_a_second_place_after_a_pause():
@@ -154,5 +191,8 @@ def test_a_queue_that_nobody_counts_is_kept_for_a_while_and_its_dead_letters_unt
     assert show(10_000, [STEADY, WORK[0]], counted(failed)) == ([(1, None)], False)
     history = history.resumed()
     assert show(11_000, [], Snapshot({}, {})) == ([(0, 10_000)], bool(waiting or failed))
-    assert show(11_000 + GONE_MS, [STEADY], Snapshot({}, {})) == (([(0, 10_000)], True) if failed else ([], False))
-    assert show(12_000 + GONE_MS, [STEADY, WORK[0]], counted(0)) == ([(1, None)], False)
+    assert show(11_000 + GONE_MS, [STEADY], Snapshot({}, {}))[0] and "All is well" not in summary(history)[0]
+    assert any(each.command for each in history.view().sentences) == bool(failed)
+    later_ms = 11_000 + 1000 * UNKNOWN_S
+    assert show(later_ms, [STEADY], Snapshot({}, {})) == (([(0, 10_000)], True) if failed else ([], False))
+    assert show(later_ms + 1_000, [STEADY, WORK[0]], counted(0)) == ([(1, None)], False)

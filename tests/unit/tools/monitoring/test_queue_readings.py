@@ -92,7 +92,7 @@ def test_a_scope_is_spared_the_unmatched_messages_of_others(
 ) -> None:
     def is_reported(scope: str, total: int) -> bool:
         shown = replace(traffic, stored_queues=replace(traffic.stored_queues, unmatched=total))
-        monkeypatch.setattr("zmqcluster.tools.commands.topics._measure", lambda _: shown)
+        monkeypatch.setattr("zmqcluster.tools.commands.topics._check_up", lambda _: (shown, findings(shown)))
         assert run_command(["topics", scope]) == 0
         return "no stored queue has matched" in capsys.readouterr().out
 
@@ -249,7 +249,7 @@ def test_a_delayed_message_is_a_backlog_only_from_its_due_time() -> None:
     with Simulation(seed=1, nodes=2, store=MemoryStore()) as cluster:
         cluster.start("b", schedule)
         cluster.run_ms(570_000)
-        assert "no_member" not in problems(cluster)
+        assert "It has 1 message with a delay" in problems(cluster)["no_member"]
         cluster.run_ms(60_000)
         assert "It has 1 message, and the oldest has waited for 0m 3" in problems(cluster)["no_member"]
 

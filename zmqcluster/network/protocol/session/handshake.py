@@ -156,9 +156,13 @@ class Ready:
 
 @frozen
 class Goodbye:
-    """The sender leaves the cluster; no frame follows in the session ``epoch``."""
+    """The sender leaves the cluster; no frame follows in the session ``epoch``.
+
+    ``crash`` is the class of the exception with which its program ends, if any. The exception's text is never sent.
+    """
 
     epoch: int
+    crash: str = ""
 
 
 @frozen

@@ -391,17 +391,18 @@ class Session:
 
     # --- leaving
 
-    def _leave(self, _: LeaveRequested, __: bytes) -> list[Action]:
+    def _leave(self, request: LeaveRequested, _: bytes) -> list[Action]:
         self.state = State.LEAVING
         self._deadline_ms = None
-        return [SendControl(Goodbye(self._session_epoch()))]
+        return [SendControl(Goodbye(self._session_epoch(), request.crash))]
 
     def _goodbye(self, goodbye: Goodbye, _: bytes) -> list[Action]:
         if goodbye.epoch != self.epoch:
             return []
         self._become_idle()
         self.has_left = True
-        return [SendControl(GoodbyeAck(goodbye.epoch)), CloseDial(lingers=True), SessionDown(nodedown_reasons.LEFT)]
+        down = SessionDown(nodedown_reasons.LEFT, goodbye.crash)
+        return [SendControl(GoodbyeAck(goodbye.epoch)), CloseDial(lingers=True), down]
 
     def _goodbye_while_leaving(self, goodbye: Goodbye, _: bytes) -> list[Action]:
         """Both nodes leave at once: each waits for the other's acknowledgement."""

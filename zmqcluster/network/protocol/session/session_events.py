@@ -58,7 +58,9 @@ class EndRequested:
 
 @frozen
 class LeaveRequested:
-    """This node stops: send GOODBYE and wait for its acknowledgement."""
+    """This node stops: send GOODBYE, with ``crash``, and wait for its acknowledgement."""
+
+    crash: str = ""
 
 
 # --- actions
@@ -105,9 +107,10 @@ class SessionUp:
 
 @frozen
 class SessionDown:
-    """The session ended, for one of ``nodedown_reasons``."""
+    """The session ended, for one of ``nodedown_reasons``. ``crash`` is that of the peer's goodbye."""
 
     reason: str
+    crash: str = ""
 
 
 @frozen

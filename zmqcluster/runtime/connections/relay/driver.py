@@ -82,12 +82,12 @@ class RelayDriver:
                 self._mesh_ms = now_ms + self._timing.retry_ms_max
                 self._mesh(self.tunnels.mesh())
 
-    async def say_goodbye(self, limit_s: float) -> None:
+    async def say_goodbye(self, request: LeaveRequested, limit_s: float) -> None:
         """The sessions in tunnels end first, because they need the others."""
         relayed = [peer for peer in self._peers.all() if peer.is_relayed]
         until_ms = self._driver.now_ms() + limit_s * 1000
         for peer in relayed:
-            self._driver.handle(peer, LeaveRequested())
+            self._driver.handle(peer, request)
         while any(peer.name in self._up for peer in relayed) and self._driver.now_ms() < until_ms:
             await asyncio.sleep(self._timing.tick_ms / 10_000)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from zmqcluster.errors import (
@@ -32,7 +32,10 @@ from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, Qu
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
-__all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "collect", "measure", "store_at", "traffic_at"]
+__all__ = [
+    "INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "add_unreached", "collect", "measure", "store_at",
+    "traffic_at",
+]  # fmt: skip
 
 INTERVAL_S = 1.0
 TIMEOUT_S = 3.0
@@ -130,23 +133,27 @@ async def collect(seeds: Iterable[str], timeout_s: float = TIMEOUT_S) -> Snapsho
     return snapshot
 
 
-async def measure(seeds: Iterable[str], interval_s: float = INTERVAL_S, timeout_s: float = TIMEOUT_S) -> Summary:
-    """Return the summary of two snapshots that are ``interval_s`` apart."""
+async def measure(
+    seeds: Iterable[str],
+    interval_s: float = INTERVAL_S,
+    timeout_s: float = TIMEOUT_S,
+    complete: Callable[[Snapshot, float], Awaitable[None]] | None = None,
+) -> Summary:
+    """Return the summary of two snapshots that are ``interval_s`` apart. ``complete`` adds to the second."""
     names = list(seeds)
-    before = await collect(names, timeout_s)
-    if not any(report.scopes for report in before.reports.values()):  # there are no rates to wait for
-        await _add_unreached(before, timeout_s)
-        add_server_faults(before, await _stores_of(before, timeout_s))
-        return summarize(None, before)
-    await asyncio.sleep(interval_s)
-    after = await collect(names, timeout_s)
-    for name in after.silent.keys() & before.reports.keys():
-        if name not in own_node().nodes("connected"):
-            after.silent[name] = HAS_LEFT
-    await _add_unreached(after, timeout_s)
+    before, after = None, await collect(names, timeout_s)
+    if any(report.scopes for report in after.reports.values()):  # otherwise there are no rates to wait for
+        await asyncio.sleep(interval_s)
+        before, after = after, await collect(names, timeout_s)
+        for name in after.silent.keys() & before.reports.keys():
+            if name not in own_node().nodes("connected"):
+                after.silent[name] = HAS_LEFT
+    await add_unreached(after, timeout_s)
     stores = await _stores_of(after, timeout_s)
     add_server_faults(after, stores)
     await add_queues(after, stores, timeout_s)
+    if complete is not None:
+        await complete(after, timeout_s)
     return summarize(before, after)
 
 
@@ -155,7 +162,7 @@ async def _stores_of(snapshot: Snapshot, timeout_s: float) -> dict[str, dict[str
     return dict(zip(snapshot.reports, stores, strict=True))
 
 
-async def _add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
+async def add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
     """Add the listed nodes that nobody reaches. They are nobody's peers, so they were not asked."""
     asked = {*snapshot.reports, *snapshot.silent}
     answers = await asyncio.gather(*(_unreached_by(each, timeout_s) for each in sorted(snapshot.reports)))

@@ -6,13 +6,14 @@ matches nothing, so that is only a note, unless a similar name suggests a typing
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import Literal
 
 from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, queues, servers, subscribers
 from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX, Finding
 from zmqcluster.tools.monitoring.traffic.rows import Summary
 
-__all__ = ["Finding", "findings"]
+__all__ = ["Finding", "findings", "verdict"]
 
 CHECKS = (
     links.unreached_nodes,
@@ -50,6 +51,13 @@ def findings(summary: Summary) -> list[Finding]:
     for check in CHECKS:
         found += _problems_first(check(summary))[:FINDINGS_MAX]
     return _problems_first(found)
+
+
+def verdict(found: Sequence[Finding]) -> Literal["problem", "attention", "well"]:
+    """Return "well" exactly if the dashboard's headline would be "All is well"."""
+    if any(each.is_problem for each in found):
+        return "problem"
+    return "attention" if any(each.needs_attention for each in found) else "well"
 
 
 def _problems_first(found: Iterable[Finding]) -> list[Finding]:

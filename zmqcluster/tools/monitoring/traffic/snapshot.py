@@ -23,6 +23,7 @@ class Snapshot:
     unreached: dict[str, str] = field(default_factory=dict)
     queues: dict[str, QueueReport] = field(default_factory=dict)
     delayed: dict[str, list[tuple[str, str, int]]] = field(default_factory=dict)  # scope, queue and count
+    unknown_stores: dict[str, str] = field(default_factory=dict)  # see ``QueueOverview``
     store_files: dict[str, str] = field(default_factory=dict)  # of the nodes that have a SQLite store
     consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)
     enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known

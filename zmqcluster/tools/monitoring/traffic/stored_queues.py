@@ -13,6 +13,7 @@ from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
 
 __all__ = [
+    "UNKNOWN_S",
     "ConsumerReport",
     "CountedQueue",
     "QueueOverview",
@@ -21,6 +22,8 @@ __all__ = [
     "StoredQueueRow",
     "queue_overview",
 ]
+
+UNKNOWN_S = 86_400  # after this long, a store that nobody can count is taken to be retired
 
 
 @message(tag="traffic.counted_queue")
@@ -98,13 +101,19 @@ class StoredQueueRow:
 
 @dataclass(frozen=True, slots=True)
 class QueueOverview:
-    """The stored queues of a cluster. ``uncounted`` has the problem of each such node, or "" while it is counting."""
+    """The stored queues of a cluster.
+
+    Attributes:
+        uncounted: The problem of each node without a count, or "" while it is counting.
+        unknown: A sentence for each store that neither a node nor the tool can count, by its identity or name.
+    """
 
     rows: list[StoredQueueRow] = field(default_factory=list)
     unmatched: int = 0
     unmatched_topics: list[tuple[str, str]] = field(default_factory=list)
     uncounted: dict[str, str] = field(default_factory=dict)
     consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)  # by node
+    unknown: dict[str, str] = field(default_factory=dict)
 
 
 def queue_overview(

@@ -264,6 +264,7 @@ class Rows:
         _match(topics, self._subscriptions)
         snapshot = self._snapshot
         stored_queues = queue_overview(snapshot.queues, snapshot.consumers, snapshot.delayed, snapshot.store_files)
+        stored_queues.unknown.update(snapshot.unknown_stores)
         _match_stored_queues(topics, stored_queues.rows)
         _find_bypassers(topics, self._snapshot.enqueued)
         for scope_and_name, service in self._services.items():

@@ -47,7 +47,14 @@ Kind = Literal[
     "uncounted_queues",
     "server_down",
     "crashing_server",
+    "unknown_queues",
+    "went_down",
+    "cluster",
 ]
+# A healthy program can cause these findings too, so they may be notes.
+DOUBTS: tuple[Kind, ...] = (
+    "waiting_publisher", "slow_subscriber", "failing_handler", "uncounted_queues", "unknown_queues", "cluster",
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +72,11 @@ class Finding:
     nodes: tuple[str, ...] = field(kw_only=True)
     text: str
     command: str = field(default="", kw_only=True)
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether nobody can say beside it that all is well."""
+        return self.is_problem or self.kind in DOUBTS
 
     def with_command(self) -> str:
         """Return the text for a terminal."""

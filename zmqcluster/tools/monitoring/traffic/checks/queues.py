@@ -60,12 +60,20 @@ def backlogs_without_members(summary: Summary) -> Iterator[Finding]:
     for row in overview.rows:
         queue = row.queue
         backlog = queue.waiting + queue.running  # a member that was killed leaves its messages running
-        if (backlog or queue.failed) and not row.members and (queue.scope, queue.name) not in consumed:
+        if (backlog or row.delayed or queue.failed) and not row.members and (queue.scope, queue.name) not in consumed:
             text = f"no program consumes the stored queue {queue.name!r} in {queue.scope!r}"
             text += caveat(summary, queue.scope)
             if backlog:
                 text += f". It has {_messages(backlog)}, and the oldest has waited for {duration(queue.oldest_s)}"
-            yield Finding("no_member", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=())
+            elif row.delayed:
+                text += f". It has {_messages(row.delayed)} with a delay"
+            command = ""
+            if row.store_file is not None and not queue.failed:  # the file may be of a program that has long ended
+                text += ". To see or delete the queue, run"
+                command = own_command("queues", "--store", row.store_file)
+            yield Finding(
+                "no_member", text, is_problem=True, scope=queue.scope, name=queue.name, nodes=(), command=command
+            )
 
 
 def unmatched_messages(summary: Summary) -> Iterator[Finding]:
@@ -97,6 +105,8 @@ def uncounted_queues(summary: Summary) -> Iterator[Finding]:
         state = f"cannot count the stored queues: {problem}" if problem else "is still counting the stored queues"
         text = f"{summary.programs.get(node, node)} {state}"
         yield Finding("uncounted_queues", text, is_problem=bool(problem), nodes=(node,))
+    for text in summary.stored_queues.unknown.values():
+        yield Finding("unknown_queues", text, is_problem=False, nodes=())
 
 
 def _messages(count: int) -> str:
