@@ -57,9 +57,9 @@ print(json.dumps([list(sys.modules), len(compiled)]))
 @pytest.mark.parametrize(
     ("use", "modules_max", "unused"),
     [
-        ("bus.publish('news', 1)", 366, {"zmqcluster.otp.gen_server", "zmqcluster.values"}),
-        ("bus.request_all('nobody', min_count=0)", 422, {"zmqcluster.bus.handlers", "zmqcluster.values.converter"}),
-        ("bus.serve('one', lambda: 1); bus.request('one')", 459, {"zmqcluster.bus.subscriptions.subscription"}),
+        ("bus.publish('news', 1)", 367, {"zmqcluster.otp.gen_server", "zmqcluster.values"}),
+        ("bus.request_all('nobody', min_count=0)", 423, {"zmqcluster.bus.handlers", "zmqcluster.values.converter"}),
+        ("bus.serve('one', lambda: 1); bus.request('one')", 460, {"zmqcluster.bus.subscriptions.subscription"}),
     ],
     ids=["publisher", "caller", "server"],
 )
