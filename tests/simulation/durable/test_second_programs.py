@@ -1,7 +1,7 @@
 """A second, unconnected program on the store does no harm, and no correct program is held or refused."""
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -20,6 +20,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 CLUSTER = {"a": "ab", "b": "ab"}
 begun = []  # the node and the time of each attempt
+ended = []  # the time at which each attempt has ended
 started = {}  # by node: how long its start has taken, or its error
 
 
@@ -56,10 +57,17 @@ def test_planted_bug_is_found(owner, name, bug, problem, seed, monkeypatch):
 async def attempt(seconds):
     begun.append((zc.node().name[0], asyncio.get_running_loop().time()))
     await asyncio.sleep(seconds)
+    ended.append(asyncio.get_running_loop().time())
 
 
 class Archive(zc.GenServer, durable="claimed archives"):
     seconds: float = 0.0
+    visits: int = 0
+
+    @zc.call
+    def visit(self):
+        self.visits += 1
+        return self.visits
 
     @zc.call
     def begin(self, seconds):
@@ -75,6 +83,13 @@ class Archive(zc.GenServer, durable="claimed archives"):
 
 
 class Door(zc.StateMachine, durable="claimed doors"):
+    visits: int = 0
+
+    @zc.call
+    def visit(self):
+        self.visits += 1
+        return self.visits
+
     def initial(self):
         return self.shut
 
@@ -110,6 +125,7 @@ async def main(workers=archives):
 @contextmanager
 def running(first, others, program=main):
     begun.clear()
+    ended.clear()
     started.clear()
     with Programs(1, first | others) as simulation:
         for name in first:
@@ -191,3 +207,33 @@ def test_an_attempt_is_left_to_its_program_until_that_is_killed(server):
         ((claimant, _),) = begun
         simulation.crash(claimant)
         simulation.eventually(lambda: len(begun) == 2, 11_000)
+
+
+@both_layouts
+@pytest.mark.parametrize("seconds", [1, 12])
+@pytest.mark.parametrize("server", [Archive, Door], ids=["alarm", "timeout"])
+def test_an_attempt_ends_although_both_programs_keep_changing_its_worker(server, seconds):
+    workers = zc.Workers(server)
+    visits = []
+
+    async def program():
+        await main(workers)
+
+    async def keep_visiting(pause_s):
+        while True:
+            with suppress(zc.CallTimeout):
+                number = await workers["one"].visit()
+                visits.append((asyncio.get_running_loop().time(), number))
+            await asyncio.sleep(pause_s)
+
+    async def begin_visits(pause_s):
+        zc.spawn(keep_visiting, pause_s)
+
+    with running({"a": "", "x": ""}, {}, program) as simulation:
+        simulation.run_on("a", lambda: workers["one"].begin(seconds))
+        simulation.run_on("a", lambda: begin_visits(0.31))
+        simulation.run_on("x", lambda: begin_visits(0.43))
+        simulation.run_ms(5_000 + 3_000 * seconds)
+        assert len(begun) == 2 and begun[0][0] == begun[1][0]
+        assert len({number for _, number in visits}) == len(visits)
+        assert min(at_s for at_s, _ in visits if at_s > begun[1][1] + 0.1) == pytest.approx(ended[-1], abs=0.5)

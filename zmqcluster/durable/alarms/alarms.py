@@ -34,7 +34,7 @@ from types import CoroutineType, SimpleNamespace
 from typing import Any, ClassVar
 
 from zmqcluster.core import current_scheduler, hide_from_collector, runs_handler
-from zmqcluster.durable.alarms.claims import claim_in, new_claim
+from zmqcluster.durable.alarms.claims import TimerClaim, claim_in, new_claim
 from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import SKEW_MS, Feature, Work, is_failure, spread_backoff_ms
@@ -69,6 +69,7 @@ EVERY_S_MIN = 0.001
 
 MARKED_MAX = 100  # in one commit
 CLAIMED_CHECK_MS = 500  # how soon a timer that waits for another program notices the end of that program
+CONTESTED_CHECK_S = 0.05  # the same, while messages wait too
 REPORTED_LOSSES_MIN = 4  # fewer may be ordinary failovers, and raise no alert
 LOGGED_EVERY = 100  # attempts between two log lines: about eight hours
 FAILED = (
@@ -253,17 +254,25 @@ class DurableTimers(Feature):
         """Return the timers that share a claim with ``name``, because their attempts follow at once."""
         return [name]
 
-    def _is_left_to_others(self) -> bool:
-        """Whether another program may be attempting a timer of this server, which any commit here would interrupt."""
+    def _claims_of_others(self) -> list[TimerClaim]:
+        """Return the claims of the attempts that other programs may be running, which a commit here interrupts."""
         state = self._state
         claims = {claim_in(mark) for table in MARKS.values() for mark in state.extra_fields.get(table, {}).values()}
-        return any(claim.holds_back(state.writer, self._loaded_ms) for claim in claims if claim is not None)
+        return [claim for claim in claims if claim is not None and claim.holds_back(state.writer, self._loaded_ms)]
+
+    def _holds_messages(self) -> bool:
+        """Whether the server's messages must wait for the attempt of another program."""
+        return any(claim.is_contested for claim in self._claims_of_others()) and not self._state.is_leaving
 
     async def _prepare(self, server: Any, name: str) -> bool:
         """Commit the timer's mark if it needs one, or else check the revision. Return whether the attempt may begin."""
         state = self._state
+        while self._holds_messages():
+            await asyncio.sleep(CONTESTED_CHECK_S)
+            if not await state.is_current():
+                return False
         marks = state.extra_fields.get(MARKS[self.table], {})
-        if self._is_left_to_others():
+        if self._claims_of_others():
             self._held_until_ms = state.writer.clock.unix_ms() + CLAIMED_CHECK_MS
             return False
         if self._needs_mark(name):
@@ -293,13 +302,17 @@ class DurableTimers(Feature):
 
     def _mark(self, names: list[str], losses: int, *, has_begun: bool) -> None:
         state = self._state
-        claim = [new_claim(state.writer.clock.unix_ms())] if state.writer.claims_timers else []
+        claim = [self._new_claim(None)] if state.writer.claims_timers else []
         for name in names:
             state.put(MARKS[self.table], name, [self._due_ms(name), losses, has_begun, *claim])
         self._overdue = self._overdue or {}
         self._overdue.update(dict.fromkeys(names, True))
         if claim and self._renewal is None:
             self._renew_later()
+
+    def _new_claim(self, renewed: TimerClaim | None) -> list[Any]:
+        is_contested = self._state.agenda.has_rival if renewed is None else renewed.is_contested
+        return new_claim(self._state.writer.clock.unix_ms(), is_contested=is_contested)
 
     def _renew_later(self) -> None:
         """The timer is the loop's, because a message would wait behind the handler."""
@@ -325,7 +338,7 @@ class DurableTimers(Feature):
             if name in entries.get(self.table, ()) and self._time_of(entries[self.table][name]) == due_ms:
                 own[name] = marks.get(name, [due_ms, 0, False])
         for name, mark in own.items():
-            marks[name] = [*mark[:3], new_claim(state.writer.clock.unix_ms())]
+            marks[name] = [*mark[:3], self._new_claim(claim_in(mark))]
             if name in self._saved and self._due_ms(name) == mark[0]:  # else the running handler has set it anew
                 state.put(MARKS[self.table], name, marks[name])
         if own:
@@ -429,6 +442,8 @@ class Alarms(DurableTimers):
         self._loaded = None
         super().begin()
         self._state.agenda.plan()
+        if MARKS[ALARMS] in self._state.extra_fields and self._holds_messages():
+            self._state.agenda.run_first()
         hide_from_collector(self)
 
     @contextmanager

@@ -6,6 +6,9 @@ that at once, the store refuses the later one, whose next instance then finds th
     a claim of another program ──> wait ──> that program commits the end of the attempt: nothing is left to do
                                      └────> it has ended, or has not renewed its claim for SILENCE_S: attempt the timer
 
+The other programs still handle the server's messages, and a change of theirs interrupts the attempt. That could repeat
+for ever, so the next claims are *contested*: the messages then wait for the attempt in all programs.
+
 A claim only delays an attempt, so no occurrence is lost. The claims of the node's own cluster are ignored, because a
 cluster knows by itself where its workers run: see rivals.py for partitions.
 """
@@ -36,6 +39,7 @@ class TimerClaim(NamedTuple):
     pid_space: str
     pid: int
     at_ms: int
+    is_contested: bool = False
 
     def is_own(self) -> bool:
         """Whether the running node has made this claim."""
@@ -54,15 +58,15 @@ class TimerClaim(NamedTuple):
         return claimant is not None and not is_replaced and claimant.scheduler.process_count > 0
 
 
-def new_claim(now_ms: int) -> list[Any]:
+def new_claim(now_ms: int, *, is_contested: bool) -> list[Any]:
     """Return a claim of the running node, as it is stored."""
     identity = _own_identity()
     _claimants[identity[:2]] = node()
-    return [*identity, now_ms]
+    return [*identity, now_ms, is_contested]
 
 
 def claim_in(mark: list[Any]) -> TimerClaim | None:
-    return TimerClaim(*mark[3][:5]) if len(mark) > 3 else None
+    return TimerClaim(*mark[3][:6]) if len(mark) > 3 else None
 
 
 def _own_identity() -> tuple[str, int, str, int]:
