@@ -19,7 +19,7 @@ def process(message):
     if message.value:
         os._exit(9)
     raise ValueError("<img src=x onerror=alert(1)>\\x1b[2J")
-bus = zc.Bus("docs")
+bus = zc.Bus("docs", name="worker")
 bus.enqueue("<img/src=typo", 0)
 for value in range(3):
     bus.enqueue("documents.new", value, id=f"invoice-{value}")

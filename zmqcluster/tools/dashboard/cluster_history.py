@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, fields, replace
 from itertools import combinations
 from typing import Any
 
-from zmqcluster.ids import Pid, other_spelling
+from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.end_notes import KILLED, LEFT, ProgramEnd
 from zmqcluster.network.node_identity import INCARNATION_RANDOM_BITS, is_client_name
 from zmqcluster.tools.dashboard.bus_history import BusHistory
@@ -199,20 +199,12 @@ class ClusterHistory:
         self._work = rows
 
     def add_traffic(self, snapshot: Snapshot) -> None:
-        """Add the traffic of the last poll. A silent node that the others have lost counts as gone.
-
-        A node that a topology lists is not missed after a graceful stop, because the cluster may have been scaled in.
-        """
+        """Add the traffic of the last poll. A silent node that the others have lost counts as gone."""
         running = {name for name, node in self._nodes.items() if node.state != "down"}
         silent = {name: why for name, why in snapshot.silent.items() if name in running}
         for name in snapshot.reports.keys() & self._nodes.keys():
             self._nodes[name].has_bus |= bool(snapshot.reports[name].scopes)
-        unreached = {
-            name: why
-            for name, why in snapshot.unreached.items()
-            if not any(each in self._nodes or self._has_left(each) for each in (name, other_spelling(name) or name))
-        }
-        self.bus.add(self._clock_ms, replace(snapshot, silent=silent, unreached=unreached), running)
+        self.bus.add(self._clock_ms, replace(snapshot, silent=silent), running)
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
         """Add what the nodes have said of their stores in the last poll: see tools/monitoring/worker_requests.py."""

@@ -30,13 +30,7 @@ from zmqcluster.tools.monitoring.inspect import NodeReport
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.tools.monitoring.recent_events import RecentEvents, record_events
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.collect import (
-    add_queues,
-    add_server_faults,
-    add_unreached,
-    store_at,
-    traffic_at,
-)
+from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.unconnected_programs import runs_on_this_host, with_unconnected_programs
 
@@ -156,7 +150,7 @@ class ClusterWatch:
         )
         if is_traffic_due:
             add_server_faults(traffic, stores)
-            await asyncio.gather(add_queues(traffic, stores, ANSWER_S_MAX), add_unreached(traffic, ANSWER_S_MAX))
+            await add_queues(traffic, stores, ANSWER_S_MAX)
             await self.unattended_stores.add_to(traffic, ANSWER_S_MAX)
             self._add_blocked_loops(traffic)
             self._history.add_traffic(traffic)

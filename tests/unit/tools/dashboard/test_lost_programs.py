@@ -98,13 +98,6 @@ def test_a_program_that_leaves_during_a_poll_is_never_down(name):
     assert summary(history) == ["All is well: one program runs."]
 
 
-def test_a_listed_node_that_nobody_reaches_is_a_problem_unless_it_has_left():
-    history = ClusterHistory()
-    poll(history, 10_000, {STEADY: 1}, events={STEADY: [Event(1, 9_000, "node.down", "good", B, "left")]})
-    history.add_traffic(Snapshot({}, {}, unreached=dict.fromkeys([A, B], "no answer")))
-    assert summary(history) == [f"Unreachable: {A} is listed in a topology, but cannot be reached: no answer."]
-
-
 def test_a_new_program_does_not_take_a_second_place_after_a_pause():
     history = ClusterHistory()
     poll(history, 10_000, dict.fromkeys([STEADY, *WORK[:2]], 1))

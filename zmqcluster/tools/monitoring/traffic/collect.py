@@ -32,10 +32,7 @@ from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, Qu
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
 
-__all__ = [
-    "INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "add_unreached", "collect", "measure", "store_at",
-    "traffic_at",
-]  # fmt: skip
+__all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "collect", "measure", "store_at", "traffic_at"]
 
 INTERVAL_S = 1.0
 TIMEOUT_S = 3.0
@@ -148,7 +145,7 @@ async def measure(
         for name in after.silent.keys() & before.reports.keys():
             if name not in own_node().nodes("connected"):
                 after.silent[name] = HAS_LEFT
-    await add_unreached(after, timeout_s)
+    await _add_unreached(after, timeout_s)
     stores = await _stores_of(after, timeout_s)
     add_server_faults(after, stores)
     await add_queues(after, stores, timeout_s)
@@ -162,7 +159,7 @@ async def _stores_of(snapshot: Snapshot, timeout_s: float) -> dict[str, dict[str
     return dict(zip(snapshot.reports, stores, strict=True))
 
 
-async def add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
+async def _add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
     """Add the listed nodes that nobody reaches. They are nobody's peers, so they were not asked."""
     asked = {*snapshot.reports, *snapshot.silent}
     answers = await asyncio.gather(*(_unreached_by(each, timeout_s) for each in sorted(snapshot.reports)))

@@ -54,7 +54,7 @@ def findings(summary: Summary) -> list[Finding]:
 
 
 def verdict(found: Sequence[Finding]) -> Literal["problem", "attention", "well"]:
-    """Return "well" exactly if the dashboard's headline would be "All is well"."""
+    """Return "well" if no finding would be in the dashboard's headline."""
     if any(each.is_problem for each in found):
         return "problem"
     return "attention" if any(each.needs_attention for each in found) else "well"
