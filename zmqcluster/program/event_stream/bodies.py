@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent import futures
 from contextlib import ExitStack, closing
 from typing import Any, Self
@@ -69,7 +69,7 @@ class AsyncEvents(_Body):
         with ExitStack() as on_error:
             on_error.callback(self.close)
             while not (response.first_chunk or response.is_closed):
-                await self._waiter.wait(response.pending)
+                await self._waiter.wait(response.pending, bytes)
                 if response.pending.done() or not client.has_left():
                     response.begin()
                 else:  # the source may be waiting for a busy service, which should not work for nobody
@@ -83,25 +83,27 @@ class AsyncEvents(_Body):
                 raise UsageError("aevents needs an ASGI server: under WSGI and runserver, use events in a plain def")
             yield response.first_chunk
             while not response.is_closed:
-                await self._waiter.wait(response.pending)
-                yield response.next_chunk()
+                yield await self._waiter.wait(response.pending, response.next_chunk)
 
 
 class _Waiter:
     """Waits on an event loop for one item after another, each for at most CHECK_S.
 
     ``asyncio.wait`` would start a timer for each item, which costs more than to send the item. Here they share one.
+    The item is taken as soon as it arrives, so that a source on the same loop continues without a further wake-up.
     """
 
     def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self._pending: futures.Future[Any] | None = None
-        self._woken = self.loop.create_future()
+        self._woken: asyncio.Future[bytes] = self.loop.create_future()
+        self._take: Callable[[], bytes] | None = None
         self._until_s = 0.0
         self._has_timer = False
 
-    def wait(self, pending: futures.Future[Any]) -> asyncio.Future[None]:
-        self._woken = self.loop.create_future()
+    def wait(self, pending: futures.Future[Any], take: Callable[[], bytes]) -> asyncio.Future[bytes]:
+        """Return the future of what ``take`` returns at the end of the wait."""
+        self._woken, self._take = self.loop.create_future(), take
         self._until_s = self.loop.time() + CHECK_S
         if pending is not self._pending:  # heartbeats share one callback
             self._pending = pending
@@ -122,7 +124,7 @@ class _Waiter:
         self._has_timer = True
         self.loop.call_at(self._until_s, self._on_timer, self._woken)
 
-    def _on_timer(self, woken: asyncio.Future[None]) -> None:
+    def _on_timer(self, woken: asyncio.Future[bytes]) -> None:
         self._has_timer = False
         if woken is self._woken:
             self._wake()
@@ -130,5 +132,9 @@ class _Waiter:
             self._start_timer()
 
     def _wake(self) -> None:
-        if not self._woken.done():
-            self._woken.set_result(None)
+        take, self._take = self._take, None  # the last event closes the source, which wakes this waiter again
+        if take is not None and not self._woken.done():
+            try:
+                self._woken.set_result(take())
+            except Exception as error:
+                self._woken.set_exception(error)
