@@ -63,8 +63,8 @@ def _perform(options: Options) -> int:
         try:
             output = MergedOutput([name for copies in names.values() for name in copies])
             folder = tempfile.mkdtemp(prefix="zmqcluster-up-")
-            guardian = Guardian(ORPHAN_S, [folder])
             path = os.path.join(folder, "reports")
+            guardian = Guardian(ORPHAN_S, path)
             Path(path).touch()
             variables = {"PATH": search_path(folder), "PYTHONUNBUFFERED": "1", **run_dir}
         except OSError as error:

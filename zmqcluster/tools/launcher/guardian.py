@@ -11,7 +11,6 @@ A pipe works on every POSIX system and covers grandchildren, unlike Linux's ``PR
 import json
 import subprocess
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 
 from zmqcluster.tools.launcher import sessions
@@ -19,10 +18,12 @@ from zmqcluster.tools.launcher.sessions import SessionStop
 
 
 class Guardian:
-    """The launcher's end of the pipe. At its end, the guardian also deletes ``temporary_folders``."""
+    """The launcher's end of the pipe. ``channel`` is the file of the programs' reports, in a temporary folder that the
+    guardian deletes at its end.
+    """
 
-    def __init__(self, grace_s: float, temporary_folders: Sequence[str] = ()) -> None:
-        command = [sys.executable, "-I", "-S", sessions.__file__, str(grace_s), *temporary_folders]
+    def __init__(self, grace_s: float, channel: str = "") -> None:
+        command = [sys.executable, "-I", "-S", sessions.__file__, str(grace_s), channel]
         self._process = subprocess.Popen(
             command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
         )

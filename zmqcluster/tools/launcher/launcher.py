@@ -7,7 +7,6 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from math import inf
 
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
@@ -33,7 +32,6 @@ EXIT_S = 5.0  # for the interpreter to exit, after a program has used all of its
 STOP_S_MAX = 7 * 86_400.0  # in place of an infinite ``shutdown_s``
 STOP_POLL_MS = 100  # no signal tells of the end of a grandchild
 CHANNEL_POLL_MS = 25  # in a job
-IDLE_POLL_MS = 1_000  # outside of a job, the reports matter only to the guardian and to a stop
 CANNOT_EXECUTE = 126  # as in a shell
 
 
@@ -108,11 +106,9 @@ class Launcher:
             self._perform(self.supervision.on_change(path, _now_ms()))
 
     async def _sleep(self) -> None:
-        due_ms: float | None = self.supervision.deadline_ms()
+        due_ms = self.supervision.deadline_ms()
         if self._is_job or self._stopping():
             due_ms = _now_ms() + (CHANNEL_POLL_MS if self._is_job else STOP_POLL_MS)
-        elif self._channel is not None:
-            due_ms = min(due_ms or inf, _now_ms() + IDLE_POLL_MS)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if due_ms is None else (due_ms - _now_ms()) / 1000):
                 await self._woken.wait()

@@ -36,6 +36,7 @@ class ProgramRun:
     def __init__(self, spec: ProgramSpec, guardian: Guardian) -> None:
         self._spec = spec
         self._guardian = guardian
+        self._shell = os.path.realpath(spec.arguments[0]) if spec.is_shell else None
         self.is_stopping = False
         self._is_killed = False
         # Until the child has its own session, it gets the terminal's signals, and would run the launcher's handlers.
@@ -53,12 +54,12 @@ class ProgramRun:
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
         self.pid = self._process.pid
-        self._stop = SessionStop(self.pid, spec.is_shell)
+        self._stop = SessionStop(self.pid, self._shell)
 
     def _prepare_child(self) -> None:
         """The child itself reports to the guardian, so that the launcher can be killed at any moment."""
         signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # in case the guardian is gone
-        self._guardian.watch(self._spec.name, SessionStop(os.getpid(), self._spec.is_shell))
+        self._guardian.watch(self._spec.name, SessionStop(os.getpid(), self._shell))
         for number in (*STOP_SIGNALS, signal.SIGPIPE):
             signal.signal(number, signal.SIG_IGN)  # this discards a pending signal
             signal.signal(number, signal.SIG_DFL)
@@ -70,7 +71,6 @@ class ProgramRun:
 
     def add_importer(self, pid: int) -> None:
         self._stop.add_importer(pid)
-        self._guardian.watch(self._spec.name, self._stop)
 
     def terminate(self) -> None:
         """Begin the stop, which ``continue_stop`` performs."""

@@ -39,25 +39,25 @@ class SessionMember(NamedTuple):
 
 
 class SessionStop:
-    """``leader`` is the main process. ``is_shell`` says that it waits for its commands after SIGTERM."""
+    """``leader`` is the main process. ``shell`` is the path of a shell that waits for its commands after SIGTERM."""
 
     def __init__(
         self,
         leader: int,
-        is_shell: bool,
+        shell: str | None,
         importers: Sequence[int] = (),
         users: list[int] | None = None,
         signalled: Sequence[int] = (),
     ) -> None:
         self.leader = leader
-        self._is_shell = is_shell
+        self._shell = shell
         self._importers = list(importers)
         self._users = users  # None until the stop has begun
         self._signalled = list(signalled)
 
     def state(self) -> list[object]:
         """Return the arguments with which the guardian continues this stop."""
-        return [self.leader, self._is_shell, self._importers, self._users, self._signalled]
+        return [self.leader, self._shell, self._importers, self._users, self._signalled]
 
     def add_importer(self, pid: int) -> None:
         """A process has imported zmqcluster."""
@@ -69,7 +69,8 @@ class SessionStop:
             users = {_master_of(pid, members) for pid in self._importers if pid in members}
             topmost = [pid for pid in sorted(users) if users.isdisjoint(_ancestors_of(pid, members))]
             self._users = [pid for pid in topmost if not members[pid].reads_pipe] or topmost
-        shell = [self.leader] if self._is_shell and self.leader in members else []
+        is_shell = self.leader in members and members[self.leader].executable == self._shell  # unlike after ``exec``
+        shell = [self.leader] if is_shell else []
         due = [pid for pid in self._users if pid in members] or [
             pid
             for pid, member in members.items()
@@ -182,16 +183,20 @@ def _output_of(*command: str) -> list[str]:
 # --- the guardian's script
 
 
-def _guard(grace_s: float, temporary_folders: Sequence[str]) -> None:
+def _guard(grace_s: float, channel: str) -> None:
     states = dict(map(json.loads, sys.stdin.buffer))
     stops = {name: SessionStop(*state) for name, state in states.items() if state is not None}
+    with suppress(FileNotFoundError), open(channel, errors="replace") as file:  # the launcher may not have read all
+        for name, *report in map(str.split, file):
+            if name in stops and len(report) == 2 and report[0] == "imported":  # see support/up_channel.py
+                stops[name].add_importer(int(report[1]))
     with suppress(OSError):  # the terminal may be gone too
         for name in stops:
             if select.select([], [2], [], 0)[1]:  # a full pipe must not hold up the guardian
                 os.write(2, f"{name}: the parent process is gone, so the program is stopped\n".encode())
     _end_sessions(list(stops.values()), time.monotonic() + grace_s)
-    for folder in temporary_folders:
-        shutil.rmtree(folder, ignore_errors=True)
+    if channel:
+        shutil.rmtree(os.path.dirname(channel), ignore_errors=True)
 
 
 def _end_sessions(stops: list[SessionStop], deadline_s: float) -> None:
@@ -208,4 +213,4 @@ def _end_sessions(stops: list[SessionStop], deadline_s: float) -> None:
 
 
 if __name__ == "__main__":
-    _guard(float(sys.argv[1]), sys.argv[2:])
+    _guard(float(sys.argv[1]), sys.argv[2])

@@ -33,7 +33,7 @@ def table(tree):
     ],
 )
 def test_each_step_follows_the_end_of_the_processes_before_it(tree, is_shell, importers, steps):
-    members, stop, taken = table(tree), SessionStop(1, is_shell, importers), []
+    members, stop, taken = table(tree), SessionStop(1, "bash", importers), []
     while due := stop.take_due(members):
         taken.append(due)
         stop = SessionStop(*stop.state())  # the guardian can take over at any step
@@ -53,6 +53,6 @@ def test_members_of_a_real_session(monkeypatch, platform):
             shell.stdout.readline()
             members = sessions.members_of([shell.pid])[shell.pid]
         finally:
-            SessionStop(shell.pid, False).kill()
+            SessionStop(shell.pid, None).kill()
     children = sorted((each.parent, each.reads_pipe) for pid, each in members.items() if pid != shell.pid)
     assert children == [(shell.pid, False), (shell.pid, True)] and members[shell.pid].executable.endswith("sh")
