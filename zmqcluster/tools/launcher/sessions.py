@@ -171,7 +171,8 @@ def _from_ps(leaders: Collection[int]) -> Iterator[tuple[int, int, SessionMember
             readers.add(pid)
     for pid, parent, _, *command in rows:
         if pid in sessions:
-            yield sessions[pid], int(pid), SessionMember(int(parent), "".join(command), pid in readers)
+            executable = os.path.realpath("".join(command))
+            yield sessions[pid], int(pid), SessionMember(int(parent), executable, pid in readers)
 
 
 def _output_of(*command: str) -> list[str]:
