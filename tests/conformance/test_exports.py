@@ -62,7 +62,7 @@ def test_what_a_program_does_not_use_is_not_imported() -> None:
     rooms = {group_of(name) for name in loaded if name.startswith("zmqcluster.")}
     shared = {"constants", "errors", "exits", "frozen", "lazy_imports", "private_names", "pytest_run", "telemetry"}
     fork_hooks = {"forks", "interrupts", "system"}  # the core registers its own with them
-    assert rooms == {"core", "support", "testing", *shared, *fork_hooks}
+    assert rooms == {"core", "support", "testing", "up_channel", *shared, *fork_hooks}
 
 
 def test_unknown_name_is_no_attribute() -> None:
