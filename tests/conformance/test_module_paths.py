@@ -75,6 +75,7 @@ ERRORS = {
     "zmqcluster.etcd.transactions:EtcdUnanswered",
     "zmqcluster.etcd.transactions:WatchEnded",
     "zmqcluster.native.error_copies:RefusedCopy",
+    "zmqcluster.native.error_copies:ServiceRefusal",
     "zmqcluster.native.error_copies:CallWithdrawn",
     "zmqcluster.native.error_copies:NoRoom",
     "zmqcluster.program.lifespan:NoLifespan",

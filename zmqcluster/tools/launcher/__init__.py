@@ -6,7 +6,6 @@ are stopped together, such as the copies of one entry of a Procfile.
     protocol/         the rules: restarts, the order of starts and stops, and whether messages were lost
     launcher.py       applies the rules to real processes, signals and timers
     program_run.py    starts one program
-    sessions.py       finds the processes of a program, and signals them in order
     guardian.py       ends the programs if the launcher is killed
     source_files.py   notices that a Python file has changed
     procfile.py       reads a Procfile

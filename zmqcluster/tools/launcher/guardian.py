@@ -3,7 +3,7 @@
     launcher ──a pipe──> guardian     the pipe closes ──> SIGTERM to the programs ──a grace period──> SIGKILL
 
 Each line in the pipe is JSON: a program's name, and the state of its ``SessionStop``, or null if the program has ended.
-The last line about a program counts. The guardian's script is sessions.py.
+The last line about a program counts. The guardian's script is support/system/sessions.py.
 
 A pipe works on every POSIX system and covers grandchildren, unlike Linux's ``PR_SET_PDEATHSIG``.
 """
@@ -13,8 +13,8 @@ import subprocess
 import sys
 from contextlib import suppress
 
-from zmqcluster.tools.launcher import sessions
-from zmqcluster.tools.launcher.sessions import SessionStop
+from zmqcluster.support.system import sessions
+from zmqcluster.support.system.sessions import SessionStop
 
 
 class Guardian:

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
+from zmqcluster.support.system.sessions import members_of
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel
 from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.program_run import STOP_SIGNALS, ProgramRun, ProgramSpec
@@ -23,7 +24,6 @@ from zmqcluster.tools.launcher.protocol.supervision import (
     Supervision,
     TerminateProgram,
 )
-from zmqcluster.tools.launcher.sessions import members_of
 from zmqcluster.tools.launcher.source_files import changed_files
 
 __all__ = ["Launcher", "stop_time_ms"]

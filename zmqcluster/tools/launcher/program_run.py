@@ -11,8 +11,8 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from zmqcluster.support.system.sessions import SessionMember, SessionStop
 from zmqcluster.tools.launcher.guardian import Guardian
-from zmqcluster.tools.launcher.sessions import SessionMember, SessionStop
 
 __all__ = ["STOP_SIGNALS", "ProgramRun", "ProgramSpec"]
 

@@ -3,7 +3,7 @@
     python work.py $INPUT             the shell replaces itself with the program, which becomes the main process
     cd data && python read.py | gzip  the shell stays. After SIGTERM, it waits for its programs, and starts no other
 
-The command reaches the shell unchanged. Which of its processes get SIGTERM is decided in sessions.py.
+The command reaches the shell unchanged. Which of its processes get SIGTERM is decided in support/system/sessions.py.
 """
 
 import os

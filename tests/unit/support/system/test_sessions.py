@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from zmqcluster.tools.launcher import sessions
-from zmqcluster.tools.launcher.sessions import SessionMember, SessionStop
+from zmqcluster.support.system import sessions
+from zmqcluster.support.system.sessions import SessionMember, SessionStop
 
 
 def table(tree):
