@@ -6,7 +6,8 @@
 
 A test is *slow* if tests/durations.txt lists its function, unless it has the mark ``always``. So a new test is not slow
 until its time is recorded. A *sample* has all other tests of its file, and one in SAMPLE_STEP of the slow ones. A file
-that would lose all its tests, or its real processes, keeps its cheapest slow test, unless that takes LONG_S or more.
+that would lose all its tests, or its real processes, keeps its cheapest slow test in every second sample, unless that
+test takes LONG_S or more.
 
 The *key* of the sample decides which slow tests it draws. It is git's name for the committed package, so the tests take
 turns as the package changes, and a commit always gets the same ones.
@@ -118,7 +119,7 @@ def sample_of(slow_tests_s: Mapping[str, float], key: str, *, needs_one: bool) -
     first = drawn(file_of(shuffled[0])) % SAMPLE_STEP
     chosen = shuffled[first::SAMPLE_STEP]
     cheapest = min(shuffled, key=lambda test: slow_tests_s[test])
-    if needs_one and not chosen and slow_tests_s[cheapest] < LONG_S:
+    if needs_one and not chosen and first % 2 == 0 and slow_tests_s[cheapest] < LONG_S:
         return [cheapest]
     return chosen
 

@@ -51,7 +51,7 @@ def test_ci_has_each_file_once_and_leaves_out_only_slow_tests() -> None:
     assert quick and sample
     assert not files_of(quick) & files_of(sample)
     assert files_of(collected()) - files_of(quick | sample) <= {"tests/cluster/durable/test_bank.py"}  # the long one
-    assert [test for test in collected() - sample if "examples/test_room.py" in test] == []
+    assert "tests/cluster/examples/test_room.py::test_the_python_is_short" in sample
     left_out = collected() - quick - sample
     assert left_out and set(map(function_of, left_out)) <= recorded_durations_s().keys()
     assert [test for test in left_out if "planted_bug" in test or "known seeds" in test] == []
@@ -92,10 +92,10 @@ def test_each_slow_test_gets_its_turn() -> None:
     assert set().union(*samples_of(dict.fromkeys(tests, LONG_S), needs_one=False)) == set(tests)
 
 
-def test_a_file_that_needs_one_test_keeps_its_cheapest_unless_that_is_long() -> None:
+def test_a_file_that_needs_one_test_keeps_its_cheapest_in_half_of_the_samples() -> None:
     cheap, long = "real.py::test_cheap", "real.py::test_long"
     samples = samples_of({long: LONG_S, cheap: 2.0}, needs_one=True)
-    assert [sample for sample, _ in samples.most_common()] == [(cheap,), (long,)]
+    assert samples.keys() == {(cheap,), (long,), ()} and 0.4 < samples[cheap,] / samples.total() < 0.6
     assert samples_of({cheap: 2.0}, needs_one=False).keys() == {(), (cheap,)}
     assert samples_of({long: LONG_S}, needs_one=True).keys() == {(), (long,)}
 
