@@ -94,6 +94,24 @@ async def of_worker():
 
 @pytest.mark.parametrize("main", ["[bus]", "Serving.start", "of_handle", "of_server", "of_worker"])
 def test_bus_that_needs_the_servers_asks_for_a_name(start, main):
-    program = start(f"{SERVERS}zc.run({main}, store=os.environ['HOME'] + '/accounts.db')")
+    store = "None" if main == "[bus]" else "os.environ['HOME'] + '/accounts.db'"
+    program = start(f"{SERVERS}zc.run({main}, store={store})")
     assert "name='app@127.0.0.1', topologies=[zc.Local()]" in program.communicate()[1]
     assert program.returncode == 1
+
+
+SUPERVISED = """
+async def use_stored_queue():
+    await zc.Supervisor.start_link([bus])
+    await bus.consume("tasks", lambda task: print("got", task.value), queue="work")
+    await bus.enqueue("tasks", 7)
+    await bus.stored_queue("work").join()
+
+zc.run(use_stored_queue, store=os.environ["HOME"] + "/tasks.db")
+"""
+
+
+def test_supervised_bus_may_use_only_the_store(start):
+    program = start(SERVERS + SUPERVISED)
+    printed, logged = program.communicate()
+    assert (printed, program.returncode) == ("got 7\n", 0) and "only its stored queues reach" in logged

@@ -51,6 +51,10 @@ NO_NETWORK = (
     "AsyncBus({scope!r}) is the child of a supervisor, and therefore uses the node of that supervisor. That node has "
     "no name, so the Bus would reach no other program. {advice}"
 )
+ONLY_STORE = (
+    "AsyncBus(%r) uses the node of its supervisor, which has no name, so only its stored queues reach other "
+    "programs. %s"
+)
 SECOND_NODE = (
     "Bus(%r) starts a second node in this program, because it has the arguments %s. That node does not have the "
     "cluster, the store or the servers of the program's node. To use one node, move those arguments to zc.run, "
@@ -104,11 +108,13 @@ class NodeChoice:
             _stop_idle_kept_nodes()
 
     def check_supervisor_node(self, scheduler: Scheduler) -> None:
-        """Raise ConfigError if this node has no network, or lacks settings of the Bus. Tests ignore both."""
+        """Raise ConfigError if this node reaches nobody, or lacks settings of the Bus. Tests ignore both."""
         if scheduler.virtual:
             return
         if _lacks_network(scheduler) and self._given.hosting_test(is_client=True) is None:
-            raise ConfigError(NO_NETWORK.format(scope=self._scope, advice=NAME_THE_NODE))
+            if settings_of(scheduler.owner).get("store") is None:
+                raise ConfigError(NO_NETWORK.format(scope=self._scope, advice=NAME_THE_NODE))
+            log.warning(ONLY_STORE, self._scope, NAME_THE_NODE)
         if names := differing_options(cast(BusOptions, self._given.options), scheduler.owner):
             raise ConfigError(OTHER_SETTINGS.format(scope=self._scope, node=scheduler.node, names=_as_arguments(names)))
 
