@@ -158,7 +158,7 @@ def test_stream_fails_shortly_before_the_timeout_of_a_shutdown(background, monke
         clock.monotonic = lambda: grace_s - 0.1
         assert await anext(chunks) == HEARTBEAT
         clock.monotonic = lambda: grace_s
-        assert [chunk async for chunk in chunks] == [b'event: failed\ndata: "Shutdown"\n\n']
+        assert [await anext(chunks), await anext(chunks, None)] == [b'event: failed\ndata: "Shutdown"\n\n', None]
 
     asyncio.run(read_through_shutdown())
 
