@@ -16,4 +16,5 @@ class BadPrompt(Exception):
 
 
 def generate(prompt: str, *, tokens_max: int = 200) -> Iterator[Token]:
+    """Only the signature counts: ``bus.proxy`` never calls this function."""
     raise NotImplementedError
