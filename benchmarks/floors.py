@@ -52,8 +52,7 @@ def write_floors(floors: dict[Pair, float], ratios: dict[Pair, list[float]]) -> 
     ]
     order = list(KINDS)
     entries = sorted(kept + new, key=lambda each: (order.index(each["name"]), each["baseline"]))
-    FLOORS_FILE.write_text("[\n" + ",\n".join(map(json.dumps, entries)) + "\n]\n", encoding="utf-8")
-    print(f"written to {FLOORS_FILE.relative_to(figures.ROOT)}")
+    run.write_records(FLOORS_FILE, entries)
 
 
 def main(arguments: list[str]) -> int:

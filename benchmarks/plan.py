@@ -118,6 +118,11 @@ WITH_DIRECT_IPC = (  # the rows of the README's chart, except for the encrypted 
     *("bursts", "bursts_queue", "bursts_latest", "steady", "frames", "flood"),
     *("request", "request_100", "script", "idle"),
 )
+WITH_PYZMQ_LOOP = (  # the rows with an AsyncBus, except for stream_tokens, where the baseline pyzmq has an event loop
+    *("bursts", "bursts_bystanders", "bursts_queue", "bursts_latest", "steady", "steady_bystanders", "direct_steady"),
+    *("frames", "frames_4", "views", "views_4", "request", "request_100", "request_100_servers"),
+    *("stream_async", "stream_method", "tcp_bursts", "tcp_frames", "tcp_request_100"),
+)
 COSTS = ("cpu_us", "p50_us", "p99_us")
 CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "bursts": 0.75,
@@ -132,7 +137,7 @@ CPU_GOALS = {  # on one host, over the better of BROKERLESS
     "frames_4": 0.5,
     "direct_steady": 1.1,
 }
-FLOOD_GOALS = {"flood": 2, "flood_bytes": 3}  # likewise, of rates
+FLOOD_GOALS = {"flood": 2, "flood_dicts": 1.7, "flood_bytes": 3}  # likewise, of rates
 PIPELINE_GOALS = {  # over pyzmq
     "pipeline": 1.8,
     "pipeline_queue": 1.3,
@@ -153,6 +158,8 @@ def shape(
     name: str, baselines: tuple[str, ...], figures: tuple[str, ...] = COSTS, kind: str = TIME, unit: str = "us"
 ) -> Measure:
     names = tuple(f"bus.{name}_{figure}" for figure in figures)
+    if name in WITH_PYZMQ_LOOP:
+        baselines = (*baselines, "pyzmq_loop")
     if name in WITH_DIRECT_IPC:
         baselines = (*baselines, DIRECT_IPC)
     return Measure(f"bus.{name}", kind, unit, baselines, names, needs="Linux", row_s=20.0)
@@ -171,8 +178,8 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, ("pyzmq",), ("rate",), RATE, "messages/s") for name in PIPELINES),
     shape("request_100", (*WITH_REQUESTS, "pyzmq", LIMIT), ("rate", *COSTS), RATE, "requests/s"),
     shape("request_100_servers", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
-    shape("request", WITH_REQUESTS),
-    shape("request_thread", WITH_REQUESTS),
+    shape("request", (*WITH_REQUESTS, "pyzmq")),
+    shape("request_thread", (*WITH_REQUESTS, "pyzmq")),
     shape("stream", BROKERLESS),
     shape("stream_short", BROKERLESS),
     *(shape(name, ("pyzmq",)) for name in ("stream_async", "stream_method", "stream_large", "stream_frames")),
@@ -180,7 +187,7 @@ MEASURES += [  # Bus and AsyncBus; bus/driver.py has the loads
     *(shape(name, ("pyzmq",)) for name in ("tcp_stream", "tcp_stream_large")),
     shape("tcp_bursts", BROKERLESS),
     shape("tcp_frames", BROKERLESS),
-    shape("tcp_request_100", WITH_REQUESTS, ("rate", *COSTS), RATE, "requests/s"),
+    shape("tcp_request_100", (*WITH_REQUESTS, "pyzmq"), ("rate", *COSTS), RATE, "requests/s"),
     shape("script", ("nats", *BROKERLESS, LIMIT), ("cpu_ms", "elapsed_ms"), unit="ms"),
     idle_shape("idle", "zenoh", ("cpu",)),
     idle_shape("crowd", "goal", ("idle_cpu", "script_cpu_ms")),

@@ -46,6 +46,7 @@ from benchmarks.figures import (
     write_pages,
 )
 from benchmarks.harness import beam, releases
+from benchmarks.harness.busy_host import busy_host_warning
 from benchmarks.harness.contender_process import ContenderError, ContenderProcess
 from benchmarks.plan import BROKERS, FLOORS, GOALS, GROUPS, HEADLINES, MEASURES, QUEUE_LIBRARIES, Measure, Pair, holds
 from tests.support.postgres_server import postgres_program
@@ -89,6 +90,7 @@ MODULES = {
     ("codec", "bytes"): "benchmarks.messages.references",
     ("bus", OURS): "benchmarks.bus.bus_ours",
     **{("bus", name): f"benchmarks.bus.bus_{name}" for name in ("zenoh", "pyzmq", "nats", "iceoryx2", "direct_ipc")},
+    ("bus", "pyzmq_loop"): "benchmarks.bus.bus_pyzmq_loop",
     ("bus", "no_bus"): "benchmarks.bus.no_bus",
     ("queues", OURS): "benchmarks.queues.queues_ours",
     **{("queues", name): f"benchmarks.queues.queues_{name}" for name in (*BROKERS, *QUEUE_LIBRARIES)},
@@ -505,7 +507,7 @@ def chosen_measures(
     for word in words or ():
         if not any(selects(word, each) for each in known):
             where = "" if requests_of_other is None else " in both checkouts"
-            parser.error(f"no row{where} begins with {word}: benchmarks/plan.py lists them")
+            parser.error(f"no row{where} begins with {word}: --list shows them")
     return [each for each in known if not words or any(selects(word, each) for word in words)]
 
 
@@ -513,6 +515,7 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="benchmarks.run", description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--all", action="store_true", help="measure the whole plan, not only the headline rows")
     parser.add_argument("--only", nargs="+", help="measure the rows that begin with one of these, or main_bus")
+    parser.add_argument("--list", action="store_true", help="list all rows, or those of --only, and measure nothing")
     parser.add_argument("--record", action="store_true", help="write the measured rows, and the tables that quote them")
     parser.add_argument("--rounds", type=positive_count, help="of each row; by default 3 or 5")
     parser.add_argument("--check", action="store_true", help="list missed goals and floors; exit 1 for a floor")
@@ -522,6 +525,9 @@ def main(arguments: list[str]) -> int:
     refuse_quick_record(parser, options)
     release, requests = releases.describe(options.against) if options.against else ("", None)
     measures = chosen_measures(parser, options.only, requests)
+    if options.list:
+        print(*(f"{each.request:34}{heading(each.request)}" for each in measures), sep="\n")
+        return 0
     is_headlines = not options.all and not options.only
     if is_headlines:
         measures = [each for request in HEADLINES for each in measures if each.request == request]
@@ -556,8 +562,13 @@ def record(measures: list[Measure], rows: list[Row]) -> None:
     measured = {name for each in measures for name in each.figures()}
     rows = rows + [row for row in json.loads(OUTPUT.read_text(encoding="utf-8")) if row["name"] not in measured]
     ordered = [row for each in MEASURES for name in each.figures() for row in rows if row["name"] == name]
-    OUTPUT.write_text(json.dumps(ordered, indent=1) + "\n", encoding="utf-8")
-    print(f"written to {OUTPUT.relative_to(OUTPUT.parents[1])}")
+    write_records(OUTPUT, ordered)
+
+
+def write_records(path: Path, records: list[Row]) -> None:
+    """Write a JSON array with one record on each line."""
+    path.write_text("[\n" + ",\n".join(map(json.dumps, records)) + "\n]\n", encoding="utf-8")
+    print(f"written to {path.relative_to(path.parents[1])}")
 
 
 def runnable(measures: list[Measure]) -> list[Measure]:
@@ -573,6 +584,8 @@ def measure_run(
     measures: list[Measure], pace: Pace, timeout_s: float, *, other: Path | None = None, subject: Path | None = None
 ) -> tuple[list[Row], Summary]:
     """Name the baselines that are not installed, then measure and print the rows against all others."""
+    if warning := busy_host_warning():
+        print(warning)
     measures = runnable(measures)
     wanted = {name for each in measures for name in each.baselines} if other is None else set()
     missing = [name for name, (_, program) in PEERS.items() if name in wanted and not program.exists()]

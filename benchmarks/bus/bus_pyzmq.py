@@ -61,7 +61,8 @@ def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
     return socket
 
 
-def publish(role: Role) -> None:
+def publisher_socket(role: Role) -> tuple[zmq.Socket[bytes], int]:
+    """Return the socket, and the number of subscriptions that it must receive before its first message."""
     if role.shape.is_queue or role.shape.payload_bytes:
         socket = new_socket(role, zmq.PUSH)
         awaited_count = 0
@@ -70,6 +71,11 @@ def publish(role: Role) -> None:
         socket.setsockopt(zmq.XPUB_VERBOSE, 1)
         awaited_count = role.shape.subscribers_count + role.shape.bystanders_count
     socket.bind(address_of(role))
+    return socket, awaited_count
+
+
+def publish(role: Role) -> None:
+    socket, awaited_count = publisher_socket(role)
     send = super(zmq.Socket, socket).send  # the compiled method, without its wrapper in Python
     encode, _ = roles.codec_of(role.shape)
     for burst in roles.bursts(role.shape):
@@ -86,7 +92,7 @@ def publish(role: Role) -> None:
                 send(PREFIX + encode(value))
 
 
-def subscribe(role: Role) -> None:
+def subscriber_socket(role: Role) -> zmq.Socket[bytes]:
     if role.shape.is_queue or role.shape.payload_bytes:
         socket = new_socket(role, zmq.PULL)
     else:
@@ -94,6 +100,11 @@ def subscribe(role: Role) -> None:
         socket.subscribe(role.topic)
     socket.conflate = role.shape.is_latest
     socket.connect(address_of(role))
+    return socket
+
+
+def subscribe(role: Role) -> None:
+    socket = subscriber_socket(role)
     take = roles.new_counter(role.shape)
     roles.report_ready()
     if role.shape.load == "frames" and role.topic == FEED:
@@ -109,9 +120,14 @@ def subscribe(role: Role) -> None:
         take(decode(receive()[start:]))
 
 
-def serve(role: Role) -> None:
+def server_socket(role: Role) -> zmq.Socket[bytes]:
     socket = new_socket(role, zmq.ROUTER)
     socket.bind(address_of(role, role.number))
+    return socket
+
+
+def serve(role: Role) -> None:
+    socket = server_socket(role)
     send = super(zmq.Socket, socket).send
     receive = socket.recv
     more = int(zmq.SNDMORE)
@@ -189,14 +205,23 @@ async def read_tokens(role: Role, socket: zmq.Socket[bytes]) -> None:
     await roles.call_in_tasks(read, role.shape.callers_count)
 
 
-def call(role: Role) -> None:
+def caller_socket(role: Role) -> zmq.Socket[bytes]:
     socket = new_socket(role, zmq.DEALER)  # it sends to its servers in turn
     for number in range(role.shape.servers_count):
         socket.connect(address_of(role, number))
+    return socket
+
+
+def call(role: Role) -> None:
+    socket = caller_socket(role)
     send = super(zmq.Socket, socket).send
     receive = socket.recv
     numbers = itertools.count()
     replies: dict[bytes, bytes] = {}
+
+    def request_alone(tick: Tick) -> Tick:
+        send(next(numbers).to_bytes(REQUEST_ID_BYTES) + encode_tick(tick))
+        return decode_tick(receive()[REQUEST_ID_BYTES:])
 
     async def request(tick: Tick) -> Tick:
         """As with Zenoh, a task blocks the loop for its reply. It has no timeout."""
@@ -223,6 +248,8 @@ def call(role: Role) -> None:
         roles.call_blocking(partial(read_long_stream, view))
     elif role.shape.items_count:
         roles.call_blocking(read_stream)
+    elif role.shape.callers_count == 1:
+        roles.call_blocking(request_alone)
     else:
         run_on_best_loop(roles.call_in_tasks(request, role.shape.callers_count))
 

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from benchmarks.harness.contender import STREAM
 from benchmarks.messages.loads import BATCH, ROUND_S, Tick
 
 FEED = "feed"
@@ -26,13 +27,18 @@ IMAGE = (1080, 1920, 3)
 IMAGE_BYTES = 1080 * 1920 * 3
 LONG_ITEM_BYTES = 1_000_000
 TICK = BATCH[0]
-SMALL_BYTES = bytes(range(64))
+SMALL_BYTES = 64
 FIRST_CLOSING_ID = 1_000_000  # above the ids of BATCH
 SPIN_S = 10e-6
 NAP_S = 200e-6
 
 encode_tick = msgspec.msgpack.Encoder().encode
 decode_tick = msgspec.msgpack.Decoder(Tick).decode
+MESSAGES: dict[str, Callable[[dict[str, Any]], Any]] = {  # each returns a new object for an item of STREAM
+    "dataclass": lambda fields: Tick(**fields),
+    "dict": dict,
+    "bytes": lambda fields: fields["id"].to_bytes(SMALL_BYTES),
+}
 
 
 @dataclass(frozen=True)
@@ -57,7 +63,7 @@ class Shape:
     payload_bytes: int = 0  # of a pipeline, whose messages are a number and these bytes, and whose publisher waits
     work: str = ""  # what the subscriber does with each message: see WORK
     round_trip_s: float = 0.0  # of a proxy between the programs
-    is_bytes: bool = False  # a message is 64 bytes, and not a dataclass
+    message: str = "dataclass"  # see MESSAGES
     is_plain: bool = False  # the publisher of a pipeline does not pass wait=True
     is_waiting: bool = False  # the publisher passes wait=True, although this is no pipeline
     is_queue: bool = False  # the subscriber is the only member of a queue
@@ -116,7 +122,9 @@ def codec_of(shape: Shape) -> tuple[Callable[[Any], bytes], Callable[[bytes], An
     """Return the functions with which a peer encodes and decodes a small message."""
     if shape.payload_bytes:
         return encode_tick, msgspec.msgpack.Decoder(tuple[int, bytes]).decode
-    return (bytes, bytes) if shape.is_bytes else (encode_tick, decode_tick)
+    if shape.message == "dict":
+        return encode_tick, msgspec.msgpack.Decoder().decode
+    return (bytes, bytes) if shape.message == "bytes" else (encode_tick, decode_tick)
 
 
 def burst_of(shape: Shape) -> list[Any]:
@@ -124,12 +132,21 @@ def burst_of(shape: Shape) -> list[Any]:
         return [image_decoder()(bytearray(b"\x01" * IMAGE_BYTES))]
     if shape.payload_bytes:
         return list(zip(range(shape.burst_size), itertools.repeat(bytes(shape.payload_bytes))))
-    values = [SMALL_BYTES] if shape.is_bytes else BATCH
-    return list(itertools.islice(itertools.cycle(values), shape.burst_size))
+    return list(map(MESSAGES[shape.message], itertools.islice(itertools.cycle(STREAM), shape.burst_size)))
+
+
+def fresh_bursts(shape: Shape) -> Iterator[list[Any]]:
+    """Yield bursts of new objects. These are made, and the earlier ones are freed, before the clock starts."""
+    burst: list[Any] = []
+    while True:
+        burst[:] = burst_of(shape)
+        yield burst
 
 
 def endless_bursts(shape: Shape) -> Iterator[list[Any]]:
     """Where the subscriber may skip messages, the id of the last tick tells it which burst has ended."""
+    if shape.load == "flood":
+        return fresh_bursts(shape)
     burst = burst_of(shape)
     if not shape.is_latest:
         return itertools.repeat(burst)

@@ -104,7 +104,7 @@ def test_headline_rows_show_progress_and_name_the_baselines_that_are_absent(copy
 def test_each_main_shape_is_compared_with_pyzmq_without_the_optional_peers(copy: Path) -> None:
     ended = python(copy, *SCRIPTED, "run", "--only", "main_bus", ABSENT="nats zenoh")
     rows = re.split(r"(?m)^\[\d+/\d+,", ended.stdout)[1:]
-    assert [" pyzmq " in row for row in rows] == [True] * 14, ended.stdout + ended.stderr
+    assert [" pyzmq " in row for row in rows] == [True] * 15, ended.stdout + ended.stderr
 
 
 @pytest.mark.parametrize(("slowdown", "side", "score"), [("100", "worse", "loses 2"), ("0.01", "better", "wins 2")])
@@ -127,6 +127,12 @@ def test_record_writes_the_measured_rows_and_their_tables_and_keeps_the_others(c
     table = (copy / "benchmarks/RESULTS.md").read_text(encoding="utf-8")
     assert f"| floor: at least {floor:g} |" in table
     assert re.search(r"`genserver.call_100`\) \| \S+ calls/s ↑ \| \S+ \(\*\*we are \d+x worse\*\*\)", table)
+
+
+def test_list_describes_the_selected_rows_and_measures_nothing(copy: Path) -> None:
+    ended = python(copy, *SCRIPTED, "run", "--list", "--only", "bus.flood")
+    assert re.findall(r"(?m)^\S+", ended.stdout) == ["bus.flood", "bus.flood_dicts", "bus.flood_bytes"]
+    assert "The Bus: Dicts at full speed" in ended.stdout
 
 
 def test_quick_run_is_not_recorded(copy: Path) -> None:

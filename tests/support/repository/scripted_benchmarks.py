@@ -37,6 +37,7 @@ if __name__ == "__main__":
     absent = os.environ.get("ABSENT", "").split()
     run.Contenders.start = lambda *_: None
     run.Contenders.ask = ask
+    run.busy_host_warning = lambda: None
     run.prepare_beam = lambda *_: None if "beam" in absent else "27"
     run.PEERS = {name: (Path(), Path("absent" if name in absent else ".")) for name in run.PEERS}
     run.NEEDS = {name: (lambda name: None if name in absent else name, hint) for name, (_, hint) in run.NEEDS.items()}
