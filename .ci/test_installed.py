@@ -3,8 +3,6 @@
 ``make test-macos`` runs those with the mark ``program``. The programs find their run directories as a user's do.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import importlib.metadata

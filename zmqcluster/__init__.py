@@ -105,7 +105,7 @@ NAMES_OF_MODULES = {
         "BadReturn Crashed Kill Killed NameConflict NameLost NoConnection NoProcess Normal Shutdown Superseded "
         "TimedOut is_expected"
     ),
-    "ids": "NodeName Pid Ref",
+    "ids": "Destination NodeName Pid Ref Via",
     "tools.monitoring": "inspect",
     "tools.monitoring.observability": "metrics_collector trace_calls",
     "otp": "erpc sys",
@@ -123,7 +123,8 @@ NAMES_OF_MODULES = {
     "durable.indexes.index": "Index",
     "durable.rows.table": "Table",
     "durable.state.saved_state": "own_key saved",
-    "otp.gen_server": "GenServer call caller cast reply stop",
+    "otp.gen_server": "GenServer reply stop",
+    "core": "call caller cast",
     "otp.partition_supervisor": "PartitionSupervisor",
     "otp.registry": "Registered Registry Unregistered",
     "otp.requests": "Request Requests abcast multi_call send_request",
@@ -152,7 +153,7 @@ NAMES_OF_MODULES = {
     "runtime.node": "Node",
     "network.protocol.node_events": "Gossip NodeDown NodeUp",
     "runtime.process": (
-        "Destination TimerFired Via alias asend cancel_timer demonitor dictionary exit forever hibernate "
+        "TimerFired alias asend cancel_timer demonitor dictionary exit forever hibernate "
         "is_alive link monitor process_info read_timer receive register self send send_after set_label spawn "
         "spawn_link spawn_monitor start_timer trap_exits unalias unlink unregister whereis"
     ),

@@ -38,6 +38,9 @@ from zmqcluster.core import (
     NoReply,
     Reply,
     Stop,
+    call,
+    caller,
+    cast,
     decode,
     message,
 )
@@ -69,7 +72,7 @@ from zmqcluster.exits import (
     TimedOut,
     is_expected,
 )
-from zmqcluster.ids import NodeName, Pid, Ref
+from zmqcluster.ids import Destination, NodeName, Pid, Ref, Via
 from zmqcluster.native.codec import encode_with_names as encode
 from zmqcluster.network.discovery.discovery import Discovery
 from zmqcluster.network.discovery.dns import DNS, DNSSRV, KubernetesDNS, KubernetesDNSSRV
@@ -89,7 +92,7 @@ from zmqcluster.otp.application import Application
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
-from zmqcluster.otp.gen_server import GenServer, call, caller, cast, reply, stop
+from zmqcluster.otp.gen_server import GenServer, reply, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor
 from zmqcluster.otp.registry import Registered, Registry, Unregistered
 from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
@@ -122,9 +125,7 @@ from zmqcluster.runtime.current_node import (
 from zmqcluster.runtime.lifecycle.run_node import run_node
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import (
-    Destination,
     TimerFired,
-    Via,
     alias,
     asend,
     cancel_timer,

@@ -4,8 +4,6 @@ Each command is a module of ``commands``, and is listed in tools/commands/all_co
 docs/reference/command-line.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import io
@@ -33,8 +31,6 @@ from zmqcluster.tools.commands.command import (
 )
 from zmqcluster.tools.commands.node import NODE
 from zmqcluster.tools.commands.selection import parse_words
-
-__all__ = ["main"]
 
 RUN_DIR = "ZMQCLUSTER_RUN_DIR"
 

@@ -3,17 +3,13 @@
 The implementation is in tools/dashboard/.
 """
 
-from __future__ import annotations
-
 import logging
 from types import EllipsisType
-from typing import TYPE_CHECKING
+
+lazy from starlette.types import ASGIApp
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.extras import needs_extra
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp
 
 __all__ = ["app"]
 

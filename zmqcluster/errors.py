@@ -5,8 +5,6 @@ something may still happen after it ("the call may still run"), the message says
 the whole docstring.
 """
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from typing import Any, Self
 

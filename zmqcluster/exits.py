@@ -4,8 +4,6 @@ Any value that can be sent may be a reason; those below have a special meaning. 
 is no crash report, and a transient child is not restarted. Source: OTP "Processes: Errors".
 """
 
-from __future__ import annotations
-
 from dataclasses import field, replace
 from typing import Any
 

@@ -4,8 +4,6 @@ A node is identified by its full name as given, ``name@host`` or ``name@host:por
 arrives.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable
 from functools import lru_cache

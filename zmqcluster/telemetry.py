@@ -6,8 +6,6 @@ affected. A ``span`` emits two events around a piece of work: ``<prefix>.start``
 Source: the telemetry library of Erlang and Elixir.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import logging

@@ -9,8 +9,6 @@ The result can be read without a server or a network. .github/workflows/docs.yml
 reference, from the names in topics.py and their docstrings, which public_api.py reads.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

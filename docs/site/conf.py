@@ -1,7 +1,5 @@
 """Configuration of Sphinx."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 It needs Chromium in ``PATH``, such as that of Debian's package ``chromium``. The one argument is the file to write.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

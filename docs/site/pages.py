@@ -6,13 +6,9 @@ The pages stay as they are in the repository. A folder without a README, and a f
 show the code.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path
-
-__all__ = ["API", "INDEX", "collect_pages", "contents", "read_tables"]
 
 INDEX = "index.md"  # what README.md of the repository is called on the site
 API = "docs/reference/api"

@@ -3,13 +3,12 @@
 The pages of the reference are written from these entries, and a test checks that they describe every parameter.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import inspect
 import re
 from annotationlib import Format, get_annotations
+from collections import ChainMap
 from collections.abc import Iterator
 from functools import cache, cached_property
 from importlib import import_module
@@ -19,8 +18,6 @@ from typing import Any, get_origin
 
 import zmqcluster
 from docs.site.topics import INTERNAL, NOT_CONSTRUCTED, ONLY, TOPICS
-
-__all__ = ["Entry", "entries_of", "split_sections"]
 
 PACKAGE = Path(zmqcluster.__file__).parent
 SECTION = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:    .*\n?|\n(?=    ))+)", re.MULTILINE)
@@ -113,7 +110,8 @@ def _class_entry(name: str, cls: type, is_callable: bool) -> Entry:
     if (stub := _stub_of(cls)) is not None:
         return Entry(name, "class", _text(cls), _stub_parameters(stub))
     if "__dataclass_fields__" in vars(cls):
-        parameters = tuple(_field(each) for each in dataclasses.fields(cls) if each.init)
+        types = ChainMap(*(get_annotations(base, format=Format.STRING) for base in cls.__mro__))
+        parameters = tuple(_field(each, types[each.name]) for each in dataclasses.fields(cls) if each.init)
     else:
         is_own = getattr(cls.__init__, "__module__", "").startswith("zmqcluster")
         parameters = _parameters(cls.__init__) if is_own else getattr(cls, "_fields", ())
@@ -174,21 +172,23 @@ def _parameters(function: Any) -> tuple[str, ...]:
         if each.kind is each.KEYWORD_ONLY and not any(earlier.startswith("*") for earlier in written):
             written.append("*")
         stars = {each.VAR_POSITIONAL: "*", each.VAR_KEYWORD: "**"}.get(each.kind, "")
-        annotation = f": {_shown(each.annotation)}" if isinstance(each.annotation, str) else ""
+        annotation = "" if each.annotation is each.empty else f": {_shown(each.annotation)}"
         default = "" if each.default is each.empty else f" = {_default(each.default)}"
         written.append(f"{stars}{each.name}{annotation}{default}")
     return tuple(written[1:] if written[:1] in (["self"], ["cls"]) else written)
 
 
-def _shown(annotation: str) -> str:
-    """Return an annotation without the module through which ``Bus`` imports its types."""
-    return annotation.replace("features.", "")
+def _shown(annotation: object) -> str:
+    """Return an annotation without the modules of its types. A ``__signature__`` has objects, and no text."""
+    if isinstance(annotation, str):
+        return annotation.replace("features.", "")  # the module through which ``Bus`` imports its types
+    return re.sub(r"\b(?:[a-z_]+\.)+(?=\w)", "", inspect.formatannotation(annotation))
 
 
-def _field(field: dataclasses.Field[Any]) -> str:
+def _field(field: dataclasses.Field[Any], annotation: str) -> str:
     if field.default is not dataclasses.MISSING:
-        return f"{field.name}: {field.type} = {_default(field.default)}"
-    return f"{field.name}: {field.type}" + ("" if field.default_factory is dataclasses.MISSING else " = ...")
+        return f"{field.name}: {annotation} = {_default(field.default)}"
+    return f"{field.name}: {annotation}" + ("" if field.default_factory is dataclasses.MISSING else " = ...")
 
 
 def _default(value: object) -> str:

@@ -5,8 +5,6 @@ edit the docstring that it comes from. There, a public name in backquotes and a 
 links.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator
@@ -15,8 +13,6 @@ from pathlib import Path
 
 from docs.site.public_api import Entry, entries_of, split_sections
 from docs.site.topics import TOPICS, page_name
-
-__all__ = ["FOLDER", "current_pages", "examples_in"]
 
 FOLDER = Path(__file__).parents[1] / "reference" / "api"
 HEADER = """\

@@ -9,8 +9,6 @@ The tables are committed, so that the pages can be read in the repository. To ch
 docstring that it comes from. There, a path such as docs/bus/guide.md#streams becomes a link.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import re
@@ -24,8 +22,6 @@ from zmqcluster.tools.commands.all_commands import COMMANDS
 from zmqcluster.tools.commands.chosen_store import add_store
 from zmqcluster.tools.commands.command import add_security
 from zmqcluster.tools.monitoring.metrics import METRICS
-
-__all__ = ["GENERATED", "PAGES", "with_current_tables"]
 
 DOCS = Path(__file__).parents[1]
 PAGES = sorted((DOCS / "reference").glob("*.md"))

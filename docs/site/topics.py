@@ -1,10 +1,6 @@
 """Pages of the API reference, each with its public names in reading order."""
 
-from __future__ import annotations
-
 import zmqcluster
-
-__all__ = ["INTERNAL", "NOT_CONSTRUCTED", "ONLY", "TOPICS", "page_name"]
 
 TOPICS = {
     "Bus": (

@@ -1,7 +1,5 @@
 """Everything that is shared, against every bad neighbour. README.md explains what a cell asserts."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from itertools import count, pairwise

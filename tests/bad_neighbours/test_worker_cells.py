@@ -3,8 +3,6 @@
 One run serves the four cells of a column. What needs real threads or descriptors runs in one process: real_node.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Public docstrings describe every parameter, their examples work, and the generated pages are current."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import json

@@ -1,7 +1,5 @@
 """Application compared with application of OTP, one test per rule."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

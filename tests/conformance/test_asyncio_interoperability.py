@@ -3,8 +3,6 @@
 Most tests use a real event loop, for sockets, threads and subprocesses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Invalid input: each mistake raises an error that says what is wrong and what to do."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Floors, goals and recording of the benchmarks. Nothing is timed: scripted contenders answer, in a copy."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 The benchmarks run in processes of their own, because importing them fails on a development build.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import runpy

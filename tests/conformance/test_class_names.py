@@ -1,7 +1,5 @@
 """One name means one thing: no two classes of the package have the same name, so a search finds only one."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The manifests in deploy/ are valid, their settings are those of a node, and durable servers can save their state."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shutil

@@ -3,8 +3,6 @@
 T is ``silence_ms``. Tests with few nodes run whole nodes in virtual time, those with a hundred only their detectors.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from random import Random

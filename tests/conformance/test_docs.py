@@ -5,8 +5,6 @@ pytest     the page's blocks are one file of tests, which pass
 program    a file of its own, for a terminal: see test_documented_programs.py and test_tutorial.py in tests/cluster
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import logging

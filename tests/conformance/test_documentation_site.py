@@ -1,7 +1,5 @@
 """The documentation site has all pages; ``make docs`` builds it and fails on a warning."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

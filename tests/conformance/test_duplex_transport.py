@@ -1,7 +1,5 @@
 """The transport's part of a duplex session: the acceptor answers on the dialler's connection, and gets its gossip."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """DynamicSupervisor and PartitionSupervisor compared with those of Elixir, one test per rule."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any
@@ -9,13 +7,13 @@ from typing import Any
 import pytest
 
 from tests.support.running import arriving, end_of, now_ms
-from zmqcluster.core import Continue, Ignore, Stop
+from zmqcluster.core import Continue, Ignore, Stop, call
 from zmqcluster.errors import AlreadyStarted, ConfigError, MaxChildren, NoProcessError, StartFailed
 from zmqcluster.exits import BadReturn, Crashed, Kill, Killed, Normal, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
-from zmqcluster.otp.gen_server import GenServer, call, stop
+from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.partition_supervisor import PartitionSupervisor
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, is_alive, register, self, send, trap_exits

@@ -1,7 +1,5 @@
 """The small examples print what their last lines say they do."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Exit signals, links and trap_exits compared with OTP, one test per rule."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Public names exist and are documented, and the stubs match the compiled modules."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

@@ -3,8 +3,6 @@
 A *map* is the docstring of an ``__init__.py`` in which indented lines begin with the names of files and folders.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

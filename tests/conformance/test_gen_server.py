@@ -1,7 +1,5 @@
 """GenServer compared with gen_server of OTP, one test per rule, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import pickle

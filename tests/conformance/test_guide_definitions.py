@@ -1,7 +1,5 @@
 """The classes and functions that a guide defines without running them do what the guide says."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import ModuleType

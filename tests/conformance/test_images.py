@@ -1,7 +1,5 @@
 """The animated pictures of README and docs show what the nodes do today."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.repository.animated_runs import IMAGES, PICTURES, draw

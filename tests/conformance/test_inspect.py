@@ -1,7 +1,5 @@
 """Inspection of the running node and of other nodes: processes, supervision trees, registries and peers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Memory leaks. Each test runs in an interpreter of its own, whose memory is measured."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

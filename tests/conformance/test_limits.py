@@ -1,7 +1,5 @@
 """The figures in the tables of docs/reference/limits.md and docs/reference/bus-limits.md are those of the constants."""
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Local names compared with OTP, one test per rule."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -5,8 +5,6 @@ another release could not start the child, and a resumed job would not catch its
 it is, or add its module to ``RELEASED_PATHS``. The tags of messages are frozen in wire_v1_messages.txt.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

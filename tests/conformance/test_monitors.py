@@ -1,7 +1,5 @@
 """Monitors compared with OTP, one test per rule."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -4,8 +4,6 @@ Whole nodes run on the memory network in virtual time, where a partition or a re
 and tests/cluster test what needs sockets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any
@@ -14,14 +12,13 @@ import pytest
 
 from tests.support.nodes.memory_cluster import TIMING, A, B, C, MemoryCluster
 from tests.support.nodes.memory_cluster import cluster as cluster
-from zmqcluster.core import Down, Exit
+from zmqcluster.core import Down, Exit, call, cast
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, UsageError
 from zmqcluster.exits import NoConnection, NoProcess
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import DEADLOCKS, EARLIER, HIDDEN, MESH, TEXTS, WATCH, Terms
-from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN
 from zmqcluster.runtime.current_node import monitor_node, monitor_nodes, nodes
 from zmqcluster.runtime.lifecycle.first_process import start_first_process

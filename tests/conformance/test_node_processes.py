@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.running import arriving, end_of
-from zmqcluster.core import Call, Down, Exit, NoReply, Stop
+from zmqcluster.core import Call, Down, Exit, NoReply, Stop, call, cast
 from zmqcluster.errors import (
     AlreadyStarted,
     CallRefused,
@@ -28,7 +28,7 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, Kill, Killed, NoConnection, NoProcess, Normal, Shutdown
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.otp import sys
-from zmqcluster.otp.gen_server import GenServer, call, cast, reply, stop
+from zmqcluster.otp.gen_server import GenServer, reply, stop
 from zmqcluster.otp.requests import Requests, send_request
 from zmqcluster.runtime.process import (
     alias,

@@ -1,7 +1,5 @@
 """Notebooks: cells share a loop that somebody else runs, and are run twice. The node that lives is the one they use."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from asyncio.events import Handle

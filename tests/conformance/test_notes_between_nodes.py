@@ -1,7 +1,5 @@
 """Values between nodes: fields travel by name, and times with their zones."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from datetime import datetime

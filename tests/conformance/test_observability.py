@@ -1,7 +1,5 @@
 """Logs and telemetry events of crashes and supervisors."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping

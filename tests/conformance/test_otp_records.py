@@ -3,8 +3,6 @@
 ``python -m tests.support.otp.record`` draws and records them. They are replayed in virtual time.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 

@@ -1,7 +1,5 @@
 """A wheel has the files of our web pages, which stay small, and its applications serve them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Complete nodes on a virtual clock. T is ``silence_ms``, S the interval at which replicas compare their data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Callable, Hashable, Iterator
@@ -14,13 +12,13 @@ from operator import attrgetter
 import pytest
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
-from zmqcluster.cluster.registry.protocol.unique_names import DIGEST_MS
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.core import Exit
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor

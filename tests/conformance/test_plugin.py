@@ -1,7 +1,5 @@
 """Pytest plugin, run on small test files: the tests that it runs, fails and does not change."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.support.lazy_imports import import_all

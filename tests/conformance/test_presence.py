@@ -1,7 +1,5 @@
 """Presence behaves as Phoenix.Presence."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any
@@ -14,6 +12,7 @@ from tests.support.bus.group_simulation import HEAL_MS, PUSH_MS, end, member, no
 from tests.support.running import run
 from zmqcluster.cluster.groups.presence import Presence
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
+from zmqcluster.core import call
 from zmqcluster.errors import (
     AlreadyTracked,
     ConfigError,
@@ -23,7 +22,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import exit, forever, receive, self, spawn, whereis
 from zmqcluster.testing.simulation import Simulation
 

@@ -3,8 +3,6 @@
 The cases are in tests/support/runtime/process_state.py.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Processes and their mailboxes compared with OTP, one test per rule."""
 
-from __future__ import annotations
-
 import typing
 from typing import Any
 

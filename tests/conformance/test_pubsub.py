@@ -1,7 +1,5 @@
 """PubSub behaves as Phoenix.PubSub."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any
@@ -11,6 +9,7 @@ import pytest
 from tests.support.bus.chat_scopes import chat, on_one_node, online, subscriber
 from tests.support.bus.group_simulation import PUSH_MS, end, nodes
 from tests.support.running import arriving, run
+from zmqcluster.core import call
 from zmqcluster.errors import (
     ConfigError,
     EncodeError,
@@ -19,7 +18,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import is_alive, receive, self, send, spawn, whereis
 from zmqcluster.testing.simulation import Simulation

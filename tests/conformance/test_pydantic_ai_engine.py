@@ -1,7 +1,5 @@
 """Pydantic AI's own suite for durable engines, on a real event loop and SQLite: its cases use threads."""
 
-from __future__ import annotations
-
 import inspect
 from functools import wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """The figures and links of the README and the examples are right."""
 
-from __future__ import annotations
-
 import json
 import re
 import runpy

@@ -1,7 +1,5 @@
 """The code of docs/workers/recipes.md keeps its promises under faults. Only ``post`` is replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -1,7 +1,5 @@
 """The reference pages agree with the code: their generated tables are current, and the rest names what exists."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Registry compared with that of Elixir, one test per rule."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any
@@ -9,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.running import arriving, end_of, run
+from zmqcluster.core import call
 from zmqcluster.errors import (
     AlreadyRegistered,
     AlreadyStarted,
@@ -19,7 +18,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill, Killed
 from zmqcluster.ids import Pid
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.key_lock import LockScope
 from zmqcluster.otp.registry import Entry, Registered, Registry, Row, Unregistered
 from zmqcluster.otp.supervisor import Supervisor

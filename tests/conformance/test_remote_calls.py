@@ -1,7 +1,5 @@
 """Functions called on other nodes with ``erpc``: outcomes, timeouts, lost nodes, many nodes, limits."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Processes started on other nodes: spawn_on, spawn_link_on, spawn_monitor_on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

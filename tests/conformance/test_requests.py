@@ -1,14 +1,12 @@
 """Requests to many servers: multi_call, abcast, and the send_request cases of gen_server_SUITE."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from tests.support.running import arriving, now_ms, run
-from zmqcluster.core import Call, NoReply, Stop
+from zmqcluster.core import Call, NoReply, Stop, call
 from zmqcluster.errors import (
     CallingSelf,
     CallTimeout,
@@ -19,7 +17,7 @@ from zmqcluster.errors import (
     ServerExited,
     UsageError,
 )
-from zmqcluster.otp.gen_server import GenServer, call, reply
+from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.requests import Requests, abcast, multi_call, send_request
 from zmqcluster.runtime.process import receive, send_after
 from zmqcluster.testing.simulation import Simulation

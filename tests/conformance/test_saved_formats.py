@@ -1,7 +1,5 @@
 """What programs have saved opens in every later release. Add a format here; never change one."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

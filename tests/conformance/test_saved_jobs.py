@@ -3,8 +3,6 @@
 Never change the export. ``fill`` has made its state, in virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from dataclasses import replace

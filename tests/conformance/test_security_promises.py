@@ -1,7 +1,5 @@
 """The page of security promises lists what is tested, and its numbers are those of the code."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -1,7 +1,5 @@
 """setup.py on other systems: it stops on Windows, and gives gcc's flags only to a compiler that takes them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

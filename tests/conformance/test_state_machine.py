@@ -1,7 +1,5 @@
 """StateMachine compared with gen_statem, one test per rule. Source: gen_statem_SUITE, gen_statem(3)."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Callable
@@ -10,10 +8,10 @@ from typing import Any
 import pytest
 
 from tests.support.running import end_of, now_ms, run
-from zmqcluster.core import Call, Ignore, Stop
+from zmqcluster.core import Call, Ignore, Stop, call, cast
 from zmqcluster.errors import CallbackFailed, ConfigError, ServerExited, StartFailed
 from zmqcluster.exits import Crashed
-from zmqcluster.otp.gen_server import call, cast, reply
+from zmqcluster.otp.gen_server import reply
 from zmqcluster.otp.requests import send_request
 from zmqcluster.otp.state_machine import (
     Answer,

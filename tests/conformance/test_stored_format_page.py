@@ -1,7 +1,5 @@
 """docs/internals/stored-format.md has each ``zc.*`` name that the source stores once, and no other."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from pathlib import Path

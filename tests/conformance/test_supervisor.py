@@ -1,7 +1,5 @@
 """Supervisor compared with supervisor of OTP, one test per rule, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

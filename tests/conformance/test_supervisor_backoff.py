@@ -1,7 +1,5 @@
 """Back-off of restarts, which OTP does not have, for both kinds of supervisors; in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

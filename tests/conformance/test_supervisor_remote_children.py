@@ -1,13 +1,11 @@
 """Children of supervisors on another node. Source: supervisor:start_child({Name, Node}, Spec)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any
 
 import pytest
 
-from zmqcluster.core import Ignore, Stop
+from zmqcluster.core import Ignore, Stop, call
 from zmqcluster.errors import (
     AlreadyStarted,
     ChildPresent,
@@ -24,7 +22,7 @@ from zmqcluster.otp import child_spec
 from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.otp.task_supervisor import TaskSupervisor
 from zmqcluster.runtime.process import forever

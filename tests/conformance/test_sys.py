@@ -1,7 +1,5 @@
 """System functions compared with the module sys of OTP, one test per rule."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

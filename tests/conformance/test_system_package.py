@@ -1,7 +1,5 @@
 """Only ``zmqcluster/support/system`` holds code for particular systems, and each rule bites on a planted line."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

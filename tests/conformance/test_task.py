@@ -1,7 +1,5 @@
 """Task, TaskSupervisor and Agent compared with those of Elixir, one test per rule."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

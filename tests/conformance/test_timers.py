@@ -1,7 +1,5 @@
 """Aliases and timers compared with OTP, one test per rule, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from typing import Any

@@ -4,8 +4,6 @@ Each test runs in memory and on sockets: tcp and ipc, with and without a cookie,
 pyzmq, and with ``direct_ipc`` at both ends and at one.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

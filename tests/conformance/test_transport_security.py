@@ -4,8 +4,6 @@ The cases are from memberlist, serf, libcluster and OTP; changes of the cookie a
 ``tests/cluster/transport/test_keyring_live.py``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

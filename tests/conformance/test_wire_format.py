@@ -5,8 +5,6 @@ may be added (``python -m tests.support.native.wire_samples`` regenerates the fi
 what is there stays. See docs/internals/wire-format.md.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterator

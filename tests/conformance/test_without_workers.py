@@ -1,7 +1,5 @@
 """A node without durable workers answers the requests of nodes with workers, and does not import their code for it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

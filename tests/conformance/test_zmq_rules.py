@@ -1,7 +1,5 @@
 """Rules of the ZeroMQ transport beyond the contract: addresses, files, foreign peers, and a receiver that raises."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -16,8 +16,6 @@ from zmqcluster.core import decode, encode, message
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import viewable
 
-__all__ = ["Frame", "Model", "Pair", "array_bytes", "array_structure"]
-
 MEMORY_BYTES = 512 * 1024  # that any input may need: an unknown tag is looked for among all declared classes
 MEMORY_FACTOR = 300  # for each byte of it: an empty list takes one byte, and a dtype a few
 CONTENT_BYTES_MAX = 4_096

@@ -22,8 +22,6 @@ from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import current_scheduler, decode, encode
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, JOINED, LEAVING, LEFT, LISTED, NOTHING
 
-__all__ = ["broadcasts", "patterns", "stop_nodes"]
-
 BUS, GROUPS = zc.PubSub("bus"), zc.Groups("groups", labels=["region=eu"])
 BUS_NAME, GROUPS_NAME = "zmqcluster.pubsub:bus", "zmqcluster.groups:groups"
 ROUTED, ROUTED_NAME = zc.PubSub("routed", routed=True), "zmqcluster.pubsub:routed"

@@ -6,9 +6,6 @@ from collections.abc import Sequence
 
 from zmqcluster.core import encode
 
-__all__ = ["Choices", "extension", "message_of"]
-
-
 ODD_FROM = 0xE8  # about one byte in eleven
 
 

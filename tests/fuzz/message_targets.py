@@ -14,8 +14,6 @@ from tests.support.native.scheduler_network import SchedulerNetwork
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.errors import DecodeError
 
-__all__ = ["READING", "Reading", "check_envelopes", "record", "stamp"]
-
 LEARNING_COUNT = 16
 INTEGER = rb"[\x00-\x7f\xe0-\xff]|[\xcc\xd0].|[\xcd\xd1]..|[\xce\xd2].{4}|[\xcf\xd3].{8}"
 STAMPED = re.compile(rb"(?:%b)?\xc1(.{16})" % INTEGER, re.DOTALL)

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
-__all__ = ["inputs"]
-
 INPUT_BYTES_MAX = 4_096
 CHANGES_MAX = 4
 EDGES = (0, 1, 0x7F, 0x80, 0xC1, 0xFE, 0xFF)

@@ -42,8 +42,6 @@ from zmqcluster.network.wire.control_messages import decode_control, encode_cont
 from zmqcluster.network.wire.frames import decode_gossip
 from zmqcluster.network.wire.udp_probe import decode_udp_probe, is_authentic
 
-__all__ = ["COOKIE", "CORPUS", "NOW_MS", "TARGETS", "split_parts", "with_parts"]
-
 CORPUS = Path(__file__).parent / "corpus"
 COOKIE = "of the fuzzer"
 NOW_MS = 1_700_000_000_000

@@ -1,7 +1,5 @@
 """A short run of every fuzz target. For longer runs: ``python -m tests.fuzz``."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``Kubernetes`` finds the pods that a real API server lists, and follows its changes. No container runs here."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress

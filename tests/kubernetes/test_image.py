@@ -4,8 +4,6 @@ $BASE_IMAGE replaces the image with Python that the Dockerfile begins with. Laye
 for minutes.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Each manifest is applied to a real control plane with the guide's commands, and its pods form one cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

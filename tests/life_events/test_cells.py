@@ -1,7 +1,5 @@
 """Everything that a worker owns, against every event of its life. README.md explains how to add to the table."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The cells can fail: each of these bugs is found by a cell that passes without it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

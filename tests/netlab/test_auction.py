@@ -1,7 +1,5 @@
 """examples/auction with a node on each of the hosts a, b and c, and PostgreSQL and the web server on d."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Two clients behind one address, with the same host name and pid, and a firewall that allows only the nodes' ports."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """The setup of docs/bus/hosts.md#docker-compose. A host of the lab is a container, and a hosts file is Docker's DNS."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Order of messages, and reported losses, while connections are reset repeatedly at 20,000 messages a second."""
 
-from __future__ import annotations
-
 import time
 from random import Random
 

@@ -1,7 +1,5 @@
 """The benchmark of network cuts runs, with whichever peers are installed. No time is judged."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

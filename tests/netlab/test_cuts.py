@@ -3,8 +3,6 @@
 ``silence_s`` is the silence after which a node is down. ``python -m benchmarks.links.slow_network`` has the times.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """The dashboard names the sides of a cut network, if it reaches both."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Nodes and commands between regions whose packets take 300 ms."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

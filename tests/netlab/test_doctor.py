@@ -1,7 +1,5 @@
 """``doctor`` between two hosts: it reports a cut as a firewall."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

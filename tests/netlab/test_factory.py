@@ -1,7 +1,5 @@
 """The factory example on two hosts, through a cut and a ``kill -9``."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Flow control on a slow network: a large message delays others only a little."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

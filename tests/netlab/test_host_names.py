@@ -1,7 +1,5 @@
 """Nodes that are named after their hosts, where each host gives its own name a loopback address, as Debian does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial

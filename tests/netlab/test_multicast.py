@@ -1,7 +1,5 @@
 """``Multicast`` between hosts: nodes with one cookie find each other by UDP, and nobody else counts."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Three nodes under load while Patroni fails their database over: ``make test-failover``, which prints figures."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

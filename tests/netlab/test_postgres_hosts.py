@@ -1,7 +1,5 @@
 """The host of PostgreSQL vanishes under an open connection: its packets are dropped, and nobody closes anything."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 

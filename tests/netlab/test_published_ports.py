@@ -1,7 +1,5 @@
 """A node behind published ports, as in Docker: each mistake is answered with advice, and that advice works."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

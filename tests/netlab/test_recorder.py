@@ -1,7 +1,5 @@
 """The recorder example on two hosts, through cuts and a ``kill -9``."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack
 from pathlib import Path

@@ -4,8 +4,6 @@
 Python that runs the programs, such as that of an environment with an installed wheel and the extra ``postgres``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

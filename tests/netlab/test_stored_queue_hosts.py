@@ -1,7 +1,5 @@
 """A stored queue on the hosts a and b, with PostgreSQL on c. The Bus only wakes its members."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

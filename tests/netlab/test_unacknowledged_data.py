@@ -1,7 +1,5 @@
 """The kernel ends a connection whose data stays unacknowledged during a network cut; see ``Timing.unacked_ms``."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

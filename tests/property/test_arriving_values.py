@@ -4,8 +4,6 @@
 another OS process, which sends back what it has got.
 """
 
-from __future__ import annotations
-
 import enum
 import http
 import ipaddress

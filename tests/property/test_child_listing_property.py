@@ -1,7 +1,5 @@
 """The order in which ``list_children`` lists children, compared with that of ``sorted``."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

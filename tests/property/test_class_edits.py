@@ -1,7 +1,5 @@
 """For generated classes, values and edits of a class: load(save(x)) == x, or an error names class and field."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Cluster supervisor under faults: laws of the record table, and a model of the processes that run after the heal."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from copy import replace
@@ -26,13 +24,13 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
     merge,
     supersedes,
 )
+from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound, StartProcess
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
 from zmqcluster.cluster.supervisor.protocol.placement import LeastLoaded, Uniform
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS, ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ChildFailed,
-    ChildFound,
     ChildrenGiven,
     ChildrenTaken,
     ChildTerminated,
@@ -40,7 +38,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     LifeEnded,
     Redirect,
     RetryLater,
-    StartProcess,
     StopProcess,
 )
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender

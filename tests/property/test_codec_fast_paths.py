@@ -1,7 +1,5 @@
 """The fast paths of the compiled codec, for scalars, notes and models, compared with the reference."""
 
-from __future__ import annotations
-
 import decimal
 import struct
 from datetime import date, datetime, timedelta

@@ -1,7 +1,5 @@
 """The compiled codec compared with the reference and with the msgpack package."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

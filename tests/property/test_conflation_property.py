@@ -1,7 +1,5 @@
 """However broadcasts and marks interleave, ``Conflation`` keeps each topic in order and sends its latest broadcast."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Copies of saved states: no acknowledged change is lost with one node, and after a partition all nodes agree."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

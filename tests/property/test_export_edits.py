@@ -1,7 +1,5 @@
 """Export, edit, import: the store then exports the edited file, or the import has refused it and saved nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import io

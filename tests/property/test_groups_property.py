@@ -1,7 +1,5 @@
 """Groups and presences under faults: a model of the members, and of the events of their monitors."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

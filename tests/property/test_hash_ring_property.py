@@ -1,7 +1,5 @@
 """The compiled HashRing compared with the reference, for random members, weights and keys."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

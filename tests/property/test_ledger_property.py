@@ -1,7 +1,5 @@
 """Two ledgers with a connection that is cut at any moment: the receiver reports exactly the scopes that have a gap."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from hypothesis import given

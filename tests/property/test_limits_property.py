@@ -1,7 +1,5 @@
 """The cache, the backlog and the rate of a limit against plain models. The cache is tiny, so it is emptied often."""
 
-from __future__ import annotations
-
 import asyncio
 from math import ceil
 from unittest.mock import patch

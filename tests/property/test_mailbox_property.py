@@ -1,7 +1,5 @@
 """Both mailboxes compared with a deque, for random sequences of puts and takes."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``OwnInterest`` and a publisher's ``PeerInterest``, with notices and answers that are delayed for any time."""
 
-from __future__ import annotations
-
 from collections import deque
 from unittest import mock
 

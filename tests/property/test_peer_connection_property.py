@@ -4,8 +4,6 @@ The model for each pair of processes: messages arrive in order, a link sends at 
 exactly once, and both sides agree on the end of the session.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """``QueueTable`` against a model that has no cache, for any order of notices, broadcasts and lost nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from hypothesis import given, settings

@@ -3,8 +3,6 @@
 The model is a list of (owner, key, value), without tables, partitions or clean-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -12,11 +10,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.running import run
-from zmqcluster.core import encode
+from zmqcluster.core import call, encode
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.registry import Registry
 from zmqcluster.runtime.process import exit
 

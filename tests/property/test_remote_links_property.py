@@ -4,8 +4,6 @@ The program delivers each frame, so the link and unlink of one process can cross
 has arrived, either both processes are linked or none is, and an exit signal is sent exactly if they are.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Log and Table behave as a list and a dict, with a crash or a lost answer between any two steps."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import logging

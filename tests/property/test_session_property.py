@@ -1,7 +1,5 @@
 """Two sessions under faults: their invariants hold at every step, and without faults they end up in one session."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """SqliteStore against MemoryStore: the same requests about rows and mail get the same answers."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The keys of a Table survive their encoding, which keeps their order and their prefixes."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any

@@ -1,7 +1,5 @@
 """Timers in virtual time, compared with a sorted list."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

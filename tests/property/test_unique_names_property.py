@@ -1,7 +1,5 @@
 """Unique names under faults: laws of merging, and a model of their holders through cuts, crashes and restarts."""
 
-from __future__ import annotations
-
 from operator import itemgetter
 from typing import Any
 
@@ -11,7 +9,8 @@ from hypothesis import strategies as st
 
 from tests.support.protocols.core_network import work_in
 from tests.support.protocols.map_model import FAULTS, NODES, PLANTED_BUGS, MapModel, fails_with
-from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames, precedence
+from zmqcluster.cluster.registry.protocol.precedence import precedence
+from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Broadcast

@@ -18,8 +18,6 @@ from zmqcluster.cluster.supervisor.protocol.records import (
 )
 from zmqcluster.native.ids import Pid
 
-__all__ = ["ChildRecord", "ReplicatedChildSpec"]
-
 
 @dataclass(frozen=True, slots=True)
 class ReplicatedChildSpec:

@@ -29,8 +29,6 @@ from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.notes import ESSENTIAL, Undecoded, with_zone
 from zmqcluster.support.constants import DEPTH_MAX
 
-__all__ = ["decode", "decode_varint"]
-
 # The struct format of the number or length that follows the tags 0xc0 to 0xdf.
 _FIXED = [None, None, None, None, ">B", ">H", ">I", ">B", ">H", ">I", ">f", ">d", ">B", ">H", ">I", ">Q"]
 _FIXED += [">b", ">h", ">i", ">q", None, None, None, None, None, ">B", ">H", ">I", ">H", ">I", ">H", ">I"]

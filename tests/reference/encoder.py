@@ -29,8 +29,6 @@ from zmqcluster.native.newer_types import check_newer_type
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, zone_note
 from zmqcluster.support.constants import DEPTH_MAX, MESSAGE_BYTES_MAX
 
-__all__ = ["encode", "encode_noted", "encode_varint"]
-
 
 def encode(value: object) -> bytes:
     """Return the bytes of ``value``, with only the notes that ``decode`` needs to make an equal one.

@@ -8,8 +8,6 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError, MailboxFull
 
-__all__ = ["Mailbox"]
-
 
 class Mailbox:
     """A queue of messages in the order of their arrival.

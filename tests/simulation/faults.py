@@ -6,8 +6,6 @@ from collections.abc import Sequence
 
 from zmqcluster.testing.simulation import Simulation
 
-__all__ = ["RandomFaults"]
-
 
 class RandomFaults:
     """Faults of the network and the nodes. One random node is never stopped or killed: ``survivor``.

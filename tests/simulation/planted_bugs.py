@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["search_from"]
-
 SEEDS_COUNT_MAX = 200
 
 

@@ -10,8 +10,6 @@ import os
 import secrets
 from pathlib import Path
 
-__all__ = ["COOKIE", "give_cookie"]
-
 COOKIE = os.environ.setdefault("ZMQCLUSTER_TESTS_COOKIE", secrets.token_hex(16))  # child processes inherit it
 
 

@@ -19,8 +19,6 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import IO, Any
 
-__all__ = ["ROOT", "ForkedProgram", "preload"]
-
 ROOT = Path(__file__).parents[2]
 context = multiprocessing.get_context("forkserver")
 preloaded: list[str] = []

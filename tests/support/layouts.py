@@ -17,16 +17,6 @@ from zmqcluster.core import STATE_WRITER
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
 
-__all__ = [
-    "SHARDS_COUNT",
-    "both_layouts",
-    "instance_of",
-    "node_of",
-    "only_with_shards",
-    "only_without_shards",
-    "with_shards",
-]
-
 SHARDS_COUNT = 16
 
 both_layouts = pytest.mark.usefixtures("shards")

@@ -8,8 +8,6 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-__all__ = ["LoopFactory", "eventually", "on_loop"]
-
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 TEST_S_MAX = 40.0
 

@@ -11,8 +11,6 @@ from pathlib import Path
 
 import pytest
 
-__all__ = ["needs_descriptors", "needs_loopback_network", "needs_proc"]
-
 
 def _can_bind(address: str) -> bool:
     with socket.socket() as probe:

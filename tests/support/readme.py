@@ -8,8 +8,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-__all__ = ["README", "ROOT", "anchor_of", "blocks", "manual", "run_python", "shown_output"]
-
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 CODE_OR_HEADING = re.compile(r"^```(?s:.*?)^```$|^(?P<level>#+) (?P<title>.*)$", re.MULTILINE)

@@ -17,7 +17,8 @@ from typing import Any
 from zmqcluster.core import Down
 from zmqcluster.ids import Pid
 from zmqcluster.otp.supervisor import Supervisor
-from zmqcluster.runtime.lifecycle.run_node import SHUTDOWN_S, run_in_new_loop, run_node
+from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop, run_node
+from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import monitor, receive
 from zmqcluster.testing.virtual_loop import VirtualLoop
@@ -72,5 +73,3 @@ async def until(condition: Callable[[], bool], within_s: float = 10.0) -> None:
         while not condition():
             await asyncio.sleep(0.005)
 
-
-__all__ = ["arriving", "end_of", "now_ms", "run", "run_real", "until"]

@@ -1,7 +1,5 @@
 """Errors: message, fields, pickle, copy and base classes."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Exit reasons: equality, encoding, and which ends are expected."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

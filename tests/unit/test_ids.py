@@ -1,7 +1,5 @@
 """Node names, pids and refs."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from typing import Any

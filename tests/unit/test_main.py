@@ -1,7 +1,5 @@
 """Options of the command line that need no command."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import pkgutil

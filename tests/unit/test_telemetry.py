@@ -1,7 +1,5 @@
 """Telemetry: order of the handlers, and handlers that raise."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -11,8 +11,6 @@ Callers have any thread, and often an event loop for one call. So the layer's ta
 ``_lock`` guards the channels, the groups and the table of tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re
@@ -40,8 +38,6 @@ from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.forks import reset_in_child
-
-__all__ = ["ChannelLayer"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -6,8 +6,6 @@ thread or task in which python-socketio reads them. ``_publish`` and ``_listen``
 Invariant: a server has subscribed before it accepts a client or asks for a callback, so neither misses a message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -24,8 +22,6 @@ from zmqcluster.bus.asynchronous import AsyncBus, use_from_threads
 from zmqcluster.bus.blocking import Bus
 from zmqcluster.bus.subscriptions.backlog import BACKLOG_MAX
 from zmqcluster.errors import ConfigError
-
-__all__ = ["AsyncManager", "Manager"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -3,8 +3,6 @@
 Its methods check and encode their arguments at the call, and return a coroutine for the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
@@ -48,15 +46,8 @@ from zmqcluster.native.declared_errors import Raises
 from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.forks import fork_lock
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue
-    from zmqcluster.otp.child_spec import ChildSpec
-else:
-    # For ``get_type_hints``: a script without stored queues or a supervisor does not import their modules.
-    AsyncStoredQueue = ChildSpec = Any
-
-__all__ = ["AsyncBus", "AsyncService", "attachment_of", "use_across_loops", "use_from_threads"]
+lazy from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue
+lazy from zmqcluster.otp.child_spec import ChildSpec
 
 
 class AsyncService:

@@ -4,8 +4,6 @@ The core remembers which places of the program await their result: see native/bu
 What an ``AsyncBus`` does about Trio and AnyIO is here too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Coroutine, Generator
@@ -17,16 +15,6 @@ from typing import Any, NoReturn
 from zmqcluster.core import BaseAwaitChecks
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.introspection import is_awaited, is_dropped_or_tested
-
-__all__ = [
-    "AWAIT_CHECKS",
-    "Done",
-    "MustAwait",
-    "refuse_await",
-    "require_asyncio",
-    "require_await",
-    "shield_if_cancelled",
-]
 
 MISSING = "a call of zc.AsyncBus does nothing until it is awaited: write `await {}`"
 SURPLUS = "zc.Bus blocks: write `{}` without await, or use `async with zc.AsyncBus(...) as bus:`"

@@ -1,7 +1,5 @@
 """``zc.Bus``: publish, subscribe, request and serve, for code without an event loop."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
@@ -27,12 +25,8 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.declared_errors import Raises
 from zmqcluster.support.constants import ENQUEUE_KEEP_S, ENQUEUE_TIMEOUT_S, REPLAY_S, REQUEST_TIMEOUT_S
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
-
-if TYPE_CHECKING:
-    from zmqcluster.core import CallMethod
-    from zmqcluster.otp.streams.method import StreamMethod
-
-__all__ = ["AsyncContract", "Bus", "ServerStream", "Service", "StreamContract"]
+lazy from zmqcluster.core import CallMethod
+lazy from zmqcluster.otp.streams.method import StreamMethod
 
 type Items[T] = Iterator[T] | AsyncIterable[T]
 type ServerStream[**P, T] = StreamMethod[P, T]

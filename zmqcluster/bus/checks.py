@@ -1,7 +1,5 @@
 """The checks of the arguments of a Bus. Each raises ConfigError, which shows what to write."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable
 from functools import lru_cache
@@ -14,27 +12,6 @@ from zmqcluster.cluster.replica_keys import replica_name
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.annotations import signature
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern
-
-__all__ = [
-    "TOPIC_LENGTH_MAX",
-    "TopicFilter",
-    "WantedSubscribers",
-    "check_callback",
-    "check_flag",
-    "check_history_bytes",
-    "check_on_lagged",
-    "check_scope",
-    "checked_filter",
-    "checked_filters",
-    "checked_name",
-    "checked_seconds",
-    "checked_service",
-    "checked_service_name",
-    "checked_stored_topic",
-    "checked_subscribers",
-    "checked_timeout",
-    "checked_topic",
-]
 
 TOPIC_LENGTH_MAX = 256  # characters; also of a pattern, and of the name of a queue or a service
 FILTERS_MAX = 1_000  # of one subscription

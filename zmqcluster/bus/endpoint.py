@@ -5,11 +5,9 @@ scope.py, and lifecycle/closing.py has the order in which a close calls its meth
 feature: the first use of a feature passes its class to a ``start_`` method. See features.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from zmqcluster.bus.scope import bus_scope_of
 from zmqcluster.bus.subscriptions.open_subscriptions import OpenSubscriptions, start_on_node
@@ -18,12 +16,8 @@ from zmqcluster.errors import UsageError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.handlers.handler import Handlers
-    from zmqcluster.bus.services.servers import Services
-
-__all__ = ["HISTORY_BYTES", "Endpoint"]
+lazy from zmqcluster.bus.handlers.handler import Handlers
+lazy from zmqcluster.bus.services.servers import Services
 
 HISTORY_BYTES = 8 * 1024 * 1024  # by default, of the recent messages that the Buses of one scope have published
 

@@ -1,8 +1,6 @@
 """The log of failed requests and callbacks, and of lost messages. Its rate is bounded: any peer can cause them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -12,8 +10,6 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError, RemoteError
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["FailureLog", "LossLog"]
 
 log = logging.getLogger("zmqcluster.bus")
 

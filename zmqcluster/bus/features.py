@@ -5,8 +5,6 @@ waits for the import, which never runs in the main thread. A node's event loop m
 use this module, and a feature imports at its top whatever it later needs on the loop.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,15 +1,11 @@
 """The headers of ``bus.publish``: their check and their bound. native/bus/headers.pxi has their place in a payload."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 
 from zmqcluster.core import encode, headers_prefix
 from zmqcluster.errors import ConfigError, EncodeError
 from zmqcluster.native.codec import ENUM_HEADER
-
-__all__ = ["checked_headers", "encode_headers", "with_carrier"]
 
 HEADERS_BYTES_MAX = 16 * 1024  # of one message, encoded
 EXAMPLE = "write headers={'tenant': 'a'}"

@@ -1,14 +1,10 @@
 """``Message``: what a subscription of a Bus yields. ``ServiceReply``: what ``request_all`` returns."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["HANDLED_MESSAGE", "Message", "Results", "ServiceReply"]
 
 T = TypeVar("T")
 

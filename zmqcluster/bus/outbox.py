@@ -1,7 +1,5 @@
 """``Outbox``: the queue from the callers of a Bus to its node's loop. The core has its ring: see outbox.pxi."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Sized
@@ -15,8 +13,6 @@ from zmqcluster.network.discovery.meetings import MEETINGS, TICK_MS, is_meeting
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["CLOSING_S", "OUTBOX_BYTES_MAX", "OUTBOX_MAX", "STALL_S", "Outbox", "Unsent"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -1,7 +1,5 @@
 """Payloads of a Bus: their decoder without a type. It is thread-safe."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -9,8 +7,6 @@ from zmqcluster.core import BaseDecoder
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.values.plain import Content, Encoded, plain_by_parts, unknown_record
-
-__all__ = ["PlainDecoder"]
 
 
 def _content_of(payload: Payload | memoryview) -> Content:

@@ -5,8 +5,6 @@
 The caller decides which peers are relevant, and what their silence means.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from math import inf
@@ -17,8 +15,6 @@ from zmqcluster.network.discovery.meetings import meet
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.fairness import wait_until
-
-__all__ = ["ANSWER_S_MAX", "is_connecting", "wait_for_peers"]
 
 ANSWER_S_MAX = 1.0  # a peer that has not answered by then is silent
 START_S_MAX = 3.0  # after a node's start, a suspended program or a host that is down delays the calls until then

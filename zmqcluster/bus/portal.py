@@ -6,8 +6,6 @@ Invariant: a caller that is interrupted or cancelled leaves nothing behind on th
 Source: the blocking portal of AnyIO, and trio's entry queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading
@@ -28,9 +26,6 @@ from zmqcluster.runtime.current_test import current_test
 from zmqcluster.support.forks import check_fork
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.system.threads import is_running
-
-__all__ = ["OWN_LOOP", "Portal", "PortalCall", "call_for_handle"]
-
 
 OWN_LOOP = (
     "zc.Bus blocks, and would stop the event loop on which its node runs: "

@@ -6,8 +6,6 @@ and a signal handler that has interrupted the start. They use the reserve of the
 ``wait=True``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -16,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.bus.awaits import AWAIT_CHECKS
 from zmqcluster.bus.checks import check_flag, checked_name, checked_timeout, checked_topic
@@ -31,12 +29,7 @@ from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.introspection import variable_in
 from zmqcluster.support.forks import fork_lock
 from zmqcluster.support.frozen import frozen
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.waiting_calls import WaitingCall
-
-__all__ = ["BusPublisher", "allocate_shared", "publish_or_drop", "with_keyword_options"]
-
+lazy from zmqcluster.bus.waiting_calls import WaitingCall
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -6,14 +6,10 @@ group or topic for each job. So whenever ``ENDED_MAX`` entries have been added, 
 had ended at the previous look too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-
-__all__ = ["RememberedGroups"]
 
 ENDED_MAX = 1_000
 

@@ -10,8 +10,6 @@ A script has one top-level code object for its namespace, so it replaces nothing
 a member of a stored queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -25,8 +23,6 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["Origin", "origin_of", "replace_earlier"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -5,8 +5,6 @@ has replaced last, because the messages that are kept for a server's next instan
 Source: the latched topics of ROS, which also end with their publisher.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
@@ -18,8 +16,6 @@ from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import EarlierValuesWanted, Retaining, ValuesWanted
 from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
-
-__all__ = ["RETAINED_MAX", "RetainedValues", "Retainer"]
 
 RETAINED_MAX = 50_000  # topics of one scope on one node
 RETAINED_BYTES_MAX = 16 * 1024 * 1024

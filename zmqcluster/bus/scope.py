@@ -5,8 +5,6 @@ that scope. While at least one of them is open, the node passes the notices of i
 it before a stop, so that their queues, handlers and servers can finish their work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any, Protocol, cast
@@ -27,8 +25,6 @@ from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import ValuesWanted
 from zmqcluster.runtime.lifecycle.phase import phase_of, shutdown_plan
-
-__all__ = ["bus_scope_of"]
 
 
 class OpenBus(Protocol):

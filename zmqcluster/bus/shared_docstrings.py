@@ -5,14 +5,9 @@ paragraph such as "See ``Bus.publish``." At import, the description, arguments, 
 the place of this paragraph. ``help()`` and the API reference therefore show a complete text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from inspect import cleandoc
 from typing import Any
-
-__all__ = ["documented_like"]
-
 
 SECTIONS = ("Args:", "Attributes:", "Returns:", "Raises:")
 

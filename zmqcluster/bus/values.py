@@ -1,7 +1,5 @@
 """Values of a Bus: the decoder of a subscriber or a server. All of it is thread-safe, and needs no node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.bus.payloads import PlainDecoder
@@ -17,8 +15,6 @@ from zmqcluster.values.plain import Encoded
 from zmqcluster.values.reader import HintReader, check_message_type
 from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.rules import BUS, GATEWAY_JSON, Rules
-
-__all__ = ["Decoder", "encode_value"]
 
 LONG_NUMBER = NUMBER_TAG.encode()
 

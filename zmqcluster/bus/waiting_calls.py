@@ -16,8 +16,6 @@ Invariant: either the loop sends a message, or its caller withdraws it. The futu
 Cost: room in one subscription wakes only the lines that wait for it, and only until one of them finds it full again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter
@@ -61,8 +59,6 @@ from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job
-
-__all__ = ["WaitingCall"]
 
 log = logging.getLogger("zmqcluster.bus")
 

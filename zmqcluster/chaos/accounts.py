@@ -3,19 +3,16 @@
 Each account has one caller, which therefore knows its total: at least what was acknowledged, at most what was sent.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections import Counter
 from random import SystemRandom
 from typing import Protocol
 
+from zmqcluster.core import call
 from zmqcluster.durable.workers.api import Workers
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
-
-__all__ = ["Account", "Accounts", "load"]
 
 ACCOUNTS_COUNT = 100  # of each caller
 AWAKE_MAX = 500  # fewer than a node's share, so that workers are evicted and loaded again

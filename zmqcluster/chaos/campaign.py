@@ -3,8 +3,6 @@
 start all ──> load ──> fault ──> repair ──> pause the load ──> wait until all guarantees hold ──> load ──> ...
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -20,8 +18,6 @@ from zmqcluster.chaos.faults import KILL, UPGRADE, ChaosFault
 from zmqcluster.chaos.flood import CALLS_PER_S, flood_problems
 from zmqcluster.chaos.node_process import JsonLine, NodeProcess, Unresponsive
 from zmqcluster.chaos.snapshot import Snapshot
-
-__all__ = ["Campaign", "CampaignReport", "MergedJournal"]
 
 SETTLE_S_MAX = 15.0  # time to converge after a repair; with the defaults mostly the failure detector's timeout
 CHECK_S = 0.5  # between two snapshots

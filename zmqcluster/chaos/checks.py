@@ -3,8 +3,6 @@
 Each worker runs once, every node knows the same workers and names, and every acknowledged change holds.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -12,8 +10,6 @@ from typing import Any
 from zmqcluster.chaos.snapshot import Snapshot
 from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.tools.monitoring.text_table import listed
-
-__all__ = ["census", "problems"]
 
 NAMES_MAX = 6  # a longer list is abbreviated
 

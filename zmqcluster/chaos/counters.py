@@ -4,19 +4,16 @@ A load is an async function that is called in a loop, concurrently, on every nod
 journal: ``journal.begin`` before the request, ``journal.done`` after the reply.
 """
 
-from __future__ import annotations
-
 import asyncio
 from random import SystemRandom
 from typing import Protocol
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
+from zmqcluster.core import call
 from zmqcluster.errors import ClusterError
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
-
-__all__ = ["Counter", "Counters", "Journal", "load"]
 
 NAMES = ClusterRegistry("chaos.names")
 WORKERS = ClusterSupervisor("chaos.workers")

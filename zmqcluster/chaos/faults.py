@@ -8,13 +8,9 @@ upgrade   as drain, but restarted with the other interpreter
 flood     all nodes call a server of this node at ten times its capacity
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
-
-__all__ = ["CUT", "DRAIN", "FLOOD", "FREEZE", "KILL", "UPGRADE", "ChaosFault", "faults"]
 
 KILL, FREEZE, CUT, DRAIN, UPGRADE, FLOOD = "kill", "freeze", "cut", "drain", "upgrade", "flood"
 LONGEST_S = 6.0  # three times the default timeout of the failure detector

@@ -3,19 +3,16 @@
 Each call has a number. The server records those that ran and each caller the outcomes, so the two can be compared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from zmqcluster.core import call
 from zmqcluster.errors import ClusterError
 from zmqcluster.network.protocol.node_events import NodeDown
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
-
-__all__ = ["ANSWERED", "CALLS_PER_S", "REFUSED", "TIMED_OUT", "Flood", "flood_problems"]
 
 ANSWERED, REFUSED, TIMED_OUT = "answered", "Overloaded", "CallTimeout"  # any other outcome is the name of its error
 NAME = "chaos.flooded"

@@ -1,7 +1,5 @@
 """OS process of a node in a chaos run, as the parent controls it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -9,8 +7,6 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-
-__all__ = ["NodeProcess", "Unresponsive"]
 
 JsonLine = dict[str, Any]
 ANSWER_S_MAX = 60.0  # for a start or an order; longer than any shutdown of a healthy node

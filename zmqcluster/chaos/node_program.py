@@ -4,8 +4,6 @@ stdin   the settings; then an order per line: {"do": "cut", "peers": [[name, [en
 stdout  {"event": "ready", ...}, the journal of the load, and {"event": "done"} after each order
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -25,8 +23,6 @@ from zmqcluster.program.run import run
 from zmqcluster.program.running_node import SERVICES
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
-
-__all__ = ["main"]
 
 CALLERS_COUNT = 8  # concurrent callers on each node
 PAUSE_S = 0.02  # after a call that failed

@@ -1,7 +1,5 @@
 """Snapshot of one node of a chaos run: its peers, children, processes and names, as JSON."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
@@ -14,8 +12,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive
 from zmqcluster.support.system.memory import peak_resident_bytes, resident_bytes
 from zmqcluster.tools.monitoring.worker_counts import directories
-
-__all__ = ["Snapshot", "records_of", "take_snapshot"]
 
 Snapshot = dict[str, Any]
 

@@ -12,8 +12,6 @@ The new cookie is sent over the connections, so a step is refused if they are no
 ``node().keyring`` on each node instead. Source: serf's ``keys -install``, ``-use`` and ``-remove``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -9,8 +9,6 @@ Back pressure: ``ReplicaReaders`` bounds what is queued for the replicas of othe
 writing processes while one of those, or this replica, is behind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -42,8 +40,6 @@ from zmqcluster.runtime.process import monitor, send, trap_exits
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.shown_text import printable
-
-__all__ = ["CatchUp", "MapReplica", "pause_writer", "stale_names"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

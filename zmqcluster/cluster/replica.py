@@ -12,8 +12,6 @@ When a replica crashes, its core stays there for the next replica. If none start
 that nobody reads stale data.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Any, ClassVar, Protocol
@@ -36,17 +34,6 @@ from zmqcluster.support.constants import SERVICES_PREFIX
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_local import NodeKey, ScopedKeys
 from zmqcluster.support.system.clocks import host_suspended_s, real_monotonic_s
-
-__all__ = [
-    "SUCCESSOR_S",
-    "BatchedCore",
-    "PeerMessage",
-    "Replica",
-    "core_before",
-    "notify_replica",
-    "replica_core",
-    "running_replica",
-]
 
 log = logging.getLogger("zmqcluster.cluster")
 

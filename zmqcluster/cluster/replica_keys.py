@@ -4,22 +4,15 @@ As a plain string, a key is also the name of the replica's process and its gossi
 their types alone, so monitoring can list them without importing features that the program does not use.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.wire.frames import TOPIC_BYTES_MAX
 from zmqcluster.support.node_local import ScopedKeys
-
-if TYPE_CHECKING:
-    from zmqcluster.cluster.groups.protocol.memberships import Memberships
-    from zmqcluster.cluster.groups.protocol.presences import Presences
-    from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
-    from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
-    from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
-
-__all__ = ["GROUPS", "PRESENCES", "REGISTRIES", "STRONG_REGISTRIES", "SUPERVISORS", "replica_name"]
+lazy from zmqcluster.cluster.groups.protocol.memberships import Memberships
+lazy from zmqcluster.cluster.groups.protocol.presences import Presences
+lazy from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
+lazy from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
+lazy from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 
 GROUPS: ScopedKeys[Memberships] = ScopedKeys("zmqcluster.groups:")
 PRESENCES: ScopedKeys[Presences] = ScopedKeys("zmqcluster.presence:")

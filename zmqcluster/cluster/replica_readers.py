@@ -1,7 +1,5 @@
 """The readers of a replica: it sends each of them no more than its mailbox may hold, see ``ReaderWindow``."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any
@@ -10,8 +8,6 @@ from zmqcluster.core import message_bytes
 from zmqcluster.network.protocol.patience import Patience
 from zmqcluster.network.protocol.replication.reader_window import LIMITS, ReaderWindow
 from zmqcluster.network.protocol.replication.replication_messages import ReadMarkReached, StreamDelta, StreamSnapshot
-
-__all__ = ["ReplicaReaders"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

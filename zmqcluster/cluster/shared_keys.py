@@ -5,8 +5,6 @@ would differ between its releases, and a lock could have two holders. Lookups ar
 because a supervised child that release 0.9 has started keeps such a key through rolling upgrades.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 
@@ -14,8 +12,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.network.protocol.replication.keys import encode_key
-
-__all__ = ["check_shared_key"]
 
 SCALARS = frozenset((str, int, bytes, float, bool, type(None)))
 HAS_FIELDS = (

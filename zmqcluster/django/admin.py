@@ -7,8 +7,6 @@
 They read and write the store through the project's client, so they need no node. Only the templates make HTML.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
@@ -30,11 +28,9 @@ from zmqcluster.django.models import Task
 from zmqcluster.django.records import ID
 from zmqcluster.errors import ClusterError, IndexNotReady
 from zmqcluster.runtime.current_node import node
+from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.shown_text import printable, printable_lines
-from zmqcluster.tools.monitoring.masking import masked, masked_text
-
-__all__ = ["Task", "TaskAdmin"]
-
+from zmqcluster.tools.monitoring.masking import masked
 
 PAGE_TASKS = 50
 READ_S = 5.0  # longer than a read waits for a new index

@@ -2,8 +2,6 @@
 
 from django.apps import AppConfig
 
-__all__ = ["ZmqclusterConfig"]
-
 
 class ZmqclusterConfig(AppConfig):
     name = "zmqcluster.django"

@@ -5,8 +5,6 @@ Under Django's test runner a task runs at once, in its caller: a real node would
 That of a handler waits for the handler's commit, and runs on the node of the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextvars import copy_context
@@ -35,9 +33,6 @@ from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.runtime.current_test import current_test
-
-__all__ = ["TaskBackend", "the_backend"]
-
 
 BLOCKS = "{0}() would block the event loop of this node: await a{0}() instead"
 

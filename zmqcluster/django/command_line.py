@@ -1,13 +1,9 @@
 """Command line of the management commands: Django's own options, and the arguments that run a command again."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 
 from zmqcluster.support.own_command import set_python_arguments
-
-__all__ = ["split_django_options", "suggest_manage_py"]
 
 DJANGO_OPTIONS = ("--settings", "--pythonpath")  # Django applies these before it finds the command
 

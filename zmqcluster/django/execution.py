@@ -7,8 +7,6 @@ thread of a try whose time is up is *abandoned*: it runs on. No other try of tha
 has ended. If it returns and the task has a retry left, that *late success* takes the place of the retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -29,8 +27,6 @@ from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.errors import ProcessExit
 from zmqcluster.integrations.sentry import name_work, report_failure
 from zmqcluster.runtime.forked_child import call_or_end_child
-
-__all__ = ["ABANDONED_MAX", "Ending", "Execution", "failure", "has_late_success", "take_late_success", "why_no_thread"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -1,7 +1,5 @@
 """Lookup of a task in the store. It starts no worker, and needs no other node."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 
@@ -16,8 +14,6 @@ from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import CallTimeout, JobCancelled
 from zmqcluster.stores.row_store import InboxRange, Letter, RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = ["Found", "find_task", "task_in"]
 
 Found = tuple[Record, Record] | None  # the request and the progress
 CANCELLED = "this task was cancelled before a node had accepted it"

@@ -1,13 +1,9 @@
 """The model under which Django's admin knows tasks. It gives them permissions and a log, and has no table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
 from django.db import models
-
-__all__ = ["Task"]
 
 
 class NoRows(models.QuerySet["Task"]):

@@ -9,8 +9,6 @@ with the same status, queue and function are a *group*, in which they are ordere
 that match, so its cost grows with the number of functions, and not with that of tasks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import re
@@ -37,11 +35,6 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.index_store import IndexRange
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Key
-
-__all__ = [
-    "LETTERS_MAX", "STATUSES", "TaskInfo", "TaskPage",
-    "cancel_all", "cancel_task", "list_tasks", "read_task", "retry_all", "retry_task",
-]
 
 STATUSES = ("READY", "RUNNING", "FAILED", "SUCCESSFUL")
 LETTERS_MAX = 1_000  # that one listing reads: the store cannot search them

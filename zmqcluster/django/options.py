@@ -1,7 +1,5 @@
 """Options: the entry of the backend in ``TASKS``, and the workers, the limits and the client that follow from it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any
@@ -21,8 +19,6 @@ from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import RowStore
-
-__all__ = ["Options"]
 
 NAMES = ("STORE", "CLIENT", "LIMITS", "KEEP_RESULTS_S")
 OF_LIMIT = ("running", "rate")

@@ -7,8 +7,6 @@
 Both are plain dicts, so a release may add entries. Times are Unix seconds; arguments and return values are JSON text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys
@@ -27,12 +25,6 @@ from django.utils.module_loading import import_string
 from zmqcluster.errors import EncodeError
 from zmqcluster.integrations.django.private_names import set_return_value
 from zmqcluster.native.annotations import signature
-
-__all__ = [
-    "ID", "INDEX_PARTS", "Record",
-    "awaiting_retry", "check_arguments", "delay_s_of", "errors_of", "imported_task", "index_key", "new_request",
-    "now_s", "result_of", "time_of", "to_json", "with_attempt",
-]
 
 ID = re.compile("[0-9a-f]{32}")
 JSON_BYTES_MAX = 1_000_000  # leaves room in the result of a step

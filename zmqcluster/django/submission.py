@@ -1,7 +1,5 @@
 """Submission: a new task on its way to the store. It is stored only if its caller's work is committed."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass, field
@@ -21,8 +19,6 @@ from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
 from zmqcluster.durable.mail.transactional.send import OtherDatabase
 from zmqcluster.integrations.django.private_names import has_committed_manually, is_in_atomic, is_manual
-
-__all__ = ["TaskSubmission", "find_uncommitted"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -3,8 +3,6 @@
 Their jobs and mail are accepted all the same, and wait in the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence
@@ -17,8 +15,6 @@ from zmqcluster.durable.workers.waker import PREFIX
 from zmqcluster.errors import ClusterError, NoProcessError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import phase_of
-
-__all__ = ["warn_of_unhosted"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -10,8 +10,6 @@ Release 0.3 commits the task's beginning, its step and its result separately. Ei
 has left, so these stay: the job's name and arguments, the name of its step, and the progress as that step's result.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import cache, partial
@@ -20,6 +18,7 @@ from typing import Any, ClassVar, NamedTuple
 from django.tasks.base import Task, TaskResult
 from django.tasks.exceptions import InvalidTask
 
+from zmqcluster.core import call, cast
 from zmqcluster.django.execution import Ending, Execution, failure, has_late_success, take_late_success, why_no_thread
 from zmqcluster.django.records import (
     INDEX_PARTS,
@@ -44,11 +43,9 @@ from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.durable.state.saved_state import own_key
 from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import JobCancelled, JobFailed
-from zmqcluster.otp.gen_server import GenServer, call, cast
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.current_node import node
-
-__all__ = ["KIND", "STEP_NAME", "QueueRules", "TaskWorker", "limit_name", "task_workers"]
 
 KIND = "django.tasks"
 STEP_NAME = "task"

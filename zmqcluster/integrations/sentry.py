@@ -9,27 +9,12 @@ arrow is a fork of both. A process does not inherit from its parent, which may j
 Rule: Sentry is never imported first, and nothing happens until the program has initialised it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar, copy_context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from sentry_sdk import Scope
-
-__all__ = [
-    "WORK_SCOPE",
-    "NodeScope",
-    "StepScope",
-    "WorkScope",
-    "name_work",
-    "report_failure",
-    "report_job_failure",
-    "report_server_crash",
-    "scope_of_caller",
-]
+lazy from sentry_sdk import Scope
 
 FAILED_STEPS_MAX = 64  # whose scopes a job keeps; it may catch the errors of many more
 

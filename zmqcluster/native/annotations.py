@@ -3,8 +3,6 @@
 Nothing is evaluated. An annotation that is text is parsed, and its names are looked up.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import inspect
@@ -14,8 +12,6 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import InitVar
 from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin
-
-__all__ = ["Scope", "annotations_of", "inner_classes", "local_names", "named_by", "scope_of", "signature"]
 
 Scope = Mapping[str, Any]
 

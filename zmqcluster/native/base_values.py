@@ -4,12 +4,8 @@ The encoder comes here only for a class that it has no other way to send.
 Rule: only the class is left behind. A value that holds more than its base would is refused.
 """
 
-from __future__ import annotations
-
 from operator import is_
 from typing import Any
-
-__all__ = ["as_base", "lost_content"]
 
 
 def as_base(value: object) -> object | None:

@@ -5,14 +5,10 @@ An error's text has types in place of values, because it travels on to logs, sto
 Rule: the cost does not grow with the request, and the repr of a user's object is not called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
 from zmqcluster.native.ids import Pid, Ref
-
-__all__ = ["brief_call", "outline"]
 
 CHARS_MAX = 120
 ITEMS_MAX = 6  # of a tuple whose types are listed

@@ -4,8 +4,6 @@
 as a function, a future or a connection, is useful only as itself. Unlike ``copy.deepcopy``, the copy refers to it.
 """
 
-from __future__ import annotations
-
 import copy
 import sys
 from array import array
@@ -13,8 +11,6 @@ from collections import deque
 from enum import Enum
 from types import MemberDescriptorType, SimpleNamespace
 from typing import Any
-
-__all__ = ["copy_data"]
 
 TUPLE_DEPTH_MAX = 100  # of tuples directly within each other, which are copied by recursion. Deeper ones stay shared
 RECORD_ATTRIBUTES = ("__dataclass_fields__", "__pydantic_fields__", "__attrs_attrs__", "__struct_fields__")

@@ -17,8 +17,6 @@ A class is *only served* if nothing but the parameters or results of a service h
 never has such a class, so a caller gets the same types whether or not the service runs in its OS process.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Container, Iterator, Sequence
@@ -47,26 +45,6 @@ from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import is_in_optional_part
 from zmqcluster.native.wire_names import imported_module, wire_name
 from zmqcluster.support.lazy_imports import import_all, import_common
-
-__all__ = [
-    "COPIES_BY_TAG",
-    "check_field_class",
-    "declare",
-    "declare_by_name",
-    "declare_received",
-    "declare_sent",
-    "declare_stored",
-    "declare_stored_factory",
-    "find_by_class",
-    "find_by_name",
-    "find_by_tag",
-    "find_stored",
-    "is_only_served",
-    "is_storable",
-    "unknown_tag",
-    "without_undeclared",
-]
-
 
 STORED_UNDECLARED = (
     "a stored value has the class {}, which this program does not declare. It can be read only while the class has "

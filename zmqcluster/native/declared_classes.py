@@ -4,8 +4,6 @@ Annotations are collected when their class or function is defined, and read late
 declarations.py.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Container, Iterator
 from typing import Any
@@ -22,8 +20,6 @@ from zmqcluster.native.message_types import (
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import is_attrs, record_fields
 from zmqcluster.native.wire_names import wire_name
-
-__all__ = ["DeclaredClasses", "class_in"]
 
 MOVED_MAX = 1_000
 # A field of one of their classes, such as BaseModel or Enum, does not declare all its subclasses.

@@ -3,8 +3,6 @@
 Rule: for the error of another node only builtins, declared classes and their subclasses are built. Nothing is imported.
 """
 
-from __future__ import annotations
-
 import builtins
 import inspect
 from collections.abc import Callable, Coroutine, Iterator
@@ -15,8 +13,6 @@ from weakref import WeakValueDictionary
 from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.native import declarations
 from zmqcluster.native.wire_names import wire_name
-
-__all__ = ["ErrorClasses", "Raises", "declare", "is_builtin", "known_classes", "refusing"]
 
 ErrorClasses = tuple[type[Exception], ...]
 Raises = type[Exception] | ErrorClasses

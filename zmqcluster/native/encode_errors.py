@@ -7,8 +7,6 @@ A path has names of fields and positions. It has no keys of dicts and no element
 the program, and the text of an error reaches logs.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set, ValuesView
 from contextlib import suppress
@@ -19,8 +17,6 @@ from zmqcluster.errors import EncodeError
 from zmqcluster.native.base_values import as_base, lost_content
 from zmqcluster.native.message_types import MESSAGE_TYPES, can_register, is_mapped
 from zmqcluster.native.shapes.custom_shape import hook_advice
-
-__all__ = ["describe_problem", "not_registered", "path_to_problem"]
 
 ROOT = "message"
 STEPS_MAX = 16  # a message that contains itself has an endless path

@@ -13,8 +13,6 @@ Rules: a copy gets the arguments and attributes of the error, and no ``__init__`
 encoded by itself, so one that either node cannot handle does not affect the others; a note on the copy names it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from contextlib import suppress
@@ -26,11 +24,6 @@ from zmqcluster.errors import CallRefused, ClusterError, RemoteError
 from zmqcluster.native.codec import decode, encode_noted
 from zmqcluster.native.declared_errors import ErrorClasses, is_builtin, known_classes
 from zmqcluster.native.wire_names import wire_name
-
-__all__ = [
-    "REFUSAL_LABELS", "CallWithdrawn", "NoRoom", "RefusedCopy", "describe_error", "rebuild_error",
-    "rebuild_for_request", "refusal_by_text",
-]
 
 Value = bytes | str  # encoded, or why it cannot be
 MISFIT = re.compile(r"\S+\(\) (got|takes|missing) ")  # Python's text for arguments that do not fit

@@ -15,16 +15,12 @@ UTC for an aware one, as an i64 of microseconds. The name of its zone is in a no
 Rules: a number keeps its meaning forever. The functions of this file raise only ValueError.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Context, Decimal
 from typing import Any
 from uuid import UUID
-
-__all__ = ["FROM_PAYLOAD", "TO_PAYLOAD"]
 
 EXT_TUPLE = 1
 EXT_SET = 2

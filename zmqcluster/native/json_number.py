@@ -4,16 +4,12 @@ On the wire it is an object with the float and the text. The codec decodes it as
 the text.
 """
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 from typing import Self
 
 from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.native.shapes.library_shape import LibraryShape
-
-__all__ = ["NUMBER_SHAPE", "NUMBER_TAG", "Number", "sendable_number"]
 
 NUMBER_TAG = "json.number"
 SHORT_MAX = 15  # a float holds this many digits

@@ -5,8 +5,6 @@ A class has one tag and a tag one class, the same on every node and until the OS
 the old one can still be sent. A class is registered by ``@message``, or by an annotation: see declarations.py.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import fields, is_dataclass, replace
@@ -29,21 +27,6 @@ from zmqcluster.native.shapes.shape import FieldError, Shape
 from zmqcluster.native.shapes.tuple_shape import TupleShape
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.support.frozen import frozen, has_deferred_init
-
-__all__ = [
-    "MessageType",
-    "can_register",
-    "is_mapped",
-    "message",
-    "register_declared",
-    "register_message",
-    "register_numpy",
-    "register_signal",
-    "register_stand_in",
-    "register_str",
-    "with_entries",
-]
-
 
 Hook = Callable[[Any], Any]
 

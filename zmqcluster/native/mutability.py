@@ -4,8 +4,6 @@ An unhashable value is always mutable. A hashable one may be mutable too: a Stru
 ``eq=False``, or an instance of a class with its own ``encode`` and ``decode``.
 """
 
-from __future__ import annotations
-
 import sys
 from enum import Enum, IntEnum
 from typing import Any
@@ -14,8 +12,6 @@ from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.shapes.custom_shape import CustomShape
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import is_attrs, is_struct
-
-__all__ = ["Mutability", "mutability_of"]
 
 
 class Mutability(IntEnum):

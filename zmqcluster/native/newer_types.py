@@ -10,23 +10,10 @@ msgspec, and those with an ``encode`` function, always count as such. Release 0.
 - Release 0.9.0 lacks the scalars of pandas, and the buffers in attributes that may be left out. So do all fingerprints.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 
 from zmqcluster.errors import EncodeError
-
-__all__ = [
-    "REFUSING_CALLS",
-    "check_newer_type",
-    "fingerprinting",
-    "is_fingerprinting",
-    "refuses_field_classes",
-    "without_buffers",
-    "without_field_classes",
-    "without_newer_types",
-]
 
 
 class _Mode(threading.local):

@@ -10,8 +10,6 @@ The note of a message has the name of each value in it, then pairs of a name and
 lost when the note is removed, as it is from keys and from the values of a saved state: see encoding/strip_notes.pxi.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from dataclasses import field
@@ -21,8 +19,6 @@ from typing import Final
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["DETAIL", "ESSENTIAL", "LAYOUT", "Undecoded", "warn_once", "with_zone", "zone_note"]
 
 LAYOUT: Final = 0  # only names: the same release of the class needs none
 DETAIL: Final = 1  # version 1 has sent this value without it

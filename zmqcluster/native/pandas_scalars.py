@@ -3,15 +3,11 @@
 Rule: a time arrives equal, or it is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from datetime import MAXYEAR, MINYEAR, datetime, timedelta
 from typing import Any
 
 from zmqcluster.errors import EncodeError
-
-__all__ = ["check_distinct", "is_pandas_scalar", "plain_scalar"]
 
 HAS_NANOSECONDS = 'a {} of pandas is sent as a {}, which would lose its nanoseconds: take its round("us"), or its value'
 

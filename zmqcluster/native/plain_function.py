@@ -3,15 +3,11 @@
 In Python, because a coroutine of Cython has lost its name when its crash is reported.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine
 from functools import partial
 from types import CoroutineType
 from typing import Any, cast
-
-__all__ = ["named_after", "qualified_name", "run_plain"]
 
 
 def qualified_name(function: object) -> str:

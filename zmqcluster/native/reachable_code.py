@@ -3,16 +3,12 @@
 The search covers the hook, and the methods of its class and the functions of its module that it may call.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import Any
-
-__all__ = ["assigned_names", "mentioned_names", "names_in"]
 
 SETTERS = frozenset(("__setattr__", "setattr", "__dict__"))
 

@@ -1,11 +1,7 @@
 """TimerFailed: the exit reason of a durable server whose alarm, timeout or letter has raised, and will be retried."""
 
-from __future__ import annotations
-
 from zmqcluster.exits import Crashed
 from zmqcluster.native.message_types import register_stand_in
-
-__all__ = ["TimerFailed"]
 
 
 class TimerFailed(Crashed):

@@ -1,13 +1,9 @@
 """Wire names of classes and functions: ``module:qualname``, with the module that any program can import."""
 
-from __future__ import annotations
-
 import os
 import sys
 from types import ModuleType
 from typing import Any
-
-__all__ = ["imported_module", "present_module", "wire_name"]
 
 MAIN = ("__main__", "__mp_main__")  # the second in an OS process that multiprocessing has spawned
 

@@ -1,7 +1,5 @@
 """Node identity, as announced in the handshake: name, incarnation and capabilities."""
 
-from __future__ import annotations
-
 import os
 import re
 import time
@@ -20,20 +18,6 @@ from zmqcluster.network.protocol.session.handshake import (
     TEXTS,
     WATCH,
 )
-
-__all__ = [
-    "INCARNATION_RANDOM_BITS",
-    "NAME_THE_NODE",
-    "NO_NAME",
-    "capabilities_of",
-    "is_client_name",
-    "is_command_name",
-    "new_incarnation",
-    "of_client",
-    "program_name",
-    "start_time_s",
-    "unique_name",
-]
 
 NO_NAME = NodeName("nonode@nohost")  # Source: node/0
 NAME_THE_NODE = (

@@ -9,8 +9,6 @@ agent, and its caller gets ServerExited. Functions cannot be sent to another nod
 Source: Elixir Agent.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -22,8 +20,6 @@ from zmqcluster.exits import BadReturn
 from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.process import exit
-
-__all__ = ["Agent"]
 
 V = TypeVar("V")
 R = TypeVar("R")

@@ -13,8 +13,6 @@
 reason is Normal; ``temporary`` only logs it. ``stop`` never stops the node. Source: OTP application.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, ClassVar, get_args
@@ -26,8 +24,6 @@ from zmqcluster.otp.application_controller import Applications, StartApplication
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, Restart
 from zmqcluster.otp.supervision.child_table import Strategy
-
-__all__ = ["Application", "start_order"]
 
 
 class Application:

@@ -6,22 +6,19 @@ It stops all of them in reverse order when the program of the node exits, or whe
 Source: application_controller.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Protocol
 
 from zmqcluster import telemetry
-from zmqcluster.core import Call, Exit, LocalMessage, Stop, current_scheduler, is_exiting, parent
+from zmqcluster.core import Call, Exit, LocalMessage, Stop, call, current_scheduler, is_exiting, parent
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ClusterError, NotRegistered, ProcessExit, Refusal, StartFailed
 from zmqcluster.exits import Normal, Shutdown, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, Restart
-from zmqcluster.otp.gen_server import call
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.otp.supervision.child_table import Strategy
@@ -33,8 +30,6 @@ from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.process import exit, trap_exits
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["Applications", "StartApplications", "running_applications"]
 
 _log = logging.getLogger("zmqcluster.application")
 

@@ -9,13 +9,9 @@ OTP's supervisors have no backoff: they restart at once, and reach their limit s
 There is no jitter.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["Backoff", "check_backoff"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

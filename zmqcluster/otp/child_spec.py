@@ -9,8 +9,6 @@ A specification is sent to a supervisor on another node with the wire name of it
     ChildSpec(id, server=Worker, ...) ──encoded──> RemoteChildSpec(id, "shop.work:Worker", ...) ──> ChildSpec
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field
 from typing import Any, Literal, Protocol, get_args, runtime_checkable
@@ -18,25 +16,14 @@ from typing import Any, Literal, Protocol, get_args, runtime_checkable
 from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import is_expected
-from zmqcluster.ids import check_registrable, is_name
+from zmqcluster.ids import Via, check_registrable, is_name
 from zmqcluster.native.brief_text import outline
 from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.server_classes import resolve_server
-from zmqcluster.runtime.process import Via, is_duration
+from zmqcluster.runtime.process import is_duration
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "Child",
-    "ChildSpec",
-    "HasChildSpec",
-    "RemoteChildSpec",
-    "Restart",
-    "child_spec",
-    "child_specs",
-    "is_restarted",
-]
 
 Restart = Literal["permanent", "transient", "temporary"]
 Kind = Literal["worker", "supervisor"]

@@ -11,14 +11,12 @@ arguments of temporary children are not kept.
 Source: Elixir DynamicSupervisor, which runs the inits one at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from typing import Any, ClassVar, Literal, NamedTuple
 
-from zmqcluster.core import Call, Exit, NoReply, Stop, current_scheduler, hide_from_collector
+from zmqcluster.core import Call, Exit, NoReply, Stop, call, cast, current_scheduler, hide_from_collector
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import (
     AlreadyStarted,
@@ -35,7 +33,6 @@ from zmqcluster.network.protocol import restart_policy
 from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, is_restarted
-from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.otp.supervision.child_table import ChildEntry, ChildInfo, list_in_steps, report_error, report_stop
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
@@ -44,8 +41,6 @@ from zmqcluster.otp.supervision.start_requests import StartChildren, StartingChi
 from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX, stop_child, stop_children
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
-
-__all__ = ["DynamicSupervisor"]
 
 UNDEFINED = "undefined"  # the id of every child. Source: DynamicSupervisor.which_children/1
 NO_REPLY = NoReply()

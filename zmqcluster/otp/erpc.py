@@ -16,8 +16,6 @@ After NoConnectionError and CallTimeout the function may have run, or may still 
 Source: erpc, which unlike rpc distinguishes a returned value from an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from typing import Any, Generic, TypeVar, overload
 

@@ -17,16 +17,14 @@ variables. A handler returns its reply, or a ServerAction: Reply, NoReply (reply
 sends the request; inside the server the plain function is ``Counter.add.function``. Source: OTP gen_server.
 """
 
-from __future__ import annotations
-
 import logging
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, Self
 
-from zmqcluster.core import Addressed, Behaviour, Call, call, caller, cast, check_reason, current_scheduler, new_handle
+from zmqcluster.core import Addressed, Behaviour, Call, check_reason, current_scheduler, new_handle
 from zmqcluster.errors import ConfigError, NotRegistered, Refusal, ServerExited, UsageError
 from zmqcluster.exits import Normal
-from zmqcluster.ids import Pid, Ref
+from zmqcluster.ids import Destination, Pid, Ref, Via
 from zmqcluster.native.annotations import local_names
 from zmqcluster.native.brief_text import brief_call, outline
 from zmqcluster.otp.server.attributes import attributes_of
@@ -45,15 +43,12 @@ from zmqcluster.otp.server.server_classes import (
     register_server_class,
 )
 from zmqcluster.otp.server.start import start_server, start_server_on
-from zmqcluster.runtime.process import Destination, Via
 from zmqcluster.runtime.remote.callers import Caller
-
-__all__ = ["GenServer", "call", "caller", "cast", "reply", "stop"]
+lazy from zmqcluster.otp.server.job_info import JobInfo
 
 _log = logging.getLogger("zmqcluster.gen_server")
 
 if TYPE_CHECKING:
-    from zmqcluster.otp.server.job_info import JobInfo
     from zmqcluster.otp.server.start_types import Starter  # pyright: ignore[reportMissingModuleSource]
 else:
     Starter = Addressed

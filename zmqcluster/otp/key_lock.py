@@ -7,8 +7,6 @@ leaves the ``async with`` and releases the lock. Invariant: a lock in the table 
 it. Source: Registry.lock/3 of Elixir 1.18.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from contextlib import suppress
 from types import TracebackType
@@ -19,8 +17,6 @@ from zmqcluster.errors import NotInProcess, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.fairness import let_others_run
-
-__all__ = ["KeyLock", "LockScope"]
 
 
 class KeyLock:

@@ -8,26 +8,21 @@
 Use it for a process that is a bottleneck, if its work can be divided by a key. Source: Elixir PartitionSupervisor.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from zmqcluster.core import Stop, current_scheduler, hash64
+from zmqcluster.core import Stop, call, current_scheduler, hash64
 from zmqcluster.errors import AlreadyRegistered, ConfigError, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, child_spec
-from zmqcluster.otp.gen_server import call
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.otp.supervision.child_table import ChildInfo, Strategy
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = ["PartitionSupervisor", "PartitionTree", "PartitionVia"]
 
 ROUTES: ScopedKeys[PartitionRoutes] = ScopedKeys("otp.partitions:")
 

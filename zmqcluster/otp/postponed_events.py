@@ -5,8 +5,6 @@ cast or message is dropped. Both are reported. As in a mailbox, signals, alarms 
 For the dropped broadcasts of each subscription, one ``Lagged`` follows the events that were kept.
 """
 
-from __future__ import annotations
-
 from zmqcluster.core import (
     Down,
     Exit,
@@ -24,8 +22,6 @@ from zmqcluster.otp.state_machine_events import Called, Event, Received, Told
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.subscribers import Lagged, Subscription, gap_notice
 from zmqcluster.support.constants import STATE_BYTES_MAX
-
-__all__ = ["POSTPONED_PERCENT", "PostponedEvents"]
 
 POSTPONED_PERCENT = 80  # the same limit as for one mailbox
 SAVED_BYTES_MAX = STATE_BYTES_MAX // 2  # of the casts of a durable machine, which are a part of its state

@@ -11,8 +11,6 @@ exactly: 1, 1.0 and True are three keys. Reads and writes access a table in memo
 Source: Elixir Registry. For names that other nodes can resolve: ``ClusterRegistry``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, get_args

@@ -10,8 +10,6 @@ Invariant: ``key in owned[pid]`` exactly while an entry of that key has that pid
 its unique keys can be registered again at once, and the later removal keeps the new entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import field
 from inspect import iscoroutine
@@ -26,23 +24,6 @@ from zmqcluster.otp.key_lock import KeyLock
 from zmqcluster.runtime.subscribers import publish_locally
 from zmqcluster.support.frozen import frozen, mutable
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = [
-    "ENTRIES",
-    "TABLES",
-    "Entry",
-    "Keys",
-    "PartitionBy",
-    "PartitionTable",
-    "Registered",
-    "RegistrySettings",
-    "RegistryTable",
-    "Row",
-    "Unregistered",
-    "accepts",
-    "call_plain",
-    "notify",
-]
 
 TABLES: ScopedKeys[RegistryTable] = ScopedKeys("otp.registry:")
 # The entries of a registry that has unique keys and one partition. Most lookups need nothing else.

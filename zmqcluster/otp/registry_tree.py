@@ -3,8 +3,6 @@
 If the registry crashes, the links stop the holders. registry_table.py has a diagram.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.core import Exit, Stop, current_scheduler
@@ -16,8 +14,6 @@ from zmqcluster.otp.registry_table import ENTRIES, TABLES, PartitionTable, Regis
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import trap_exits
-
-__all__ = ["Partition", "RegistryTree"]
 
 
 class Partition(SystemServer):

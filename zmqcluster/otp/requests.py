@@ -13,8 +13,6 @@ never reaches a mailbox.
 Source: gen_server multi_call, abcast, send_request, reqids_*.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Iterable
 from functools import partial
@@ -22,11 +20,9 @@ from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, Call, current_scheduler
 from zmqcluster.errors import CallingSelf, ConnectionFailed, ProcessError, RequestFailed, UsageError
+from zmqcluster.ids import Destination
 from zmqcluster.runtime.current_node import nodes as visible_nodes
 from zmqcluster.runtime.fairness import let_others_run
-from zmqcluster.runtime.process import Destination
-
-__all__ = ["Request", "Requests", "abcast", "multi_call", "send_request"]
 
 
 async def multi_call(

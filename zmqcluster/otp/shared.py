@@ -7,8 +7,6 @@ The resource has a process of its own, so it does not depend on its first caller
 it. Resources are closed in the reverse order of their creation, so one may use another.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -25,9 +23,6 @@ from zmqcluster.native.annotations import signature
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.process import register
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["Shared", "shared"]
-
 
 VALUES: NodeKey[dict[Shared[Any], asyncio.Future[Any]]] = NodeKey("shared.values")
 NEEDS: NodeKey[dict[Shared[Any], set[Shared[Any]]]] = NodeKey("shared.needs")  # what each one in creation has awaited

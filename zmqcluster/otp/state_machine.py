@@ -24,8 +24,6 @@ A reply commits the state of a durable machine. Such a machine therefore answers
 Source: OTP gen_statem, callback modes state_functions and handle_event_function.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -7,8 +7,6 @@ The name of a ``Timeout`` decides what cancels it. Source: gen_statem:event_type
     Timeout(s, name="retry")    named timeout:  cancelled only by another ``Timeout`` of its name
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -18,30 +16,6 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Ref
 from zmqcluster.runtime.process import cancel_timer, is_duration, send_after
-
-__all__ = [
-    "Action",
-    "Answer",
-    "Called",
-    "Elapsed",
-    "Entered",
-    "Event",
-    "Insert",
-    "Internal",
-    "Keep",
-    "Next",
-    "Postpone",
-    "Received",
-    "Repeat",
-    "Result",
-    "State",
-    "StateTimers",
-    "StopAndReply",
-    "Timeout",
-    "TimeoutFired",
-    "Told",
-]
-
 
 # --- events
 

@@ -12,14 +12,12 @@ A failed restart counts as a restart. The supervisor retries it by a message to 
 requests between attempts: at once, or with a ``backoff`` after a growing wait. Source: OTP supervisor, without backoff.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, ClassVar, Literal, get_args
 
-from zmqcluster.core import Call, Exit, LocalMessage, Stop, current_scheduler, message
+from zmqcluster.core import Call, Exit, LocalMessage, Stop, call, cast, current_scheduler, message
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import (
     AlreadyStarted,
@@ -34,7 +32,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.restart_policy import GAVE_UP, IGNORED
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, child_specs, is_restarted
-from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.otp.supervision.child_table import (
@@ -53,8 +50,6 @@ from zmqcluster.otp.supervision.stop_child import stop_child
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Supervisor"]
 
 _log = logging.getLogger("zmqcluster.supervisor")
 

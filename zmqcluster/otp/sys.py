@@ -8,17 +8,15 @@ Every GenServer answers these calls, also while it is suspended. ``dest`` is any
 only be passed to servers of this node, because code cannot be sent. All raise as ``call`` does. Source: sys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from zmqcluster.core import DEFAULT_TIMEOUT_S, current_scheduler
 from zmqcluster.errors import ConfigError
+from zmqcluster.ids import Destination
 from zmqcluster.otp.gen_server import NORMAL, stop
 from zmqcluster.otp.server.debug_functions import DONE, DebugFunction, Event, Statistics
 from zmqcluster.otp.server.system_calls import Status
-from zmqcluster.runtime.process import Destination
 
 __all__ = [
     "DONE",

@@ -10,8 +10,6 @@ Invariant: after the outcome was received by any method, or an await has timed o
 owner's mailbox. The only exception is the Exit of a linked task, if the owner traps exits. Source: Elixir Task.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Generic, ParamSpec, TypeVar, TypeVarTuple, overload
@@ -25,8 +23,6 @@ from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import demonitor, exit, link, receive, send, spawn, spawn_link, unlink
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["DEFAULT_TIMEOUT_S", "Exited", "Finished", "Outcome", "Task", "TaskResult", "call_function"]
 
 DEFAULT_TIMEOUT_S = 5.0  # Source: Task.await/2
 

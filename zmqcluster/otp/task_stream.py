@@ -12,8 +12,6 @@ consumer's mailbox, and they are killed when the consumer leaves the stream or e
 Source: Task.async_stream, whose buffer behind a slow item has no limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
@@ -41,8 +39,6 @@ from zmqcluster.runtime.process import (
     receive,
     unlink,
 )
-
-__all__ = ["Source", "StreamOptions", "TaskStream", "stream_tasks"]
 
 type Source[Item] = Iterable[Item] | AsyncIterable[Item]
 

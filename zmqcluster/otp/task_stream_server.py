@@ -1,7 +1,5 @@
 """The server that owns the tasks of one stream, and buffers their outcomes. task_stream.py has the consumer's side."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -27,8 +25,6 @@ from zmqcluster.runtime.process import (
     trap_exits,
     unlink,
 )
-
-__all__ = ["CheckedOptions", "OnTimeout", "Starter", "StreamServer"]
 
 CORES_COUNT = os.cpu_count() or 1  # read once: on Linux it costs a file read, which takes as long as a task
 BUFFERED_MAX = 1_000  # finished outcomes that may wait behind a slow item

@@ -8,8 +8,6 @@ temporary children by default. A supervisor on another node runs only functions 
 they are sent by name. Source: Elixir Task.Supervisor, which takes a module and a function for that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Unpack, overload
@@ -27,8 +25,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import demonitor, monitor, receive, send, set_label
 from zmqcluster.runtime.remote.exported_functions import function_name
 from zmqcluster.runtime.remote.service import PROCEED_S_MAX
-
-__all__ = ["TaskServer", "TaskSupervisor"]
 
 
 @message(tag="task.Go")

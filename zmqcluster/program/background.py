@@ -12,8 +12,6 @@ accept work, the node gets time to confirm its casts. A ``run`` after the exit, 
 stops the node again before it returns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -55,9 +53,6 @@ from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.forks import notice_bypass, reset_in_child
 from zmqcluster.support.lazy_imports import uses_durable
-
-__all__ = ["Background", "aevents", "use_this_node"]
-
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -7,12 +7,10 @@ Its node has the registries of the workers, so calls go straight to them. Other 
 durable/workers/starter.py. If another node of the program has all its workers, ``run`` uses that one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Any, Self, TypeGuard, Unpack
+from typing import Any, Self, TypeGuard, Unpack
 
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
@@ -34,13 +32,9 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.workers_node import WORKERS_NODES
 from zmqcluster.support.lazy_imports import uses_durable
-
-if TYPE_CHECKING:
-    from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-    from zmqcluster.durable.limits.limit import Limit
-    from zmqcluster.durable.workers.api import Workers
-
-__all__ = ["Client", "client", "meet_peers", "parts_of"]
+lazy from zmqcluster.cluster.strong_registry.handle import StrongRegistry
+lazy from zmqcluster.durable.limits.limit import Limit
+lazy from zmqcluster.durable.workers.api import Workers
 
 type Part = Workers[Any] | Limit | PubSub | Presence | Groups | ClusterRegistry | StrongRegistry
 

@@ -3,8 +3,6 @@
 It therefore takes a unique name, listens at no fixed port, answers no health probes, and holds no ``"copies"``.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from contextlib import suppress
@@ -21,8 +19,6 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node_options import NodeOptions, checked_options
 from zmqcluster.runtime.topologies import Topology
 from zmqcluster.stores.open_store import COPIES
-
-__all__ = ["JOIN_S_MAX", "client_options"]
 
 JOIN_S_MAX = 1.0  # the start waits this long for a first peer
 LOOPBACK = "127.0.0.1"

@@ -3,8 +3,6 @@
 One task of that loop reads all items, each when it is asked for, so a slow reader keeps the source's back pressure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterable, Callable, Iterator
@@ -12,8 +10,6 @@ from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
 
 from zmqcluster.program.web_server import CHECK_S, ServerShutdown, check_wsgi_response, is_gunicorn
-
-__all__ = ["Iteration"]
 
 
 class Iteration[T]:

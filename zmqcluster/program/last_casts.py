@@ -8,8 +8,6 @@ The requests of a keep-alive connection may share one thread, because asyncio le
 large body into the later ones. A request therefore stops waiting when its thread has other work.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 
@@ -18,8 +16,6 @@ from zmqcluster.program.web_server import ServerShutdown, is_asgi_view, is_uvico
 from zmqcluster.runtime.introspection import is_pool_thread_wanted
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.support.lazy_imports import uses_durable
-
-__all__ = ["LastCasts"]
 
 log = logging.getLogger("zmqcluster.node")
 

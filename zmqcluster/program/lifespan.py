@@ -8,8 +8,6 @@ logged, and does not reach the server, which would then not announce its shutdow
 replies with ``lifespan.startup.failed``.
 """
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
@@ -17,8 +15,6 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from zmqcluster.errors import UsageError
-
-__all__ = ["AsgiApplication", "with_lifespan"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -1,7 +1,5 @@
 """Applications by name, as the command line takes them: ``module:name``."""
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib import import_module
@@ -9,8 +7,6 @@ from importlib.util import find_spec
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["check_module", "import_by_name", "load", "parse_path", "search_current_folder"]
 
 
 def load(path: str) -> Any:

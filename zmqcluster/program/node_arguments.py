@@ -1,7 +1,5 @@
 """The arguments that a program gives for its node. In a test, only the test may choose a store or a cluster."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import PurePath
@@ -14,8 +12,6 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import CurrentTest, callers_of, current_test
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.support.pytest_run import PYTEST_RUNS, inherited_run
-
-__all__ = ["NodeArguments"]
 
 OF_CLUSTER = frozenset({"topologies", "transport"})
 OF_NODE = OF_CLUSTER | {"name", "store"}

@@ -1,7 +1,5 @@
 """Keeps a test of pytest, and the programs and commands that it starts, away from the program's real store."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path
@@ -11,8 +9,6 @@ from zmqcluster.program.settings import find_settings
 from zmqcluster.stores.open_store import COPIES
 from zmqcluster.stores.store_address import looks_like_address, sqlite_path, without_password
 from zmqcluster.support.pytest_run import PYTEST_RUNS, STORE_VARIABLE, PytestRun, inherited_run
-
-__all__ = ["check_store_of_node", "check_store_of_subprocess"]
 
 IN_TEST = (
     "this test would use the program's real store, {store!r}, so the node was not started. Take the fixture `node`, "

@@ -7,8 +7,6 @@
 such as a web server; it handles no signal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Unpack, overload
@@ -24,9 +22,6 @@ from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
-
-__all__ = ["Tree", "is_children", "run", "running", "running_with"]
-
 
 type Tree = type[Any] | HasChildSpec | Sequence[Child]
 

@@ -3,8 +3,6 @@
 A Bus starts its node with these, so this module imports no servers or supervisors.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys
@@ -29,8 +27,6 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
-
-__all__ = ["SERVICES", "check_tree", "completed_options", "running_node"]
 
 
 def _import_inspector() -> Callable[[], Coroutine[Any, Any, None]]:

@@ -6,8 +6,6 @@ This lets one program run on every machine. The file is $ZMQCLUSTER_CONFIG, or e
 directory if it exists. ``python -m zmqcluster config`` prints each setting with its source.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -28,8 +26,6 @@ from zmqcluster.runtime.current_test import current_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["PARSERS", "TIMINGS", "ProgramSettings", "Setting", "complete", "find_settings", "overriding_settings"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -1,14 +1,10 @@
 """The settings file: TOML in UTF-8, whose keys may have capitals and dashes."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["parse_toml", "read_settings_file"]
 
 FILE_CHARS_MAX = 1 << 20
 TOML_ADVICE = (

@@ -5,15 +5,12 @@
 In the environment all values are strings, and in a file many people quote them too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
-from typing import Any
+from types import UnionType
+from typing import Any, get_args, get_origin
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["flag", "list_of_texts", "with_types"]
 
 FLAGS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
 SEPARATORS = re.compile(r"[,;\s]+")
@@ -65,4 +62,9 @@ def with_types(options: Mapping[str, Any], annotations: Mapping[str, Any]) -> di
 def _first_type(annotation: Any) -> str:
     """Return ``int`` for an annotation such as ``int | None``, whether it is a type, its text or a ForwardRef."""
     text = getattr(annotation, "__forward_arg__", annotation)
-    return (text if isinstance(text, str) else getattr(text, "__name__", "")).partition(" |")[0]
+    if isinstance(text, str):
+        return text.partition(" |")[0]
+    if get_origin(annotation) is UnionType:
+        return _first_type(get_args(annotation)[0])
+    name: str = getattr(annotation, "__name__", "")
+    return f"{name}[str]" if get_args(annotation) == (str,) else name

@@ -12,8 +12,6 @@ the one place for their private names:
 It installs no signal handler, because under ``gunicorn --preload --threads`` no code of ours runs in a main thread.
 """
 
-from __future__ import annotations
-
 import errno
 import inspect
 import logging
@@ -28,18 +26,6 @@ from typing import Any
 
 from zmqcluster.support.private_names import changed_in, private_attribute
 from zmqcluster.support.system.descriptors import PEER_HAS_CLOSED
-
-__all__ = [
-    "CHECK_S",
-    "ServerShutdown",
-    "WaitingClient",
-    "check_wsgi_response",
-    "is_asgi_view",
-    "is_gunicorn",
-    "is_hypercorn_wsgi",
-    "is_preloading",
-    "is_uvicorn",
-]
 
 log = logging.getLogger("zmqcluster.node")
 

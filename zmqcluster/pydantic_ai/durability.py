@@ -1,7 +1,5 @@
 """JobDurability: the capability, on Pydantic AI's interface for durable execution engines."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -28,8 +26,6 @@ from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.operation import StepBackend
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
 from zmqcluster.runtime.backoff import Backoff
-
-__all__ = ["JobDurability"]
 
 SCOPE: ContextVar[str] = ContextVar("zmqcluster.pydantic_ai.scope")  # the run, and the tool call within it
 

@@ -7,8 +7,6 @@ The task that awaits a run is recognised by the ``AgentRun`` in the library's fr
 first run of a process that waits checks that this still works.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -23,8 +21,6 @@ from pydantic_ai import AgentRun, RunContext
 from zmqcluster.durable.jobs.awaited_tasks import TaskWaits, is_timeout, waits_of
 from zmqcluster.runtime.introspection import chain_of, held_by, module_of
 from zmqcluster.support.private_names import changed_in
-
-__all__ = ["RUN", "IdleRuns"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -4,8 +4,6 @@ Only its result is stored, and what it has changed in the ``deps``. Its paramete
 and the rest of the ``deps``, stay in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
@@ -20,8 +18,6 @@ from zmqcluster.durable.jobs.changed_arguments import Closure
 from zmqcluster.errors import ConfigError
 from zmqcluster.pydantic_ai.idle_runs import RUN
 from zmqcluster.pydantic_ai.runs import current_runs, unused_name
-
-__all__ = ["StepBackend"]
 
 Operation = durable.DurableOperation[Any, Any, Any]
 Options = Mapping[str, Any]  # keywords of ``zc.step``

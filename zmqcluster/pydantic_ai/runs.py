@@ -10,8 +10,6 @@ A resumed run finds its number by its prompts, because concurrent runs may begin
 the model nor the toolset, which a deploy may change, nor the ``run_id``, which may be random.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -29,8 +27,6 @@ from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.errors import UsageError
 from zmqcluster.pydantic_ai.idle_runs import IdleRuns
-
-__all__ = ["Runs", "current_runs", "unused_name"]
 
 SHOWN_LENGTH_MAX = 150  # leaves room for a hash and a number within NAME_LENGTH_MAX
 NESTED = (

@@ -10,8 +10,6 @@ A step's ``backoff=`` decides. By default the delay doubles, and lasts at least 
 A header comes from outside, so a value that cannot be read asks for nothing, and a large one for RETRY_AFTER_S_MAX.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import re
@@ -23,19 +21,6 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
-
-__all__ = [
-    "BACKOFF_MS_MAX",
-    "RETRY_AFTER_S_MAX",
-    "Backoff",
-    "RetryOn",
-    "backoff_ms",
-    "check_retry_on",
-    "chosen_delay_ms",
-    "matches_retry_on",
-    "retry_after_ms",
-    "retry_pause_s",
-]
 
 Backoff = Callable[[Exception, int], float | None]  # gets the error, and the number of the failed try from 1
 RetryOn = type[Exception] | tuple[type[Exception], ...] | Callable[[Exception], object]

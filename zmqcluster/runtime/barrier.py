@@ -4,8 +4,6 @@ A connection keeps the order of a sender. So a peer that has answered has handle
 the peer sent before its answer has arrived.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Self
@@ -14,8 +12,6 @@ from zmqcluster.core import Scheduler
 from zmqcluster.errors import ClusterError, NoConnectionError, NoProcessError, ServerExited
 from zmqcluster.exits import is_expected
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["CATCH_UPS", "Barrier", "catch_up"]
 
 # By the name of each replica of this node: waits until it and the replica of a peer have each other's entries.
 CATCH_UPS: NodeKey[dict[str, Callable[[str], Awaitable[None]]]] = NodeKey("runtime.catch_ups")

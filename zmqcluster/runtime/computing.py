@@ -12,8 +12,6 @@ The interval belongs to the whole process. So it is changed only within ``zc.run
 Without CPU clocks for threads, as on macOS, nothing is noticed.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading
@@ -26,8 +24,6 @@ from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.forks import on_fork
 from zmqcluster.support.node_log import RateLimit, log_fields
 from zmqcluster.support.system.clocks import cpu_clock_of
-
-__all__ = ["ComputeWatch", "NamedWork", "RunningFunction", "adaptive_switch_interval"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -3,27 +3,12 @@
 They work in a process, and in plain asyncio tasks that a process started.
 """
 
-from __future__ import annotations
-
 from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.failure_detector.detector_events import NodeState
 from zmqcluster.runtime.connections.node_subscriptions import NodeSelection
 from zmqcluster.runtime.node import Node, NodeKind
-
-__all__ = [
-    "connect",
-    "disconnect",
-    "is_connected",
-    "joined",
-    "monitor_node",
-    "monitor_nodes",
-    "node",
-    "node_state",
-    "nodes",
-    "set_cookie",
-]
 
 
 def node() -> Node:

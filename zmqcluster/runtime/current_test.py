@@ -4,8 +4,6 @@ The pytest plugin and ``NodeMixin`` set it: see testing/isolation/. Everywhere e
 tests of Django's test runner, which must not use the real settings either.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -14,8 +12,6 @@ from typing import Any, Protocol
 from weakref import WeakSet
 
 from zmqcluster.runtime.node import Node
-
-__all__ = ["BACKGROUNDS", "CURRENT", "Callers", "CurrentTest", "callers_of", "current_test"]
 
 Callers = tuple[CodeType, ...]
 

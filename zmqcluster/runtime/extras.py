@@ -1,13 +1,9 @@
 """Imports that need an extra of the package, such as ``zmqcluster[dashboard]``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["needs_extra"]
 
 
 @contextmanager

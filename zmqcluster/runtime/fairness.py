@@ -3,15 +3,11 @@
 ``receive`` and calls get this from the core. This module provides it for functions written in Python.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
 from zmqcluster.core import Scheduler, has_used_turn
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["AWAITS_MAX", "count_await", "end_long_turn", "let_others_run", "wait_until"]
 
 AWAITS_MAX = 256  # awaits between two yields; each takes 2 to 30 microseconds
 POLL_S_MAX = 0.02

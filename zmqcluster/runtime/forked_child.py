@@ -7,8 +7,6 @@ parent's entries from the run directory, and the parent's sockets from the selec
 pool it would wait for work forever. So it ends as a child of multiprocessing does, without the handlers of ``atexit``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
@@ -22,9 +20,6 @@ from typing import NoReturn
 from zmqcluster.errors import UsageError
 from zmqcluster.support.forks import ForkStage, guard_forks, on_fork
 from zmqcluster.support.system.descriptors import empty_selectors, inheritable_selectors
-
-__all__ = ["BACK_IN_LOOP", "call_or_end_child", "end_child_of_loop", "forbid_loop", "new_runner"]
-
 
 BACK_IN_LOOP = "a forked child must not run the event loop of its parent's node: end the child with sys.exit()"
 

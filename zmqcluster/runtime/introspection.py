@@ -12,8 +12,6 @@ The names of asyncio's protocol for tasks and loops, such as ``_enter_task`` and
 for extensions, and are used where they are needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import concurrent.futures.thread
@@ -32,49 +30,6 @@ from typing import Any
 
 from zmqcluster.core import Process
 from zmqcluster.support.private_names import PYTHON, changed_in, private_attribute
-
-__all__ = [
-    "async_generators_of",
-    "awaited_by",
-    "awaited_in",
-    "bytecode_of",
-    "call_before_pools_close",
-    "callbacks_of",
-    "cancellers_of",
-    "chain_of",
-    "check_frames",
-    "children_of",
-    "contents_of_manager",
-    "enclosed_by",
-    "errors_held_by",
-    "frames_of",
-    "has_exception",
-    "held_by",
-    "ids_used_by_tasks",
-    "is_awaited",
-    "is_dropped",
-    "is_dropped_or_tested",
-    "is_gather",
-    "is_gathering_callback",
-    "is_handling",
-    "is_idle_pool_thread",
-    "is_importing_main",
-    "is_joining_threads",
-    "is_pool_thread_wanted",
-    "is_sending_result",
-    "is_spent",
-    "items_of",
-    "may_be_in_async_with",
-    "module_of",
-    "package_of",
-    "run_pending_exit_functions",
-    "running_frame",
-    "tasks_of_group",
-    "timer_in",
-    "variable_in",
-    "variables_of",
-    "woken_by",
-]
 
 log = logging.getLogger("zmqcluster")
 

@@ -5,15 +5,11 @@ all workers (split brain). The node therefore logs one warning, and exports ``du
 lost its peers does not count as isolated, because NodeDown reports that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
 
 from zmqcluster.support.node_log import log_fields
-
-__all__ = ["Isolation"]
 
 WARNING_S = 30.0  # name servers of Kubernetes may cache an answer for this long
 

@@ -3,13 +3,9 @@
 They list themselves here, so that code outside of any node, such as a web view that enqueues a message, can find one.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 from collections.abc import Collection
 from typing import Protocol
-
-__all__ = ["LAZY_NODES", "LazyNode"]
 
 
 class LazyNode(Protocol):

@@ -5,15 +5,11 @@ keeps its line breaks, but further lines of an error's text are indented. A reco
 error trackers group it, its fields, and each argument that has nothing to escape.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Mapping
 
 from zmqcluster.support.shown_text import printable, printable_lines
-
-__all__ = ["LOGGERS", "escape_logs"]
 
 # A filter sees only the records of its own logger, not those of the loggers below it.
 LOGGERS = (

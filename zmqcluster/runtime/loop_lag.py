@@ -1,10 +1,6 @@
 """Histogram of the event loop's lag: how late it ran the ticks of the node."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
-
-__all__ = ["LAGS_S", "LoopLag"]
 
 LAGS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)  # limits of the buckets; the last has none
 LATE_S = 0.1

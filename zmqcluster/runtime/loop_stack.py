@@ -1,7 +1,5 @@
 """The stack of the callback that an event loop runs, and the file in which a blocked node leaves it for the tools."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -14,8 +12,6 @@ from pathlib import Path
 
 from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.private_files import write_private
-
-__all__ = ["BlockFile", "Stack"]
 
 LOOP_FILES = (asyncio.events.__file__, asyncio.base_events.__file__, asyncio.runners.__file__)  # uvloop: only runners
 OWN_PACKAGES = {"zmqcluster", "zmq", "uvloop", *sys.stdlib_module_names}

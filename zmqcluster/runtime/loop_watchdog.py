@@ -21,8 +21,6 @@ Rule: a stack contains the callback's frames only. Each frame costs a file read,
 and computing code keeps it for 5 ms each time. A late turn waits until a stack that is being read is logged.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import threading
@@ -36,8 +34,6 @@ from zmqcluster.runtime.loop_stack import BlockFile, Stack
 from zmqcluster.support.node_log import log_fields
 from zmqcluster.support.system.processes import is_host_overloaded
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["Repeats", "Watchdog", "is_idle"]
 
 LOG_AGAIN_FACTOR = 4  # a cause is logged again when its count or its lag has grown by this factor
 LOG_AGAIN_S = 3600.0  # or after this time

@@ -11,8 +11,6 @@ randomness from one seeded ``Random``. A node without a name opens no socket. Th
 # pyright: reportTypedDictNotRequiredAccess=false
 # (``checked_options`` returns every option)
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable
@@ -20,7 +18,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from random import Random, SystemRandom
-from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack, get_args
+from typing import Any, ClassVar, Literal, Unpack, get_args
 
 from zmqcluster.core import THREAD_POOL, BusyPoll, Scheduler
 from zmqcluster.errors import AlreadyRunning, ConfigError, UsageError
@@ -72,13 +70,9 @@ from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Store
 from zmqcluster.support.constants import BUSY_POLL_NS
 from zmqcluster.support.pytest_run import cluster_in_run
-
-if TYPE_CHECKING:
-    from zmqcluster.network.transport.zeromq.transport import ZmqTransport
-    from zmqcluster.runtime.connections.network import Network
-    from zmqcluster.stores.copies.store import CopiesStore
-
-__all__ = ["Node", "NodeKind"]
+lazy from zmqcluster.network.transport.zeromq.transport import ZmqTransport
+lazy from zmqcluster.runtime.connections.network import Network
+lazy from zmqcluster.stores.copies.store import CopiesStore
 
 PROBLEMS_MAX = 3  # connection problems that one message lists
 

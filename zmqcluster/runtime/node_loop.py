@@ -1,7 +1,5 @@
 """A node and its event loop: all nodes of an OS process share one thread, and the loop keeps its nodes alive."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading
@@ -14,18 +12,6 @@ from zmqcluster.errors import NameInUse, UsageError
 from zmqcluster.runtime.forked_child import forbid_loop
 from zmqcluster.runtime.introspection import is_importing_main
 from zmqcluster.support.forks import reset_in_child
-
-__all__ = [
-    "SECOND_THREAD",
-    "check_main_guard",
-    "claim_thread",
-    "keep_node",
-    "loop_of_nodes",
-    "nodes_on",
-    "release_node",
-    "release_thread",
-    "thread_of",
-]
 
 NO_MAIN_GUARD = (
     "the program runs it. This is a child of its process pool, which imports the program again and must not start the "

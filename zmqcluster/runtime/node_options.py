@@ -22,8 +22,6 @@ from zmqcluster.stores.store import Store
 from zmqcluster.support.constants import MAILBOX_BYTES_MAX
 from zmqcluster.support.shown_text import encodable
 
-__all__ = ["OPTIONS", "KeywordOptions", "NodeOptions", "SettingForm", "checked_options", "init_signature"]
-
 MAILBOX_BYTES_MIN = 2**20
 
 SettingForm = Literal["text", "texts", "flag", "bytes", "count", "store", "timing", "topologies"]

@@ -4,14 +4,10 @@ A node dials those that its topologies find, and their peers, and its handshake 
 another cookie or cluster name, or does not answer, is not found.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.network.protocol.session.handshake import is_too_old
 from zmqcluster.runtime.node import Node
-
-__all__ = ["find_old_nodes"]
 
 STEP_S, SEARCH_S_MAX = 0.1, 3.0
 QUIET_STEPS = 3  # without an attempt to connect: a peer names its neighbours after its own handshake

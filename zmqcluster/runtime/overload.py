@@ -9,8 +9,6 @@ Invariant: the counts in the lines of a reason and subject add up to its total, 
 Rule: a reason has at most ``SUBJECTS_MAX`` subjects; later ones are counted together as ``other``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging
@@ -21,16 +19,6 @@ from zmqcluster.core import Scheduler
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_log import log_fields
 from zmqcluster.support.shown_text import printable
-
-__all__ = [
-    "REASONS",
-    "OverloadReports",
-    "count_missed",
-    "describe_overload",
-    "lost_broadcasts",
-    "overload_counts",
-    "report_overload",
-]
 
 log = logging.getLogger("zmqcluster.overload")
 

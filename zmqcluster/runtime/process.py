@@ -7,8 +7,6 @@ A destination is a ``Pid``, the local name of a process (``str``), ``(name, node
 ``Via`` (any object with a ``whereis``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Literal, NoReturn, cast, overload
@@ -16,47 +14,9 @@ from typing import Any, Literal, NoReturn, cast, overload
 from zmqcluster import core
 from zmqcluster.core import Scheduler, message
 from zmqcluster.errors import ConfigError, ProcessExit
-from zmqcluster.ids import Destination, Pid, Ref, Via
+from zmqcluster.ids import Destination, Pid, Ref
 from zmqcluster.runtime.fairness import count_await
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "Destination",
-    "TimerFired",
-    "Via",
-    "alias",
-    "asend",
-    "cancel_timer",
-    "demonitor",
-    "dictionary",
-    "exit",
-    "forever",
-    "hibernate",
-    "is_alive",
-    "is_duration",
-    "link",
-    "monitor",
-    "now_s",
-    "process_info",
-    "read_timer",
-    "receive",
-    "register",
-    "scheduler",
-    "self",
-    "send",
-    "send_after",
-    "set_label",
-    "spawn",
-    "spawn_link",
-    "spawn_monitor",
-    "start_timer",
-    "trap_exits",
-    "unalias",
-    "unlink",
-    "unregister",
-    "whereis",
-]
-
 
 Policy = Literal["drop_new", "drop_old", "refuse"]
 Alias = Literal["explicit", "reply"]

@@ -4,8 +4,6 @@ Crashes and mistakes become structured log records and telemetry. Connections an
 objects that handle them.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Hashable
 from typing import Any
@@ -24,8 +22,6 @@ from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
 from zmqcluster.runtime.remote.service import NodeMessage
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.tracebacks import trace_of
-
-__all__ = ["SchedulerHooks", "reason_of"]
 
 _log = logging.getLogger("zmqcluster.process")
 

@@ -4,14 +4,10 @@ The *cost* of a backlog is its size, multiplied by the time for which its oldest
 burst for one healthy subscriber would look worse than each of a thousand stuck ones that share their messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["SubscriberBacklog", "beyond_spared", "is_far_costlier"]
 
 SPARED_PERCENT = 20  # of the budget: the cheapest backlogs that fit into it are never evicted
 COST_FACTOR = 4  # subscribers that are about equally far behind do not evict each other

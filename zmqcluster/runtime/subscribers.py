@@ -12,8 +12,6 @@ Invariant: the messages of a subscription and the counts of its ``Lagged`` add u
 Rule: a process that is never paused, such as a replica, loses nothing. Source: the broadcast channel of Tokio.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Hashable, Iterable
@@ -37,10 +35,6 @@ from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spare
 from zmqcluster.support.constants import SUBSCRIBER_PERCENT
 from zmqcluster.support.frozen import frozen, mutable
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "Kind", "Lagged", "Pattern", "Subscribers", "Subscription", "gap_notice", "gaps_of", "lagged_of", "publish_locally",
-]
 
 NODE_PERCENT = 65  # the rest is reserved for messages that must not be lost
 CROWD_PERCENT = 80  # thousands of stuck subscribers reach it with less than READING_BYTES_MAX each

@@ -11,8 +11,6 @@ executor:
 No event loop has a method that returns its default executor, so one that is replaced cannot be put back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -32,8 +30,6 @@ from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.support.daemon_threads import DaemonThreads
 from zmqcluster.support.node_log import RateLimit, log_fields
 from zmqcluster.support.system.threads import ThreadExecutor
-
-__all__ = ["ThreadPool", "call_wrapped", "make_default", "pool_for_node", "use_daemon_threads"]
 
 Wrapper = Callable[[Callable[[], Any], Context | None], Any]  # it gets a function, and the context that this runs in
 

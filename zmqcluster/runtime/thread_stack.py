@@ -1,7 +1,5 @@
 """The stack of another thread, read while that thread may be running. No other module reads one."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback
@@ -11,8 +9,6 @@ from typing import Any
 
 from zmqcluster import errors
 from zmqcluster.runtime.introspection import frames_of, running_frame
-
-__all__ = ["calls_in", "calls_of", "line_among", "user_line"]
 
 PACKAGE = os.path.dirname(errors.__file__) + os.sep
 STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")

@@ -1,15 +1,11 @@
 """Topologies, which find other nodes and connect to them, and the list of those that a node has started."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from typing import Any, Protocol
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.isolation import Isolation
-
-__all__ = ["StartedTopologies", "Topology", "check_topologies"]
 
 
 class Topology(Protocol):

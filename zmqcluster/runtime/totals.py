@@ -6,8 +6,6 @@ Prometheus takes each fall of a counter for a restart, and counts all that remai
 Invariant: a source keeps its labels, and its counts stay when it ends. Labels that have counted nothing are given up.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -15,8 +13,6 @@ from typing import Any
 
 from zmqcluster.core import Scheduler
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["OF_HANDLERS", "OF_SERVERS", "OF_SUBSCRIPTIONS", "MetricTotals", "totals_of"]
 
 LABELS_MAX = 100  # further sources are summed as OTHER, for each of as many scopes
 OTHER = "other"

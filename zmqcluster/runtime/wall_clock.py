@@ -1,7 +1,5 @@
 """The wall clock of a node, by which alarms, letters and jobs are due. It follows virtual time in tests."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress
@@ -10,8 +8,6 @@ from datetime import UTC, datetime, tzinfo
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["DELAY_S_MAX", "WallClock", "now", "wall_clock"]
 
 CLOCK: NodeKey[WallClock] = NodeKey("runtime.wall_clock")
 DELAY_S_MAX = 100 * 365 * 86_400.0  # so that a store can save the time

@@ -4,13 +4,9 @@ A Bus that starts before that node, or has arguments for a node, runs a second n
 finds its node in a context variable, so ``Background.run`` has to set that for a call from a function of the Bus.
 """
 
-from __future__ import annotations
-
 from zmqcluster.core import Scheduler, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.support.forks import reset_in_child
-
-__all__ = ["WORKERS_NODES", "enter_node", "list_workers_node"]
 
 WORKERS_NODES: dict[str, Scheduler] = {}  # by kind
 reset_in_child(WORKERS_NODES.clear)

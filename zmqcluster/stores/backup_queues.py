@@ -9,29 +9,12 @@ message a new number.
 The queues get a new version, so that running programs read them again before they store another message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.migrations import WITH_QUEUES
 from zmqcluster.support.own_command import own_command
-
-__all__ = [
-    "MESSAGES",
-    "MESSAGES_COUNT",
-    "QUEUES",
-    "QUEUE_TABLES",
-    "TASKS",
-    "BackupMessage",
-    "BackupQueue",
-    "BackupTask",
-    "QueueItem",
-    "has_queue_tables",
-    "not_migrated",
-    "require_queues",
-]
 
 
 class BackupMessage(NamedTuple):

@@ -5,8 +5,6 @@ server is refused as a stale instance, even on nodes of earlier releases. States
 The rows of Logs and Tables, the mail and the stored queues are replaced in the same transaction.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 from uuid import uuid4
@@ -15,8 +13,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.backup_queues import QueueItem
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sql_rows import FORGET_STEP, FORGOTTEN_MS, REVISION_BITS, now_ms
-
-__all__ = ["ROWS", "SUMMARY", "BackupItem", "BackupRow", "LifeRow", "Restore", "restored_stage"]
 
 BackupRow = tuple[str, str, int, int, bytes, int | None]  # the columns of ROWS
 

@@ -10,15 +10,11 @@ Entries are derived from the state, so they belong to no life, and writing them 
 - the commit of a change without a state deletes all entries of its server.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from zmqcluster.stores.row_store import Entries, Page, RowStore
 from zmqcluster.stores.store import Saved
-
-__all__ = ["Hit", "IndexRange", "IndexStore", "IndexedState", "Repair"]
 
 
 class IndexRange(NamedTuple):

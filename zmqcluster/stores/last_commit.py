@@ -8,12 +8,8 @@ A row is also gone when its tombstone has expired. So that it sees the tombstone
 empty list of changes every few seconds while it has nothing else to check.
 """
 
-from __future__ import annotations
-
 from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack
-
-__all__ = ["STARTS_KIND", "LastCommit"]
 
 STARTS_KIND = "zc.starts"  # of the marks of durable/server/lost_starts.py
 

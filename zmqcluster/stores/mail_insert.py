@@ -4,13 +4,9 @@ The INSERT names the schema, so it ignores ``search_path``. It writes nothing in
 database under another name. It takes no lock that a node's commit waits for, and leaves nothing in the session.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from zmqcluster.stores.row_store import Letter
-
-__all__ = ["SERVER_START_US", "InsertStatement", "MailLocation"]
 
 # It identifies a running server, whatever the snapshot of the transaction that asks.
 SERVER_START_US = "CAST(extract(epoch FROM pg_postmaster_start_time()) * 1000000 AS bigint)"

@@ -1,23 +1,16 @@
 """Store in memory, for tests: it lives outside all nodes, like a database."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
 from itertools import compress
-from typing import TYPE_CHECKING
+lazy import sqlite3
 
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory_tables import EntryTable, MailTable, RowTable, page_of
 from zmqcluster.stores.row_store import InboxRange, IndexedChange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, TOMBSTONE_MS
 from zmqcluster.stores.store import Change, Key, Saved
-
-if TYPE_CHECKING:
-    import sqlite3
-
-__all__ = ["MemoryStore"]
 
 
 class MemoryStore:

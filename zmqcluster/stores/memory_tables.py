@@ -1,7 +1,5 @@
 """Tables of rows, mail and index entries of the store in memory. See row_store.py for what they mean."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable
 
@@ -17,8 +15,6 @@ from zmqcluster.stores.row_store import (
     StoredRow,
 )
 from zmqcluster.stores.store import Key
-
-__all__ = ["EntryTable", "MailTable", "RowTable", "page_of"]
 
 
 def page_of[T](items: Iterable[T], count_max: int, size_of: Callable[[T], int]) -> Page[T]:

@@ -13,27 +13,11 @@ Rules for a new one, which goes to the end of the list:
   grows with a table. An index is built before them, without blocking commits: see ``Migration.postgres_index``.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from zmqcluster.stores.sqlite_row_ids import give_row_ids
-
-__all__ = [
-    "BASE",
-    "COUNTED",
-    "FORMAT",
-    "MIGRATIONS",
-    "POSTGRES_FIRST_ROW",
-    "POSTGRES_FORMAT_2",
-    "SQLITE_FORMAT_2",
-    "WITH_QUEUES",
-    "Migration",
-    "SqlIndex",
-    "postgres_has_rows",
-]
 
 FORMAT = 2  # release 0.2 refuses a higher one, and 0.1.0 any but 1
 BASE = 2  # migrations that add only tables, and so affect no running node of any release

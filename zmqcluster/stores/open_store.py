@@ -1,7 +1,5 @@
 """The store that ``zc.run(main, store=...)`` names."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -10,8 +8,6 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Store
-
-__all__ = ["COPIES", "open_store"]
 
 log = logging.getLogger("zmqcluster.durable")
 

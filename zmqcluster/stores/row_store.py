@@ -21,32 +21,12 @@ A ``RowChange`` is saved by ``Store.save``, in the same transaction as the other
   sends no other change of its key until that one is answered.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import AsyncIterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar, runtime_checkable
 
 from zmqcluster.stores.store import Change, Key, Store
-
-__all__ = [
-    "PAGE_BYTES_MAX",
-    "Entries",
-    "InboxRange",
-    "IndexedChange",
-    "Letter",
-    "LetterRange",
-    "Page",
-    "RowChange",
-    "RowRange",
-    "RowStore",
-    "RowWrites",
-    "Stage",
-    "StoredRow",
-    "row_store_of",
-    "with_entries",
-]
 
 PAGE_BYTES_MAX = 1024 * 1024  # a page ends with the item that takes its values beyond this size
 

@@ -10,29 +10,10 @@ A deletion may arrive late: it timed out, a retry succeeded, and the server was 
 revision is higher by ``FORGET_STEP``, and a deletion is refused if the row is that far ahead of what it knew.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Iterator, Mapping
 
 from zmqcluster.stores.store import Change
-
-__all__ = [
-    "CATALOG_NAME",
-    "FORGET_STEP",
-    "FORGOTTEN_MS",
-    "MAIL_KINDS",
-    "PART_BYTES_MAX",
-    "REVISION_BITS",
-    "SMALL_STATE_BYTES",
-    "STATE_KINDS",
-    "TOMBSTONE_MS",
-    "SqlRow",
-    "expired_tombstones",
-    "now_ms",
-    "parts_of_large",
-    "rows_of",
-]
 
 SqlRow = tuple[str, str, str, int, int, bytes | None, int | None]  # kind, name, and the rest of a change
 

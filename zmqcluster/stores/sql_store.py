@@ -1,18 +1,12 @@
 """SqlStore: the schema that the SQLite and PostgreSQL stores have beside ``RowStore``. See migrations.py."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from zmqcluster.errors import ConfigError
-
-if TYPE_CHECKING:
-    from zmqcluster.stores.queues.database import QueueDatabase
-
-__all__ = ["DROPPED", "NO_TABLES", "MayNotMigrate", "NotMigrated", "RowLocked", "Schema", "SqlStore"]
+lazy from zmqcluster.stores.queues.database import QueueDatabase
 
 log = logging.getLogger("zmqcluster.durable")
 

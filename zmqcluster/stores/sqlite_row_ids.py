@@ -4,15 +4,11 @@ That table is WITHOUT ROWID, so a search reads each state that it passes, howeve
 index of their own. Running nodes use the new table as they did the old one.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sqlite3
 
 from zmqcluster.stores.sql_store import NotMigrated
-
-__all__ = ["give_row_ids"]
 
 DEFINITIONS = """
 SELECT sql FROM sqlite_master

@@ -32,12 +32,8 @@ Our stores declare what else they can do by optional attributes, so that nobody 
     unobserved                   a test sees no requests for the marks of workers/other_clusters.py
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
-
-__all__ = ["Change", "Key", "RevisionsWentBack", "Saved", "Store"]
 
 
 class Key(NamedTuple):

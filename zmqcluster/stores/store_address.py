@@ -7,14 +7,10 @@
 Any other text is the path of a SQLite file, unless it looks like the address of a database.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["looks_like_address", "postgres_conninfo", "sqlite_path", "without_password"]
 
 POSTGRES_SCHEME = re.compile(r"postgres(?:ql)?(?:\+\w+)?://", re.IGNORECASE)
 POSTGRES_KEYWORD = re.compile(r"\w+\s*=")

@@ -3,8 +3,6 @@
 The assertions at the end say how they depend on each other.
 """
 
-from __future__ import annotations
-
 VERSION = "0.10.0"  # the only place: pyproject.toml reads it
 
 # --- names and addresses

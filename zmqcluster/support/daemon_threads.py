@@ -7,8 +7,6 @@ where a ``Background`` commits its last changes.
 Rule: nothing that a node needs runs in the pool of ``asyncio.to_thread``, which the program may fill.
 """
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import sys
@@ -20,9 +18,6 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["DaemonThreads", "in_own_thread", "new_queue", "perform", "wait_in_virtual_time"]
-
 
 Work = Callable[[], None]
 

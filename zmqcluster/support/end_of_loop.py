@@ -1,12 +1,8 @@
 """Tasks that finish their work at the end of ``asyncio.run``."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from typing import Any
-
-__all__ = ["outlast_end_of_loop", "outlasts_loop"]
 
 
 def outlast_end_of_loop(task: asyncio.Task[Any]) -> None:

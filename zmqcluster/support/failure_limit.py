@@ -4,8 +4,6 @@ A failure is logged with its traceback, unless too many of its kind and line, or
 minute. Those that are left out are counted in one further line.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -13,8 +11,6 @@ from collections.abc import Hashable
 from contextlib import suppress
 
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["REPEATS_MAX", "FailureLimit"]
 
 log = logging.getLogger("zmqcluster.bus")
 

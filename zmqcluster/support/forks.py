@@ -18,8 +18,6 @@ warns in uWSGI's master.
 Only native/viewed_slots.pxi has handlers of its own, in C, because no Python code may run between them and the fork.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys
@@ -38,22 +36,6 @@ from zmqcluster.support.private_names import PYTHON, private_attribute
 from zmqcluster.support.system.descriptors import replace_by_null
 from zmqcluster.support.system.fork_count import fork_depth
 from zmqcluster.support.system.processes import process_status
-
-__all__ = [
-    "ForkStage",
-    "blocked_signals",
-    "call_in_gunicorn_worker",
-    "check_fork",
-    "close_on_fork",
-    "fork_lock",
-    "guard_forks",
-    "import_lock",
-    "is_forked",
-    "notice_bypass",
-    "on_fork",
-    "precede_other_hooks",
-    "reset_in_child",
-]
 
 BYPASSED = (
     "this process was forked without Python's fork hooks while its parent was running a node, so it cannot use "

@@ -7,8 +7,6 @@ The methods have the code that ``dataclass`` would write. That function itself c
 while Python exits. The code is compiled with placeholders for the fields, so classes of the same form share that step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, FrozenInstanceError, dataclass, field, fields
 from functools import cache, partial
@@ -16,9 +14,6 @@ from reprlib import recursive_repr
 from sys import modules
 from types import CodeType, FunctionType
 from typing import Any, dataclass_transform
-
-__all__ = ["frozen", "has_deferred_init", "mutable"]
-
 
 Maker = Callable[[type[Any]], Any]  # returns one method for a class
 

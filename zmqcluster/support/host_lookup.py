@@ -1,15 +1,11 @@
 """Name resolution that neither blocks the event loop nor waits for the threads of ``asyncio.to_thread``."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from contextlib import suppress
 from functools import partial
 
 from zmqcluster.support.daemon_threads import in_own_thread
-
-__all__ = ["look_up"]
 
 
 async def look_up(host: str) -> list[str]:

@@ -7,8 +7,6 @@ A signal handler or a finalizer may have interrupted another import of the main 
 only the main thread itself can import then.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable
@@ -22,9 +20,6 @@ from zmqcluster.errors import UsageError
 from zmqcluster.support import constants
 from zmqcluster.support.daemon_threads import DaemonThreads, in_own_thread, new_queue, perform
 from zmqcluster.support.forks import check_fork, import_lock
-
-__all__ = ["await_import", "wait_for_import"]
-
 
 THREAD_NAME = "zmqcluster-import"
 REPLACED = (

@@ -7,27 +7,11 @@ instructions, a third of a local message. The function cannot simply be removed 
 So ``make_slotted`` gives the package a module object with a slot for each name, and ``use_slots`` switches to these.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from types import ModuleType
 from typing import Any, ClassVar
-
-__all__ = [
-    "DURABLE_PACKAGE",
-    "IMPORTERS",
-    "import_all",
-    "import_common",
-    "import_name",
-    "is_common",
-    "is_durable",
-    "make_slotted",
-    "names_in",
-    "use_slots",
-    "uses_durable",
-]
 
 DURABLE_PACKAGE = "zmqcluster.durable"
 

@@ -6,13 +6,9 @@ A key is declared once, with the type of its value, and the type checker follows
     GROUPS = ScopedKeys[Memberships]("groups:")         node_local[GROUPS["chat"]]      GROUPS.items(node_local)
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, Generic, Protocol, TypeVar, overload
-
-__all__ = ["NodeKey", "NodeLocal", "ScopedKeys"]
 
 T = TypeVar("T")
 D = TypeVar("D")

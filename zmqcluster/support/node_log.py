@@ -17,12 +17,8 @@
 All of them go to the logger ``zmqcluster.node``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any
-
-__all__ = ["RateLimit", "log_fields"]
 
 INTERVAL_MS = 60_000
 KEYS_MAX = 200

@@ -3,12 +3,8 @@
 In a Django project they go through ``manage.py``, because only its settings name the store.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
-
-__all__ = ["own_command", "python_arguments", "set_python_arguments"]
 
 _arguments = ["-m", "zmqcluster"]
 

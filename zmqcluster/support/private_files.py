@@ -1,12 +1,8 @@
 """Files that only their owner can read, whatever the umask and the mode of their directory."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path
-
-__all__ = ["write_private"]
 
 
 def write_private(path: Path, text: str) -> None:

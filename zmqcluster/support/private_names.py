@@ -5,15 +5,11 @@ reads them through ``private_attribute``, or checks their behaviour and raises `
 default: a feature that silently stops working is worse than one that is refused.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.constants import VERSION
-
-__all__ = ["PYTHON", "changed_in", "private_attribute"]
 
 PYTHON = "Python"  # stands for the standard library, in place of the name of a distribution
 

@@ -1,23 +1,10 @@
 """The run of pytest in this process or its parent, as the plugin reports it. Every run imports this file."""
 
-from __future__ import annotations
-
 import atexit
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
-
-__all__ = [
-    "PYTEST_RUNS",
-    "STORE_VARIABLE",
-    "PytestRun",
-    "cluster_in_run",
-    "inherited_run",
-    "own_cluster",
-    "own_run_directory",
-    "running_tests",
-]
 
 STORE_VARIABLE = "ZMQCLUSTER_STORE"
 RUN_VARIABLE = "ZMQCLUSTER_PYTEST_RUN"  # a PytestRun as JSON, for the subprocesses of tests

@@ -1,12 +1,8 @@
 """Masking of secrets in users' text, by their names or their places. Its patterns are slow to compile."""
 
-from __future__ import annotations
-
 import re
 
 from zmqcluster.support.constants import MASK
-
-__all__ = ["MASK", "is_secret_name", "masked_text"]
 
 WORDS = (
     r"pass(?:word|wd|phrase)s?|secrets?|token|(?:api|access|private|signing|session)[-_ ]?keys?"

@@ -4,11 +4,7 @@ Rule: such text is only ever read. It cannot move the cursor, begin a line, reve
 encoded. Escaping twice changes nothing more, and JSON that is escaped has the same value.
 """
 
-from __future__ import annotations
-
 import json
-
-__all__ = ["encodable", "printable", "printable_lines"]
 
 
 def printable(text: str) -> str:

@@ -4,12 +4,8 @@ Python parses the source of each frame to underline the failing expression, whic
 server. So the text of the frames is cached.
 """
 
-from __future__ import annotations
-
 import traceback
 from types import CodeType
-
-__all__ = ["trace_of"]
 
 STACKS_MAX = 64
 

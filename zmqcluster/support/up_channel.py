@@ -5,27 +5,11 @@ spaces, and may be empty. Outside of a *job*, which is a run of ``up --until``, 
 the messages that it abandons.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import sys
 from contextlib import suppress
 from enum import StrEnum
-
-__all__ = [
-    "CHANNEL_VARIABLE",
-    "ChannelEvent",
-    "LossCause",
-    "UpChannel",
-    "channel_of_job",
-    "is_under_up",
-    "name_under_up",
-    "report_abandoned",
-    "report_import",
-    "report_loss",
-    "report_to_job",
-]
 
 CHANNEL_VARIABLE = "_ZMQCLUSTER_UP"  # the program's name, "job" or nothing, and the path of the file, with colons
 

@@ -5,8 +5,6 @@
 As for the process of the test: linked processes end with the fixture, and an exit signal that ends it fails the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable
@@ -15,8 +13,6 @@ from typing import Any
 from zmqcluster.errors import ProcessExit
 from zmqcluster.exits import Shutdown
 from zmqcluster.runtime.process import exit
-
-__all__ = ["AsyncFixture"]
 
 
 class AsyncFixture:

@@ -8,8 +8,6 @@ empty list means that the property holds.
 Rule: a checker uses no code of the protocols, so that a bug there cannot hide a violation here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from itertools import pairwise
 

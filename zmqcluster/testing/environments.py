@@ -5,8 +5,6 @@ Environment.run(test) ──> the test's process ── its result, its exceptio
 Environment.leaks()   ──> processes, timers and tasks that still exist ``GRACE_S`` later
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -25,8 +23,6 @@ from zmqcluster.testing.async_fixtures import AsyncFixture
 from zmqcluster.testing.leak_check import LeakCheck
 from zmqcluster.testing.simulation import Simulation
 from zmqcluster.testing.virtual_loop import VirtualLoop
-
-__all__ = ["ClusterEnvironment", "Environment", "NodeEnvironment"]
 
 FIXTURE_S_MAX = 600.0  # virtual seconds for a fixture's setup, and for its teardown
 GRACE_S = 2.0  # virtual seconds in which linked processes may end

@@ -1,7 +1,5 @@
 """Fault test of a user's program: ``check_faults`` runs it under the faults of many seeds, and shrinks a failure."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import traceback
@@ -17,9 +15,6 @@ from zmqcluster.testing.fault_plan import Fault, faults_of, kill_seeds
 from zmqcluster.testing.fault_run import FaultRun, FaultTest, without_logs
 from zmqcluster.testing.scenario_run import check_scenario, has_workers
 from zmqcluster.testing.simulation import replay_line
-
-__all__ = ["check_faults"]
-
 
 NO_COMMIT = "the scenario has changed no worker, so there is nothing to check"
 NO_FAULT = "no fault has met the scenario, so nothing was checked: use more seeds"

@@ -4,8 +4,6 @@ A generator yields the seconds that it waits, or a condition. They run between t
 The node of the scenario is never killed, stopped or frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 
@@ -17,8 +15,6 @@ from zmqcluster.stores.store import Change
 from zmqcluster.testing.fault_plan import Fault
 from zmqcluster.testing.scenario_run import ScenarioRun
 from zmqcluster.testing.simulated_store import Commit, CommitFault, Failure
-
-__all__ = ["FaultInjector"]
 
 Wait = float | Callable[[], object]
 type Steps[T] = Generator[Wait, None, T]

@@ -5,13 +5,9 @@ Only a scenario without any commit gets its faults at random times.
 The negative seeds are the single kills: -1 before the first commit, -2 after it, -3 before the second, and so on.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass
-
-__all__ = ["WEIGHTS", "Fault", "faults_of", "kill_seeds"]
 
 WEIGHTS = {  # of the kinds, which are methods of FaultInjector
     "kill_before_commit": 2,

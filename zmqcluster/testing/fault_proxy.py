@@ -5,16 +5,12 @@
 It runs in threads, so it works whatever the store does to its event loop.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from contextlib import suppress
 from typing import Literal
 
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["FaultProxy", "ServerAddress"]
 
 ServerAddress = tuple[str, int] | str  # host and port, or the path of a Unix socket
 Direction = Literal["request", "answer"]

@@ -4,8 +4,6 @@ setup ── the nodes start ── the scenario ── what it has left to do �
                             └──────────── faults ────────────────┘
 """
 
-from __future__ import annotations
-
 import copy
 import inspect
 import logging
@@ -29,8 +27,6 @@ from zmqcluster.testing.fault_plan import Fault
 from zmqcluster.testing.scenario_run import CALLER, NEVER_MS, STEP_S, ScenarioRun, leaves_of
 from zmqcluster.testing.simulated_store import Commit, SimulatedStore
 from zmqcluster.testing.simulation import Simulation
-
-__all__ = ["FaultRun", "FaultTest", "without_logs"]
 
 # Few heartbeats, ticks and digests, which cost most of a run. Skipped time would look like a loop that hangs.
 TIMING = replace(

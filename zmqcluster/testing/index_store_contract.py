@@ -1,7 +1,5 @@
 """Contract tests of a store with indexes: each rule that ``IndexStore`` adds to ``RowStore`` is a test method."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import wraps
@@ -30,8 +28,6 @@ from zmqcluster.testing.store_contract import (
     rule,
     save,
 )
-
-__all__ = ["IndexStoreContract"]
 
 KIND = KEY.kind
 WHOLE = IndexRange(KIND, "by_city", b"", END, 100)

@@ -7,21 +7,18 @@ A kill anywhere else leaves the same in the store as one of these, and less outs
 kill, so a boundary is identified by the number of its commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from zmqcluster.durable.jobs.record import ENDED, JOBS, records_in
+from zmqcluster.durable.jobs.record import ENDED, records_in
 from zmqcluster.durable.jobs.row_format import Outcome, StepRecord, Tries, step_name
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.tries import RunningStep
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.simulated_store import Commit, Failure
-
-__all__ = ["Boundary", "JobBoundaries", "name_of"]
 
 
 class Boundary(NamedTuple):

@@ -1,7 +1,5 @@
 """Crash test of a user's jobs: ``check_jobs`` compares runs with a kill at each step boundary to one without."""
 
-from __future__ import annotations
-
 import dataclasses
 import reprlib
 from collections import deque
@@ -13,9 +11,6 @@ from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.testing.job_boundaries import Boundary
 from zmqcluster.testing.job_run import RESULT, JobRun
 from zmqcluster.testing.scenario_run import check_scenario
-
-__all__ = ["check_jobs"]
-
 
 SHOWN_MAX = 5  # differences of a run, and further boundaries
 OUTSIDE = "Code outside of steps runs again when a job resumes. Move its effects, and what may change, into steps."

@@ -1,7 +1,5 @@
 """One run of ``check_jobs``: the scenario on a node that hosts no worker, and two hosts, of which one may be killed."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
@@ -14,8 +12,6 @@ from zmqcluster.testing.job_boundaries import Boundary, JobBoundaries, name_of
 from zmqcluster.testing.scenario_run import CALLER, NEVER_MS, NotDone, ScenarioRun
 from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.simulation import Simulation
-
-__all__ = ["RESULT", "JobRun"]
 
 RESULT = "the scenario's result"
 HOSTS = ("a", "b")

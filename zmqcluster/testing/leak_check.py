@@ -8,8 +8,6 @@ user code on its stack, such as a child of a supervisor, is shown with its paren
 that the library starts for itself is no leak either, even if it does so in a function that the user has called.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
@@ -22,8 +20,6 @@ from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.runtime.process import send_after, start_timer
 from zmqcluster.testing.virtual_loop import CELL
-
-__all__ = ["LeakCheck"]
 
 PACKAGE = str(Path(__file__).parents[1]) + os.sep
 ASYNCIO = str(Path(asyncio.__file__).parent) + os.sep

@@ -1,7 +1,5 @@
 """NodeMixin: what the fixture ``node`` does for an application, for the test cases of Django and unittest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from typing import TYPE_CHECKING
@@ -9,8 +7,6 @@ from unittest import TestCase, TestResult
 
 from zmqcluster.testing.environments import NodeEnvironment
 from zmqcluster.testing.isolation.isolated_test import IsolatedTest
-
-__all__ = ["NodeMixin"]
 
 WITHIN_S = 600.0  # virtual seconds that a test may wait in one place
 

@@ -20,8 +20,6 @@ or its mark, the plugin imports no more of the package, and changes nothing, exc
 program's real store, and gets another run directory and cluster name. It only reads public names of pytest.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import tempfile
@@ -30,21 +28,17 @@ from contextlib import ExitStack
 from functools import partial, wraps
 from pathlib import Path
 from types import MethodType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from zmqcluster.support.private_names import changed_in
 from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, own_cluster, own_run_directory, running_tests
-
-if TYPE_CHECKING:
-    from zmqcluster.otp.shared import Shared
-    from zmqcluster.runtime.node import Node
-    from zmqcluster.testing.environments import Environment
-    from zmqcluster.testing.isolation.isolated_test import IsolatedTest
-    from zmqcluster.testing.simulation import Simulation
-
-__all__ = ["cluster", "node", "replace_shared"]
+lazy from zmqcluster.otp.shared import Shared
+lazy from zmqcluster.runtime.node import Node
+lazy from zmqcluster.testing.environments import Environment
+lazy from zmqcluster.testing.isolation.isolated_test import IsolatedTest
+lazy from zmqcluster.testing.simulation import Simulation
 
 pytest.register_assert_rewrite(
     *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_", "server_row_"))

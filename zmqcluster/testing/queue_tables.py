@@ -1,13 +1,7 @@
 """A simulation's queries of the tables of stored queues, which are a SQLite database in memory."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NamedTuple
-
-if TYPE_CHECKING:
-    from sqlite3 import Connection
-
-__all__ = ["UnfinishedMessage", "copy_of", "progress_of", "unfinished_messages"]
+from typing import NamedTuple
+lazy from sqlite3 import Connection
 
 PROGRESS = """
 SELECT queue, state, count(*), sum(number), sum(failed_count) FROM zmqcluster_tasks GROUP BY queue, state

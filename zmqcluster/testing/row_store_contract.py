@@ -1,7 +1,5 @@
 """Contract tests of a store with rows and mail: each rule that ``RowStore`` adds to ``Store`` is a test method."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import wraps
@@ -32,8 +30,6 @@ from zmqcluster.testing.store_contract import (
     rule,
     save,
 )
-
-__all__ = ["RowStoreContract"]
 
 LIFE = 2**63 - 1
 END = b"\xff" * 9  # after all keys of these tests

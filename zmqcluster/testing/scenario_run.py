@@ -3,8 +3,6 @@
 The run drives the loop from outside, in steps. Between two steps it skips time in which everything only waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
@@ -25,8 +23,6 @@ from zmqcluster.testing.checkers import full_mesh
 from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.simulation import Simulation
 from zmqcluster.testing.stored_work import StoredWork
-
-__all__ = ["CALLER", "NEVER_MS", "STEP_S", "NotDone", "ScenarioRun", "check_scenario", "has_workers", "leaves_of"]
 
 CALLER = "test"
 NEVER_MS = 10**13

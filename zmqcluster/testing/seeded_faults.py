@@ -1,7 +1,5 @@
 """Random latencies and faults of the simulated network: their distributions, and the draws from a seed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from copy import copy
@@ -9,8 +7,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["Conditions", "SeededFaults"]
 
 Span = tuple[float, float]  # from, to: uniformly distributed
 

@@ -1,7 +1,5 @@
 """Contract tests of a store with rows and mail that talks to a server: a fault at each packet of a ``save``."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from zmqcluster.stores.row_store import RowStore
@@ -9,8 +7,6 @@ from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing.row_store_contract import RowStoreContract, inbox, letter, put, row_change, row_rule, stored
 from zmqcluster.testing.server_store_contract import ServerContractBase, retry
 from zmqcluster.testing.store_contract import load, save
-
-__all__ = ["ServerRowStoreContract"]
 
 
 def _receiver_of(key: Key) -> Key:

@@ -3,8 +3,6 @@
 A ``save`` may take several round trips, so a fault is injected at each of its packets in turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
@@ -27,8 +25,6 @@ from zmqcluster.testing.store_contract import (
     rule,
     save,
 )
-
-__all__ = ["ServerStoreContract"]
 
 POLL_S = 0.005
 LOCKED_S = 1.0  # a request that takes longer is assumed to wait for a lock of the interrupted transaction

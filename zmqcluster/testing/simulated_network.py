@@ -7,8 +7,6 @@
 Invariant: all random choices derive from one ``random.Random``, so a seed determines all faults.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from typing import Any
@@ -17,8 +15,6 @@ from zmqcluster.network.transport.memory.network import MemoryNetwork
 from zmqcluster.testing.seeded_faults import Conditions, SeededFaults
 from zmqcluster.testing.trace import WHOLE_NETWORK, Trace
 from zmqcluster.testing.virtual_loop import VirtualLoop
-
-__all__ = ["Conditions", "SimulatedNetwork", "short_name"]
 
 
 def short_name(name: str) -> str:

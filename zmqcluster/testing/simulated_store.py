@@ -5,8 +5,6 @@
 Invariant: all random choices come from the seed, in the order of the requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
@@ -27,8 +25,6 @@ from zmqcluster.testing.queue_tables import UnfinishedMessage, copy_of, progress
 from zmqcluster.testing.simulated_network import short_name
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL
-
-__all__ = ["LATENCY_S", "Commit", "CommitFault", "Failure", "SimulatedStore"]
 
 Failure = Literal["kill before", "kill after", "lost answer", "late"]
 

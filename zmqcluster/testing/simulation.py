@@ -16,8 +16,6 @@ Invariant: equal seeds and equal calls give an equal ``trace``.
 An exception in the ``with`` block gets a note with the end of the trace and the command that replays the seed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -56,8 +54,6 @@ from zmqcluster.testing.simulated_network import SimulatedNetwork, short_name
 from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL, VirtualLoop
-
-__all__ = ["Main", "Simulation", "note", "replay_line"]
 
 Main = Callable[[], object]
 

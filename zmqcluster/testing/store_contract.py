@@ -3,8 +3,6 @@
 The tests are plain functions that run an event loop of their own, so they need no plugin and no fixture.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -13,8 +11,6 @@ from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any
 
 from zmqcluster.stores.store import Change, Key, Saved, Store
-
-__all__ = ["StoreContract"]
 
 KEY = Key("donors", "aisha")
 OTHER_KEY = Key("donors", "omar")

@@ -1,7 +1,5 @@
 """The alarms, letters and jobs in the store of a run: what the run waits for, and how much time it may skip."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
@@ -14,8 +12,6 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.job_boundaries import name_of
 from zmqcluster.testing.simulated_store import Commit, SimulatedStore
-
-__all__ = ["StoredWork"]
 
 RINGS_MAX = 50  # of one alarm; after that, time is skipped over it, and it misses rings as in a downtime
 LIMIT_RINGS_MAX = 2  # of a limit since the last change: its alarm restarts it, and frees the permits of forgotten jobs

@@ -6,13 +6,9 @@ Invariant: times are virtual, and events contain no id, address or hash that dif
 same ``digest`` on each machine and with each PYTHONHASHSEED. If not, code has iterated a set or read a real clock.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import NamedTuple
-
-__all__ = ["WHOLE_NETWORK", "Trace", "TraceEntry"]
 
 WHOLE_NETWORK = "*"  # in place of a node
 

@@ -16,8 +16,6 @@ timer is set, ``Deadlock`` is raised; if the clock never moves, ``Livelock``. A 
 that it runs in: it is blocked meanwhile, and all others run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
@@ -31,9 +29,6 @@ from zmqcluster.integrations.django.detection import ready_django
 from zmqcluster.runtime.introspection import async_generators_of
 from zmqcluster.runtime.thread_pool import call_wrapped
 from zmqcluster.testing.callback_queue import Callback, CallbackQueue
-
-__all__ = ["CELL", "Deadlock", "Livelock", "VirtualLoop"]
-
 
 CELL: ContextVar[str | None] = ContextVar("zmqcluster.testing.cell", default=None)
 TURNS_MAX = 100_000  # turns of the loop without a move of the clock

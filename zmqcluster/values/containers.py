@@ -1,7 +1,5 @@
 """Converters of sequences, sets, mappings and TypedDicts."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -15,8 +13,6 @@ from zmqcluster.values.hint import Hint, field_hints
 from zmqcluster.values.plain import CLASS, SentObject, opened, opened_collection, plain
 from zmqcluster.values.singles import single
 from zmqcluster.values.text_forms import from_repr, parse_json
-
-__all__ = ["SEQUENCES", "MappingConverter", "SequenceConverter", "TypedDictConverter", "by_name"]
 
 SEQUENCES = (list, tuple, set, frozenset, deque)
 KEY = " has a key that"

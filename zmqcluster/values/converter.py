@@ -6,8 +6,6 @@ A converter takes a decoded value, an ``Encoded`` or the JSON of the shell, and 
 - ``prepare`` returns the input for the parser of a class around the value. It leaves the checks to that parser.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,8 +19,6 @@ from zmqcluster.native.shapes.shape import FieldError
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened_collection, plain, plain_copy
 from zmqcluster.values.rules import Rules
-
-__all__ = ["BASIC", "AnnotationReader", "Converter", "Making", "Misfit", "Plan", "refused"]
 
 BASIC: frozenset[type] = frozenset((type(None), bool, int, float, str, bytes))
 

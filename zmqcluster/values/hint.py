@@ -3,8 +3,6 @@
 An annotation that is text is evaluated, as by ``typing.get_type_hints``, but a name that its module lacks is no error.
 """
 
-from __future__ import annotations
-
 import collections.abc
 import dataclasses
 import datetime
@@ -19,8 +17,6 @@ from uuid import UUID
 
 from zmqcluster.native.annotations import Scope, annotations_of, scope_of
 from zmqcluster.native.declarations import find_by_name
-
-__all__ = ["Hint", "Undefined", "field_hints"]
 
 # What a name stands for that a module imports only ``if TYPE_CHECKING``, unless a declared class has it.
 STANDARD_NAMES: dict[str, Any] = {

@@ -3,8 +3,6 @@
 It gets the plain value. Where the plan decodes Base64, a text stays a text for code that decodes hex or Base64 itself.
 """
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Callable, Sequence
@@ -14,8 +12,6 @@ from typing import Annotated, Any
 
 from zmqcluster.values.converter import Converter, Misfit, Plan
 from zmqcluster.values.plain import opened, plain_copy
-
-__all__ = ["OwnCode", "Validators", "validators_in"]
 
 BEFORE_THE_CHECK = ("BeforeValidator", "WrapValidator", "PlainValidator", "EncodedBytes", "Json")
 

@@ -7,8 +7,6 @@ Both attempts end in the parser, so nothing passes that its tags or constraints 
 with the classes within it. A library is imported here only if the program has used its names.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Callable, Sequence
@@ -23,15 +21,6 @@ from zmqcluster.native.shapes.record_fields import has_fields
 from zmqcluster.values.converter import Converter, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.own_code import Validators, validators_in
-
-__all__ = [
-    "AnnotatedConverter",
-    "Parser",
-    "library_of",
-    "msgspec_parser",
-    "pydantic_fields",
-    "pydantic_parser",
-]
 
 
 class Parser(NamedTuple):

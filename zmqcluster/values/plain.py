@@ -4,8 +4,6 @@ The *plain form* of an object is a dict. That of a member of an enum is the int,
 the payload has that (see native/encoding/enum_values.pxi), and otherwise its name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from contextvars import ContextVar
@@ -27,25 +25,6 @@ from zmqcluster.native.shapes.library_shape import COLLECTIONS, SECRET
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import EXCLUDED, MISSING, STRUCT_TAG
 from zmqcluster.support.constants import DEPTH_MAX, MASK
-
-__all__ = [
-    "CLASS",
-    "HEADER_BYTES",
-    "IS_EXPORTING",
-    "Content",
-    "Encoded",
-    "SentMember",
-    "SentObject",
-    "bare_name",
-    "class_name",
-    "open_extension",
-    "opened",
-    "opened_collection",
-    "plain",
-    "plain_by_parts",
-    "plain_copy",
-    "unknown_record",
-]
 
 Content = bytes | memoryview  # the arrays in a memoryview are not copied: see native/encoding/array_views.pxi
 

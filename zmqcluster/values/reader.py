@@ -1,7 +1,5 @@
 """Reads an annotation, which may contain itself, and makes its converter."""
 
-from __future__ import annotations
-
 from collections import abc, deque
 from collections.abc import Callable
 from datetime import timedelta
@@ -34,8 +32,6 @@ from zmqcluster.values.singles import (
 )
 from zmqcluster.values.text_forms import FORMS
 from zmqcluster.values.unions import UnionConverter
-
-__all__ = ["HintReader", "check_message_type"]
 
 STAND_IN_MODULES = ("pydantic.types", "pydantic.networks")
 SENDABLE_PACKAGES = ("builtins", "typing", "collections", "numbers", "numpy", "pydantic", "zmqcluster")

@@ -1,7 +1,5 @@
 """Layout: how a class of the program takes a dict. It hides the differences between the libraries from records.py."""
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from types import GenericAlias, UnionType
@@ -14,8 +12,6 @@ from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint, field_hints
 from zmqcluster.values.own_code import OwnCode, Validators, validators_in
 from zmqcluster.values.parsers import Parser, msgspec_parser, pydantic_fields, pydantic_parser
-
-__all__ = ["RecordLayout", "is_record"]
 
 
 def is_record(cls: type[Any]) -> bool:

@@ -4,8 +4,6 @@ An object is restored without its constructor, as by the codec, so its validatio
 through the class's parser, or else through its constructor.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
@@ -23,8 +21,6 @@ from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentObject, bare_name, class_name, opened, opened_collection
 from zmqcluster.values.record_layout import RecordLayout, is_record
 from zmqcluster.values.singles import LiteralConverter
-
-__all__ = ["RecordConverter"]
 
 AS_SENT = Plan(is_record, names_members=False, converts=False).guarded()
 

@@ -17,8 +17,6 @@ All other rules are the same for both, and stand in the converters. The gateway'
 except that its Base64 is also decoded for a parser: see runtime/broadcasts/base64_senders.py.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime, timedelta
@@ -27,8 +25,6 @@ from typing import Any, NamedTuple
 
 from zmqcluster.values.plain import SentMember, SentObject
 from zmqcluster.values.text_forms import from_base64, from_text
-
-__all__ = ["BUS", "GATEWAY_JSON", "SHELL", "Rules"]
 
 
 class Rules(NamedTuple):

@@ -1,7 +1,5 @@
 """Converters of values without annotated parts, such as a number, a time, a path, an array or a member of an enum."""
 
-from __future__ import annotations
-
 import math
 import sys
 from contextlib import suppress
@@ -16,23 +14,13 @@ from zmqcluster.native.codec import decode
 from zmqcluster.native.json_number import Number
 from zmqcluster.native.message_types import MessageType
 from zmqcluster.native.shapes.library_shape import SECRET, library_shape
-from zmqcluster.support.secret_text import MASK
+from zmqcluster.support.constants import MASK
 from zmqcluster.values.converter import BASIC, AnnotationReader, Converter, Making, Misfit, Plan
 from zmqcluster.values.hint import Hint
 from zmqcluster.values.parsers import Parser, pydantic_parser
 from zmqcluster.values.plain import CLASS, SentMember, class_name, opened, plain, plain_copy
 from zmqcluster.values.rules import SHELL
 from zmqcluster.values.text_forms import FORMS, from_text
-
-__all__ = [
-    "EnumConverter",
-    "LiteralConverter",
-    "PandasConverter",
-    "SingleConverter",
-    "StandInConverter",
-    "UndefinedConverter",
-    "single",
-]
 
 BYTES = (bytes, bytearray)
 NUMBERS = (int, float, Number)

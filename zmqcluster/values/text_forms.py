@@ -4,8 +4,6 @@ Each form takes what the commands print, and what a person would type instead, s
 Nothing is evaluated. The functions of this file raise only ValueError.
 """
 
-from __future__ import annotations
-
 import ast
 import base64
 import json
@@ -19,8 +17,6 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from zmqcluster.native.json_number import Number
-
-__all__ = ["FORMS", "from_base64", "from_repr", "from_text", "parse_json"]
 
 NUMBER = r"[-+]?((\d+\.?\d*|\.\d+)(e[-+]?\d+)?|inf(inity)?|s?nan)"
 DAY = r"\d{4}-\d\d-\d\d"

@@ -4,8 +4,6 @@ Several members may be tried, and each may contain the union again. So that the 
 part of a value is remembered until the outermost union has returned.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from datetime import date, datetime
@@ -19,8 +17,6 @@ from zmqcluster.values.hint import Hint
 from zmqcluster.values.plain import CLASS, SentMember, SentObject, opened, opened_collection, plain_copy
 from zmqcluster.values.records import RecordConverter
 from zmqcluster.values.singles import EnumConverter, SingleConverter, UndefinedConverter
-
-__all__ = ["UnionConverter"]
 
 
 class _Outcomes(threading.local):

@@ -1,7 +1,5 @@
 """A Bus in the code of a web application: with a loop for each call, in a pool, and made anew for each call."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import dedent
 

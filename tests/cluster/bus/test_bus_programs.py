@@ -1,7 +1,5 @@
 """``Bus`` and ``AsyncBus`` in real programs: their node, their thread, signals, forks and exits."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

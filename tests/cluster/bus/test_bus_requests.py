@@ -1,7 +1,5 @@
 """Requests on a real loop, where tasks and threads take one request after another."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """A blocking Bus in eight threads, with and without the GIL."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

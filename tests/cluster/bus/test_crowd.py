@@ -6,8 +6,6 @@ CROWD_COUNT sets their number, and CROWD_STARTING how many start at once. The te
 use.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

@@ -1,7 +1,5 @@
 """A Bus starts its services at the first request or server. Each test needs a new interpreter."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Groups, PubSub and Presence between two OS processes, one of which is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

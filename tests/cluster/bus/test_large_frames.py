@@ -1,7 +1,5 @@
 """Large frames between real programs arrive whole, whatever happens to their publisher and its other readers."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

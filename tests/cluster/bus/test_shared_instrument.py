@@ -1,7 +1,5 @@
 """The guide's recipe for services and handlers that share an instrument."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ Three programs enqueue and consume. Each round has one fault, and ends when the 
 which fault must explain a repeat. The seed draws the order of the faults, their victims, and each kind of Bus.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """Eight threads share one Bus for stored queues. On a free-threaded Python, they run at the same time."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Command ``chaos`` on real nodes, and the network cuts that it makes without root."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

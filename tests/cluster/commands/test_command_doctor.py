@@ -1,7 +1,5 @@
 """Command ``doctor``: each cause of a failed connection, with a node that has this fault."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

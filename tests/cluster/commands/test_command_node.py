@@ -1,7 +1,5 @@
 """Commands ``node``, ``ls``, ``ping``, ``spawn`` and ``call`` with running nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

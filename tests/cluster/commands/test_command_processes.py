@@ -1,7 +1,5 @@
 """``node --processes``: a node per core under one parent, which starts them again and ends them."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

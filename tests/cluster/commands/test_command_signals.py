@@ -1,7 +1,5 @@
 """A command that is interrupted while it waits for a node ends, and prints no result."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

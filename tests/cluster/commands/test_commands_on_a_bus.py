@@ -1,7 +1,5 @@
 """``top``, ``doctor`` and ``ls`` where all programs are clients, whose subscribers lose messages or get none."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Commands ``pub`` and ``request`` with a running program, whose classes they do not have."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -19,7 +19,7 @@ import pytest
 from tests.support.command_line.commands import command_host
 from tests.support.node_process import ROOT
 from tests.support.releases import OLD, needs_release
-from zmqcluster.support.secret_text import MASK
+from zmqcluster.support.constants import MASK
 from zmqcluster.tools.commands.tap import BACKLOG_MAX
 
 pytestmark = pytest.mark.cluster

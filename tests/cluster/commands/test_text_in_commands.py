@@ -1,7 +1,5 @@
 """Keys, kinds, names and the texts of errors stay text in the output of every command."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

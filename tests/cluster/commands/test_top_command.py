@@ -1,7 +1,5 @@
 """Command ``top`` with a running node, whose process gets no node events from it."""
 
-from __future__ import annotations
-
 import os
 import pty
 import select

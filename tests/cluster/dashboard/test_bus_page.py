@@ -1,7 +1,5 @@
 """The dashboard in a real browser, beside programs of examples/factory. The tests build on each other."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The dashboard in a real browser, beside a real cluster that loses a node."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

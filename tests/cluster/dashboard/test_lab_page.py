@@ -1,7 +1,5 @@
 """The page of the partition lab in a real browser: with the mouse, the keyboard alone, and on a phone in the dark."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

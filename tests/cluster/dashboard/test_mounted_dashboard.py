@@ -1,7 +1,5 @@
 """The dashboard as a part of a web application that is a node itself."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """One worker of a real node: its page in a real browser, and the command ``call``."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A real Prometheus scrapes a node, and evaluates the alerts of deploy/prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """The findings of stored queues in a real browser, from the death of a worker to their repair."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """An operator's day in the project of docs/integrations/django.md: the admin in Chromium, the commands, and runnode."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

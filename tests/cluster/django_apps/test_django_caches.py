@@ -1,7 +1,5 @@
 """Django's caches, language and time zone on a node. The cases are in tests/support/django_apps/cache_program.py."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -3,8 +3,6 @@
 The cases are in tests/support/django_apps/orm_program.py.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """docs/integrations/django.md, followed in a fresh project with real processes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

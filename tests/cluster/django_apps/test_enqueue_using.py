@@ -1,7 +1,5 @@
 """``enqueue.using`` in real processes: with Django, and while web processes and nodes get kill -9."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The commands of docs/operation/backups.md, run as they stand there, beside a real node."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The bank of tests/support/durable/bank.py on three real nodes and PostgreSQL, while each in turn gets kill -9."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``zc.client`` in this process, with nodes in others; and ``node --reload``."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Durable workers with copies in the memory of real nodes, of which two are killed: no acknowledged change is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

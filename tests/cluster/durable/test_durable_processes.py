@@ -1,7 +1,5 @@
 """Durable workers on real nodes, of which one is killed under load: no acknowledged change is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

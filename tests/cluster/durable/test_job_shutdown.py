@@ -1,7 +1,5 @@
 """A real program that ends while steps run, in a coroutine and in a thread, repeats none of them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

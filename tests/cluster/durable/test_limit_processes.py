@@ -4,8 +4,6 @@ The provider allows 20 % more than the rate. That is also the limit's ``running`
 beginning of its try and its arrival, so no delay on a busy machine can cause a 429.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

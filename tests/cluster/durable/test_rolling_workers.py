@@ -1,7 +1,5 @@
 """Rolling restart of five OS processes with SIGTERM, while all of them cast to durable workers, and a client calls."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import subprocess

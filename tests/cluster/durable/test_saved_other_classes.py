@@ -1,7 +1,5 @@
 """A durable server saves values of attrs, of msgspec, and of a class with functions that encode and decode it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

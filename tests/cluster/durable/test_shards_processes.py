@@ -1,7 +1,5 @@
 """Workers in shards on OS processes that share a SQLite file."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import subprocess

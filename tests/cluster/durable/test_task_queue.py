@@ -1,7 +1,5 @@
 """The task queue of the page for users of Celery, on real nodes and under simulated faults."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """The trace of a view continues through ``enqueue.using``, which makes its letter in the thread of the node."""
 
-from __future__ import annotations
-
 import asyncio
 from queue import SimpleQueue
 

@@ -1,7 +1,5 @@
 """examples/agent with its Procfile, real nodes and a real browser."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

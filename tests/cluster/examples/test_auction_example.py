@@ -1,7 +1,5 @@
 """examples/auction as its one command starts it. tests/netlab/test_auction.py adds hosts and partitions."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

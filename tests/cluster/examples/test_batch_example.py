@@ -1,7 +1,5 @@
 """examples/batch through the death of a child, Ctrl-C and kill -9. With ``-m soak`` it converts 20,000 files."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

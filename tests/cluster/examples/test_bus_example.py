@@ -1,7 +1,5 @@
 """The example of a message bus, and the page that leads to it, with real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The demo: three OS processes, one of which is killed, and no donation is lost."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

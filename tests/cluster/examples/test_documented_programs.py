@@ -1,7 +1,5 @@
 """Programs of the README and the docs that need a terminal each, run as the pages describe."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

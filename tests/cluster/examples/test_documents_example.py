@@ -1,7 +1,5 @@
 """The document service of examples/documents, as its one command starts it."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

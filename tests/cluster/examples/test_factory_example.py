@@ -1,7 +1,5 @@
 """The programs of the factory example, alone and together. tests/netlab/test_factory.py has them on two hosts."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

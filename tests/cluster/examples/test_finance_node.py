@@ -1,7 +1,5 @@
 """examples/finance/node.py in three terminals, one of which is killed."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The pipelines of docs/bus/pipelines.md, with more data than a queue group could hold, and the warning about it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The recorder example on one host. tests/netlab/test_recorder.py has it on two, through a cut."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """examples/room with real web processes and a real browser."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

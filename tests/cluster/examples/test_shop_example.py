@@ -1,7 +1,5 @@
 """examples/shop with its Procfile, real nodes and a real browser, through the outage of its README."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The recipes of docs/bus/stored-queues-recipes.md, with the real frameworks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

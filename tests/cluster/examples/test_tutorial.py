@@ -7,8 +7,6 @@ Two things differ from the page: the machines are loopback addresses with a fold
 systemd, from the page's unit files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """``zmqcluster gateway`` as a real process, with sockets of pyzmq and of Node.js."""
 
-from __future__ import annotations
-
 import json
 import resource
 import shutil

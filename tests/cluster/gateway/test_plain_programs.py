@@ -1,7 +1,5 @@
 """Programs that were written for ZeroMQ alone, with ``connect:`` endpoints and messages of one frame."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

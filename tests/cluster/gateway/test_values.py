@@ -1,7 +1,5 @@
 """The values that pass a gateway, which has none of the program's classes."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.gateway.site import Site

@@ -1,7 +1,5 @@
 """A busy holder of a strong name gets a real SIGSTOP in the middle of a turn."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """History of a strong registry on real processes under cuts, kills and freezes: linearizable, with growing tokens."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """StrongRegistry with ``backend=Etcd``, against three etcd-servers that the tests start, kill and freeze."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """StrongRegistry with OS processes that are frozen, killed and blocked: the name moves, and a term has one writer."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import signal

@@ -1,7 +1,5 @@
 """Nodes in processes of their own find each other, and stay connected when what finds them fails."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Certificates and permissions of a real etcd: each problem is named, and overcome when it has passed."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

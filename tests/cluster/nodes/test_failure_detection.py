@@ -3,8 +3,6 @@
 The rows ``detect.*`` of the benchmarks have the times.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Flow control between OS processes: a slow node pauses the processes that send to it, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

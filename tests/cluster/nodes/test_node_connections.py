@@ -1,7 +1,5 @@
 """Nodes in OS processes on loopback: connect, kill, stop, leave, restart."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time
@@ -11,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.node_process import WITHIN_S, NodeProcess, free_name
-from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import RunDirectories, socket_path
 
 pytestmark = pytest.mark.cluster

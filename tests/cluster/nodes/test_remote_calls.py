@@ -1,7 +1,5 @@
 """Remote calls and spawns between OS processes, on loopback, encrypted."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 from collections.abc import Callable, Coroutine, Iterator

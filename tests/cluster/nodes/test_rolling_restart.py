@@ -1,7 +1,5 @@
 """Rolling restart as Kubernetes does it: SIGTERM to one node after the other, while clients call their workers."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import os

@@ -1,7 +1,5 @@
 """A node that has just woken refuses requests for children: they may have been repeated elsewhere since."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """ClusterSupervisor and ClusterRegistry with OS processes that are killed, stopped and restarted."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """``make test`` leaves no server behind when it is interrupted or killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

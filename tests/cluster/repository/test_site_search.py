@@ -1,7 +1,5 @@
 """The search of the documentation site, in a real browser."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Child processes work as in a plain script, and do not act on the node that made them, with or without uvloop."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

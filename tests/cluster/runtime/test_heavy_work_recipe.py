@@ -1,7 +1,5 @@
 """``in_child`` of docs/workers/jobs.md, with a function that leaks or exits, and a node that stops or dies."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Process pools whose children are not forked import the program again, and with it the line that starts the node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

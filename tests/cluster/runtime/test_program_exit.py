@@ -1,7 +1,5 @@
 """A program or a forked child that ends normally delivers its casts, or logs each loss."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Programs that are told to end do so in a documented time, and say what they wait for. Each is an OS process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A node and other threads, with and without the GIL."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

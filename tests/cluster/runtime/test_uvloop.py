@@ -1,7 +1,5 @@
 """Nodes on uvloop behave as on asyncio's own loop."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Duplex sessions of a client and a node on sockets, in each security mode."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

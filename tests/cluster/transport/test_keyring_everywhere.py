@@ -1,7 +1,5 @@
 """Steps of a cookie rotation on all nodes, and their reports."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

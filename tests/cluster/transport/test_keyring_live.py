@@ -1,7 +1,5 @@
 """Changes of the cookie while nodes exchange messages: no message is lost and no session ends, over tcp and ipc."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

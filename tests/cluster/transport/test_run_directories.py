@@ -1,7 +1,5 @@
 """Nodes and commands of one user find each other, whatever their environments are."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

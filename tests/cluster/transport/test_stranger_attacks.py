@@ -3,8 +3,6 @@
 The attackers have no cookie, unless a test says so. During each attack another node calls the target all the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """TCP_USER_TIMEOUT: the kernel ends a connection if sent data is not acknowledged in time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """The ZeroMQ transport between processes, and the descriptors and threads that it releases."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import resource

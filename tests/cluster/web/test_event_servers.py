@@ -1,7 +1,5 @@
 """Event streams on each real web server of docs/reference/event-streams.md, with the settings that it names."""
 
-from __future__ import annotations
-
 import importlib.util
 import socket
 import tempfile

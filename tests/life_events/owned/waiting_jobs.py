@@ -2,7 +2,7 @@
 
 import zmqcluster as zc
 from tests.life_events.owned.jobs import Jobs
-from zmqcluster.durable.jobs.commands import REPAIR
+from zmqcluster.durable.jobs.unstarted import REPAIR
 
 
 class WaitingJobs(Jobs):

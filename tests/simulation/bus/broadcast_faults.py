@@ -43,8 +43,6 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
 
-__all__ = ["run_seed", "run_seeds"]
-
 NODES, CLIENT = ("a", "b", "c"), "web"
 TOPICS = ("prices.gold", "prices.oil", "news")
 PATTERN = "prices.*"

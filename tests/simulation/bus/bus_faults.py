@@ -64,8 +64,6 @@ from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.testing import Simulation
 
-__all__ = ["run_seed", "run_seeds", "with_features"]
-
 KINDS = ("rough", "brief", "rough", "rolling", "rough", "brief", "rough")
 NEWS = "news"
 FIXED = "prices.fixed"  # published once by each node

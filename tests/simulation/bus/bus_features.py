@@ -32,8 +32,6 @@ from tests.support.bus.service_load import PlannedError, Server, calls
 if TYPE_CHECKING:
     from tests.simulation.bus.bus_faults import BusCampaign
 
-__all__ = ["Features", "draw_features"]
-
 FEATURES = ("topics", "headers", "handlers", "services", "presence", "waiting")
 CALLERS_COUNT = 2  # of each program
 HELD_S = 1.5  # longer than a message takes to arrive

@@ -29,8 +29,6 @@ from tests.support.bus.delivery_record import Life
 if TYPE_CHECKING:
     from tests.simulation.bus.bus_faults import BusCampaign
 
-__all__ = ["Waiting"]
-
 TOPICS = ("tasks.small", "tasks.large")
 PATTERN = "tasks.*"
 QUEUE = "workers"

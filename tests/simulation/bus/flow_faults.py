@@ -40,8 +40,6 @@ from zmqcluster.bus.subscriptions import backlog, receiver
 from zmqcluster.runtime.broadcasts import link
 from zmqcluster.runtime.broadcasts.back_pressure import publisher
 
-__all__ = ["SYSTEMS", "run_seed", "run_seeds"]
-
 SYSTEMS = ("readers", "chain", "cycle", "crowd", "scripts", "workers", "tasks", "requests")
 NAMES = ("a", "b", "c", "d")
 LAYOUTS = (

@@ -1,7 +1,5 @@
 """Under random faults, subscribers get broadcasts in order, with a Lagged for each gap. See broadcast_faults.py."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Broadcasts to nodes that are slow, blocked, lost or still connecting: who is paused, and who is told of a loss."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Under random faults, each option of a Bus keeps its promises. See bus_faults.py."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 

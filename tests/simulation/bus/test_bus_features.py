@@ -1,7 +1,5 @@
 """The checks of each feature in bus_features.py find a planted bug. test_bus_faults.py runs the campaign itself."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Requests and streams between nodes whose caller cancels, times out or is lost, or whose server stops or is lost."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

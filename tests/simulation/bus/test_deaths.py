@@ -1,7 +1,5 @@
 """A publisher's death is told from a cut, a pause and a reset, however the subscriber is connected to it."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

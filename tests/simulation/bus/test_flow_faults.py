@@ -1,7 +1,5 @@
 """Under overload, a handler or a loop misses nothing, and nobody waits for ever. See flow_faults.py."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import pytest

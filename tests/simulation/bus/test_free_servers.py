@@ -1,7 +1,5 @@
 """A request that has not begun goes to the first server that is free."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import random

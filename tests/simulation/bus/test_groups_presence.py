@@ -4,8 +4,6 @@ Members join, leave, update and end on all nodes. A subscriber on each node appl
 arrive at the view of its node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

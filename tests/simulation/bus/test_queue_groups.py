@@ -1,7 +1,5 @@
 """Queue groups: whom ``Groups.pick`` chooses, and the graceful stop of a node that has members."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import contextmanager

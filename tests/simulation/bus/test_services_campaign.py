@@ -1,7 +1,5 @@
 """Services under seeded faults: no request runs twice, and none fails in a graceful restart."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

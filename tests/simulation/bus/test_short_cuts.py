@@ -1,7 +1,5 @@
 """What a network cut loses, as docs/bus/delivery.md says it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -12,8 +12,6 @@ from typing import Any
 from tests.support.layouts import with_shards
 from zmqcluster.testing import Simulation
 
-__all__ = ["run_command", "shards_of", "simulated"]
-
 SHARDS_COUNTS = (None, None, None, 1, 3, 8)
 
 

@@ -16,19 +16,6 @@ from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change
 
-__all__ = [
-    "cast_is_not_sent_again",
-    "default_for_unreachable_state",
-    "no_check",
-    "no_check_before_reads",
-    "no_quorum",
-    "no_terms",
-    "pause_is_not_noticed",
-    "reply_before_commit",
-    "save_without_condition",
-    "take_row_at_load",
-]
-
 
 def reply_before_commit(patch: pytest.MonkeyPatch) -> None:
     settle = ServerState.settle

@@ -14,8 +14,6 @@ from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.testing import Simulation
 from zmqcluster.testing.simulated_network import short_name
 
-__all__ = ["ACCOUNTS", "JOIN_MS_MAX", "KEYS", "KIND", "TIMING", "Account", "DurableCampaign", "main"]
-
 KIND = "test campaign"
 KEYS = [f"account {number}" for number in range(6)]
 TIMING = replace(zc.Timing.local(), hung_ms=3_000)  # so that a blocked node is given up within a run

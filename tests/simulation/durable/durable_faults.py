@@ -20,8 +20,6 @@ from zmqcluster.stores.store import Key, Saved
 from zmqcluster.testing import SimulatedStore, Simulation
 from zmqcluster.testing.simulated_store import LATENCY_S
 
-__all__ = ["Campaign", "run_seed"]
-
 FAULTS = ["cut", "cut", "cut_one_way", "blip", "reset", "crash", "crash", "restart", "bounce", "leave", "stall", "heal"]
 FAULTS += ["lose_store", "lose_store", "find_store", "freeze_minority", "block_minority", "cut_minority"]
 FAULTS_COUNT = (3, 8)  # per run, from and to

@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from tests.simulation.faults import RandomFaults
 from zmqcluster.testing import Simulation, checkers
 
-__all__ = ["FaultsUnderLoad"]
-
 AWAY_MS = (100, 700, 1_500, 2_500, 4_500, 8_000)  # of a minority: unnoticed, taken for down, given up
 STEP_MS = (100, 1_500)  # between the calls meanwhile
 REUNION_MS_MAX = 1_500  # unless another fault lasts

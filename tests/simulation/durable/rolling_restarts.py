@@ -20,8 +20,6 @@ from tests.simulation.durable.durable_campaign import JOIN_MS_MAX, here
 from zmqcluster.testing import SimulatedStore, Simulation, checkers
 from zmqcluster.testing.simulation import note
 
-__all__ = ["run_seed"]
-
 KEYS = [f"journal {number}" for number in range(5)]
 NODES_COUNTS = (2, 3, 5)
 PAUSES_MS = (0, 5, 100, 600)  # between a stop and the start, and after the nodes have met

@@ -20,8 +20,6 @@ from tests.simulation.durable.campaigns import run_command, shards_of
 from tests.support.layouts import with_shards
 from zmqcluster.testing import SimulatedStore, Simulation
 
-__all__ = ["Programs", "run_seed"]
-
 KEYS = ["ada", "bob"]
 HANDLER_S = {"quick": 0.0, "slow": 0.4, "long": 13.0}  # by the key of a reporter
 PERIOD_S = {"quick": 2.0, "slow": 3.0, "long": 15.0}

@@ -1,7 +1,5 @@
 """``after_commit`` runs a function at most once, and only for a change that is committed."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

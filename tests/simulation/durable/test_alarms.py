@@ -1,7 +1,5 @@
 """Alarms in a cluster: a failing one, and clusters that share a store."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import ClassVar

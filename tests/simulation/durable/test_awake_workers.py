@@ -1,7 +1,5 @@
 """What awake workers cost their node: bytes, objects for the garbage collector, and requests to the store."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import tracemalloc

@@ -1,7 +1,5 @@
 """The error of a call to a worker names its cause, also on a client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

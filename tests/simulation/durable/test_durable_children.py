@@ -1,7 +1,5 @@
 """Durable children of a cluster supervisor resume from their state after a crash, a shutdown or a partition."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import ClassVar

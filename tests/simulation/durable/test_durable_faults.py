@@ -3,8 +3,6 @@
 ``python -m tests.simulation.durable.durable_faults 17`` runs one seed, and prints its trace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A stale instance changes, deletes and confirms nothing, and a commit whose answer was lost is never repeated."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

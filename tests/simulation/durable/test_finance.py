@@ -1,7 +1,5 @@
 """The finance application on simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from decimal import Decimal

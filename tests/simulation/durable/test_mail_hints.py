@@ -1,7 +1,5 @@
 """Hints between nodes: a letter does not wait for the periodic scan, which is switched off here."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A client whose program is newer than that of the nodes is told so."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Pipelined calls that refuse at random leave what the accepted ones alone would, in memory and in the store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -3,8 +3,6 @@
 ``python -m tests.simulation.durable.rolling_restarts 17`` runs one seed, and prints its trace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """The workers in ``start=`` run without a call. No test here calls one before it has checked the outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """More new keys than a node can start: it keeps starting what it can, and the other calls get Overloaded."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

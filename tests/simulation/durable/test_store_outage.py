@@ -1,7 +1,5 @@
 """Floods of calls and casts while the store is down or slow: memory is bounded, nothing is lost, no session ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """A move whose old node keeps running interrupts nothing: a join, redistribution, and each switch of the shards."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator

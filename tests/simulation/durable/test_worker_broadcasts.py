@@ -1,7 +1,5 @@
 """What a durable worker sends arrives in order, and each subscriber has its own copy of a broadcast."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Messages to workers through rolling restarts, moves, cuts and pauses: none is lost, doubled, or answered stale."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Iterator

@@ -17,8 +17,6 @@ from zmqcluster.stores.row_store import Stage
 from zmqcluster.testing import FaultRun, check_faults, note
 from zmqcluster.testing.simulated_store import Commit
 
-__all__ = ["Workload"]
-
 BURSTS_COUNT = 2  # of calls in the run without faults, over whose commits the faults are spread
 BURSTS_MAX = 40
 PAUSES_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.8)

@@ -21,8 +21,6 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
 from zmqcluster.network.protocol.effects import Effect, Send
 
-__all__ = ["BUGS", "LIMITS", "NO_BUG", "Bug"]
-
 LIMITS = LeaseLimits.of(silence_ms=2_000)
 
 

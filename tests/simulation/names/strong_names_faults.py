@@ -17,8 +17,6 @@ from tests.simulation.names.strong_names_bugs import BUGS, NO_BUG, Bug
 from tests.simulation.names.strong_names_world import World
 from tests.support.names.linearizability import Undecided, find_violation, registry_model
 
-__all__ = ["check_history", "run_seed"]
-
 THREE, FOUR, FIVE = tuple("abc"), tuple("abcd"), tuple("abcde")
 KINDS = ("split", "isolate", "cut", "cut one way", "crash", "crash", "crash all", "freeze", "freeze", "block", "block")
 CALM_MS = 16_000  # after the last heal: voters are silent, then what the dead held is free

@@ -30,8 +30,6 @@ from zmqcluster.native.lease_table import LeaseTable
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 from zmqcluster.network.wire.frames import heartbeat_ack, heartbeat_ack_prefix
 
-__all__ = ["DRIFT_MAX", "TICK_MS", "Machine", "Prepare", "World"]
-
 TICK_MS = 50
 DRIFT_MAX = 0.082  # the limits allow for a little more
 LATE_SHARE = 0.001  # of the messages: TCP sends them again

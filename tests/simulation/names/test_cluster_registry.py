@@ -1,7 +1,5 @@
 """ClusterRegistry after a partition in which both sides have registered the same names."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

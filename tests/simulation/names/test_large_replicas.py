@@ -1,7 +1,5 @@
 """Replicas beside a full, slow or blocked connection: they join and converge in bounded memory, and no session ends."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """The holder of a strong name takes no step after its lease, wherever its node was paused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any

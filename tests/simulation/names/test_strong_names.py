@@ -3,8 +3,6 @@
 ``python -m tests.simulation.names.strong_names_faults 0 3000`` runs more seeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import pytest

@@ -1,7 +1,5 @@
 """StrongRegistry on whole nodes: who has a name after a cut, a crash, a freeze, and when its own processes fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any
@@ -13,17 +11,17 @@ from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.supervisor.singleton import Singleton
-from zmqcluster.core import Exit
+from zmqcluster.core import Exit, call
 from zmqcluster.errors import AlreadyRegistered, NoQuorum, VotersDiffer
 from zmqcluster.exits import Kill, NameLost
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.gen_server import GenServer, call, stop
+from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, forever, receive, send, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
-from zmqcluster.testing.simulated_network import Conditions
+from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 VOTERS = ["a@10.0.0.1:7100", "b@10.0.0.2:7100", "c@10.0.0.3:7100"]

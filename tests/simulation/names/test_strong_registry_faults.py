@@ -7,8 +7,6 @@ heartbeat thread does.
     ZMQCLUSTER_SEEDS=5000 python -m pytest -m soak tests/simulation/names/test_strong_registry_faults.py
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from random import Random

@@ -1,7 +1,5 @@
 """What ``doctor`` says of the voters of strong registries, for each way to set them up wrongly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 

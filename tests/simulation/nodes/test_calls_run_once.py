@@ -1,7 +1,5 @@
 """An error that says "did not run" is never given for a call that ran, and no such call is repeated."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Clients in a simulated cluster: they call workers, and count for nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Deadlines of calls: which calls a server drops when their time is over, and which always run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

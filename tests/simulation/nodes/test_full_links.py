@@ -1,7 +1,5 @@
 """Workers, strong names and copies beside a connection that a user fills, or a peer that reads nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

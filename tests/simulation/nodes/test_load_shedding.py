@@ -3,8 +3,6 @@
 A handler that holds the event loop moves the virtual clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Clusters of more than 20 nodes, in which each watches a few others: their traffic, and how they detect failures."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import random

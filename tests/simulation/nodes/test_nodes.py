@@ -1,7 +1,5 @@
 """Nodes under a single fault: their views, the time until nodedown and nodeup, and the messages in between."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

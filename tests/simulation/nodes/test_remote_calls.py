@@ -1,7 +1,5 @@
 """Remote calls and spawns under network faults: each has one outcome, and no function runs twice."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Any

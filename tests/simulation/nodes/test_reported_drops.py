@@ -1,7 +1,5 @@
 """Each way to lose a message has its reason and subject, and a healthy cluster reports none."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

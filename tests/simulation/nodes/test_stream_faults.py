@@ -1,7 +1,5 @@
 """Streams under seeded cuts, crashes and resets: a reader has a gapless prefix, then the end or an error."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

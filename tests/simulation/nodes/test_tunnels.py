@@ -1,7 +1,5 @@
 """Sessions between clients, which nodes carry, and how a client that only dials finds the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from functools import partial

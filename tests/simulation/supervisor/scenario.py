@@ -22,16 +22,18 @@ from tests.simulation.faults import RandomFaults
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
+from zmqcluster.core import call
 from zmqcluster.errors import CallTimeout, ClusterError
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.timing import Timing
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit as exit_process
 from zmqcluster.runtime.process import receive
 from zmqcluster.testing import checkers
-from zmqcluster.testing.simulated_network import Conditions, short_name
+from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import short_name
 from zmqcluster.testing.simulation import Simulation, note
 from zmqcluster.testing.trace import TraceEntry
 

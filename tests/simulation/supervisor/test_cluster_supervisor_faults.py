@@ -1,7 +1,5 @@
 """ClusterSupervisor with nodes that sleep, return late, have a wrong clock, or cannot start a child."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """Convergence after random faults: each worker runs once, and its name resolves on all nodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A starting node runs no child before it has heard from its peers, and a moving child never runs twice."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

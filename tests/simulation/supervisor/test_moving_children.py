@@ -1,7 +1,5 @@
 """Children that move in order: a node that stops, one that joins; and the options of one node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """Placement of a cluster supervisor's children: labels, load, affinity, strategies of the user."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable

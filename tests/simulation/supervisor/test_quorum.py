@@ -1,7 +1,5 @@
 """Cluster supervisor with a quorum, in partitions: one side runs the children, and the others stop theirs in time."""
 
-from __future__ import annotations
-
 import asyncio
 from operator import attrgetter
 

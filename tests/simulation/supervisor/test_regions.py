@@ -1,7 +1,5 @@
 """The program of the guide to regions, in three regions that are 80 to 150 ms apart, and the fallback of OnLabels."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Nodes that start together ask for the same children before they know each other. No caller gets an error."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterable

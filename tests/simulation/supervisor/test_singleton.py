@@ -1,7 +1,5 @@
 """A Singleton returns after an outage of something that it needs. Other children stay failed."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from itertools import pairwise

@@ -8,8 +8,6 @@ from typing import Any
 
 import zmqcluster as zc
 
-__all__ = ["Reception", "Stream"]
-
 Stream = tuple[str, str]  # a publisher, and its topic or group
 
 

@@ -42,8 +42,6 @@ from math import inf
 from tests.support.bus.delivery_record import Arrival, Gap, Life, Pair, Published, Subscription
 from zmqcluster.support.constants import LONG_ENVELOPE_BYTES
 
-__all__ = ["Checks"]
-
 RETURN_S = 10.0  # no publisher is reported as unreachable earlier
 REDIAL_S = 3.0  # a client that has not dialled again by then counts as crashed
 READING_S_MAX = 5.0  # from the arrival of a gap until its reader meets it

@@ -17,8 +17,6 @@ from math import inf
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-__all__ = ["Arrival", "Gap", "Life", "Pair", "Published", "Session", "Span", "Subscription"]
-
 ENTRY_BYTES = 300  # at most, what a message needs beside its padding
 
 

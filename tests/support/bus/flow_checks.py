@@ -21,8 +21,6 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 from math import inf
 
-__all__ = ["Reading", "Sent", "check_finished", "check_memory", "check_reading", "check_waits"]
-
 
 @dataclass(eq=False)
 class Sent:

@@ -17,10 +17,8 @@ from zmqcluster.otp.child_spec import Child
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import forever, receive
 from zmqcluster.testing.checkers import full_mesh
-from zmqcluster.testing.simulated_network import Conditions
+from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.simulation import Simulation
-
-__all__ = ["HEAL_MS", "PUSH_MS", "end", "is_whole", "member", "nodes", "settle"]
 
 PUSH_MS = 30  # until all nodes know a change
 HEAL_MS = 10_000

@@ -8,8 +8,6 @@ from math import inf
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Life
 
-__all__ = ["check_interrupts"]
-
 
 def check_interrupts(checks: Checks) -> Counter[str]:
     """Return how often each method was interrupted."""

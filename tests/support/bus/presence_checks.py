@@ -25,8 +25,6 @@ from typing import NamedTuple
 from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Life, Span
 
-__all__ = ["check_presence"]
-
 
 class Change(NamedTuple):
     time_s: float

@@ -15,8 +15,6 @@ from tests.support.cookie import COOKIE
 from tests.support.logged_program import WITHIN_S, Program
 from tests.support.node_process import ROOT
 
-__all__ = ["FOLDER", "Plant", "await_readings"]
-
 FOLDER = ROOT / "examples/recorder"
 READING = r"(?m)^(\d+\.\d+)\n"
 

@@ -23,8 +23,6 @@ from tests.support.bus.delivery_checks import Checks
 from tests.support.bus.delivery_record import Life
 from tests.support.bus.service_load import FINISH, SCAN
 
-__all__ = ["check_services"]
-
 AHEAD_MAX = 200
 OWN_LIMITS = ("left", "TimeoutError", "CallTimeout")
 DID_NOT_RUN = ("NoMember", "Overloaded", "UsageError")

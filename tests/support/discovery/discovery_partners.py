@@ -19,8 +19,6 @@ from tests.support.discovery.name_server import NameServer, needs_dnsmasq
 from tests.support.forked_program import preload
 from tests.support.node_process import free_port
 
-__all__ = ["PARTNERS", "Partner"]
-
 preload("zmqcluster.network.discovery.dns_lookup", "zmqcluster.network.etcd.client")
 preload("httpcore2", "httpx2", "lightkube.resources.core_v1")
 

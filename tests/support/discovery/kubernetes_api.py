@@ -23,8 +23,6 @@ from typing import Any
 
 import pytest
 
-__all__ = ["CUT", "SELECTOR", "KubernetesApi", "needs_openssl"]
-
 SELECTOR = "app=shop"
 REASONS = {410: "Expired", 429: "TooManyRequests", 500: "InternalError"}
 CUT = -1  # a failure: the connection breaks in the middle of the answer

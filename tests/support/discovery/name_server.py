@@ -13,8 +13,6 @@ from dns.asyncresolver import Resolver
 
 from tests.support.node_process import free_port
 
-__all__ = ["NameServer", "needs_dnsmasq", "resolver_at"]
-
 PROGRAM = shutil.which("dnsmasq") or shutil.which("dnsmasq", path="/usr/sbin")
 
 needs_dnsmasq = pytest.mark.skipif(PROGRAM is None, reason="no dnsmasq is installed: apt-get install dnsmasq-base")

@@ -44,7 +44,8 @@ def _urls():
     from django.contrib import admin
     from django.urls import path
 
-    from zmqcluster.django.admin import Task, TaskAdmin
+    from zmqcluster.django.admin import TaskAdmin
+    from zmqcluster.django.models import Task
 
     own_site = admin.AdminSite(name="own")
     own_site.register(Task, TaskAdmin)

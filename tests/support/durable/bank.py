@@ -19,22 +19,6 @@ from typing import ClassVar, NamedTuple
 
 import zmqcluster as zc
 
-__all__ = [
-    "ACCOUNTS",
-    "BOXES",
-    "BOX_KIND",
-    "KIND",
-    "Book",
-    "Declined",
-    "Entry",
-    "Order",
-    "main",
-    "random_order",
-    "unbalanced",
-    "unfinished",
-    "wrong",
-]
-
 KIND, BOX_KIND = "test bank", "test bank boxes"
 OPENING_BALANCE = 1_000_000
 CHEQUE = re.compile(rb"cheque (\d+) over (\d+);")

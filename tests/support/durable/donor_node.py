@@ -12,8 +12,6 @@ import sys
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
 
-__all__ = ["DONORS", "Donor", "give", "node"]
-
 
 class Donor(zc.GenServer, durable="test process donors"):
     total: int = 0

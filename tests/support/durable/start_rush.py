@@ -14,8 +14,6 @@ from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import Simulation
 
-__all__ = ["HOST", "OTHER", "WEB", "Rush", "orders", "rush"]
-
 HOST, SECOND_HOST, OTHER, WEB = "a", "b", "c", "d"
 
 

@@ -25,8 +25,6 @@ from typing import Any
 from tests.support.netlab import namespaces
 from tests.support.netlab.namespaces import run_command
 
-__all__ = ["BRIDGE", "PORT", "ControlPlane", "Object", "eventually", "missing_requirement", "running_control_plane"]
-
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "etcd", "dnsmasq", "openssl")
 NETWORKS = {"IPv4": ("10.244.0.0/16", "10.96.0.0/24"), "IPv6": ("fd00:244::/64", "fd00:96::/112")}  # pods, services
 BRIDGE, PORT = "pods", 6443

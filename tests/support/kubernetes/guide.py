@@ -6,8 +6,6 @@ import re
 
 from tests.support.node_process import ROOT
 
-__all__ = ["commands_of"]
-
 
 def commands_of(heading: str) -> list[tuple[str, str]]:
     """Return the commands of a section, each with the output that is shown below it."""

@@ -18,8 +18,6 @@ from tests.support.kubernetes.control_plane import ControlPlane, Object
 from tests.support.kubernetes.pod import Pod
 from tests.support.node_process import ROOT
 
-__all__ = ["Kubelet"]
-
 TURN_S = 0.2
 
 

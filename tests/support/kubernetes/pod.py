@@ -21,8 +21,6 @@ from tests.support.netlab import namespaces
 from tests.support.netlab.namespaces import run_command
 from tests.support.node_process import ROOT
 
-__all__ = ["Pod"]
-
 APP = ROOT / "deploy/kubernetes/shop"
 ENTRYPOINT = (sys.executable, "-m", "zmqcluster")
 # Runs in the pod's folder and its own mount namespace. /etc/resolv.conf may be a link into /run.

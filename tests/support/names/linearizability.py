@@ -14,8 +14,6 @@ from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-__all__ = ["UNKNOWN", "Model", "Operation", "Undecided", "find_violation", "registry_model"]
-
 UNKNOWN: Final = object()
 STEPS_MAX = 300_000
 SHOWN = 8  # operations in the text of a violation

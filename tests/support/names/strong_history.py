@@ -26,8 +26,6 @@ from tests.support.node_process import free_name
 from zmqcluster.chaos.faults import CUT, FREEZE, KILL
 from zmqcluster.chaos.node_process import NodeProcess, Unresponsive
 
-__all__ = ["operations_of", "problems_of", "record", "report"]
-
 Line = dict[str, Any]
 VOTERS_COUNT, NODES_COUNT = 3, 4
 CALM_S = (0.5, 3.0)  # between two faults

@@ -6,8 +6,6 @@ from typing import Any
 
 from zmqcluster.core import BroadcastLink, BroadcastSource, Delivery, PeerConnection, Route, Routes, Scheduler, Sink
 
-__all__ = ["RecordingRoutes", "RecordingSource", "link_over"]
-
 
 def link_over(connection: PeerConnection) -> BroadcastLink:
     link = BroadcastLink()

@@ -10,8 +10,6 @@ from tests.support.netlab.lab import Lab
 from tests.support.node_process import WITHIN_S, NodeProcess
 from zmqcluster.network.protocol.timing import Timing
 
-__all__ = ["LabCluster"]
-
 POLL_S = 0.01
 
 

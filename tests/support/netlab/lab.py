@@ -21,8 +21,6 @@ from tests.support.netlab import namespaces
 from tests.support.netlab.namespaces import run_command
 from tests.support.node_process import ROOT, NodeProcess
 
-__all__ = ["Host", "Lab"]
-
 LETTERS = "abcdefghijklmnopqrstuvwxyz"
 PORT = 7100  # below the ephemeral range, where a dialler could connect to itself
 NAMESPACES = r"zc(\d+)x\d+[a-z]"

@@ -17,8 +17,6 @@ import pytest
 from tests.support.netlab import namespaces
 from tests.support.netlab.namespaces import run_command
 
-__all__ = ["FRAME_PORTS", "GOSSIP_PORTS", "NODES_ADDRESS", "Nat", "masquerading"]
-
 NODES_ADDRESS = "10.89.2.2"
 FRAME_PORTS, GOSSIP_PORTS = (7100, 7101), (17100, 17101)
 ROUTER_RULES = f"""table ip lab {{

@@ -12,8 +12,6 @@ import struct
 from dataclasses import dataclass
 from typing import NamedTuple
 
-__all__ = ["Flow", "Flows", "Segment", "parse", "reset_frame"]
-
 ETHERNET = struct.Struct("!6s6sH")
 IP = struct.Struct("!BBHHHBBH4s4s")
 TCP = struct.Struct("!HHIIBBHHH")

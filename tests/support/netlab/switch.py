@@ -22,8 +22,6 @@ from tests.support.netlab.namespaces import open_tap
 from tests.support.netlab.packets import Flows, parse
 from tests.support.netlab.wire import Port, Wire, WireFaults
 
-__all__ = ["Switch"]
-
 BURST_FRAMES_MAX = 64  # read from one host before the next
 FRAME_BYTES_MAX = 65_536
 BROADCAST = 1  # this bit is set in broadcast and multicast addresses

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-__all__ = ["Port", "Wire", "WireFaults"]
-
 DUPLICATE_S = 0.0005  # delay of a duplicate after its frame
 REORDER_S = 0.002  # additional delay of a frame that later ones overtake
 QUEUE_S = 0.2  # length of the queue of a port with limited rate; more frames are dropped, as by a router

@@ -19,8 +19,6 @@ from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.process import receive, send
 from zmqcluster.runtime.process import self as this_process
 
-__all__ = ["StreamReceiver", "send_stream"]
-
 Report = Callable[..., None]
 
 BURST_S = 0.001

@@ -18,8 +18,6 @@ from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive, send
 
-__all__ = ["SocketCluster", "Traffic", "cluster"]
-
 
 class SocketCluster:
     """Starts nodes, named by a letter, and records the node events of each."""

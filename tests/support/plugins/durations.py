@@ -16,8 +16,6 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
-__all__ = ["ROOT", "SLOW_S", "UNRECORDED_S", "file_of", "function_of", "recorded_durations_s", "updated"]
-
 ROOT = Path(__file__).parents[3]
 DURATIONS = ROOT / "tests" / "durations.txt"
 SLOW_S = 1.0  # for all cases of a function together

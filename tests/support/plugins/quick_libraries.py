@@ -21,8 +21,6 @@ from packaging.utils import canonicalize_name
 
 from tests.support.plugins.durations import ROOT
 
-__all__ = ["hide_others", "needs_more"]
-
 EXTRA = "quick-test"
 # Parts of the names of other libraries, and of our modules that import one. If a quick test fails with
 # ModuleNotFoundError, add a word of its import line here, or add a small library to the extra. A test that needs a

@@ -29,18 +29,6 @@ import pytest
 from tests.support.plugins.durations import ROOT, UNRECORDED_S, file_of, function_of, recorded_durations_s
 from tests.support.plugins.quick_libraries import hide_others, needs_more
 
-__all__ = [
-    "ALWAYS_QUICK",
-    "BUDGET_S",
-    "LONG_S",
-    "LOOP",
-    "NETLAB",
-    "REAL_PROCESSES",
-    "SAMPLE_STEP",
-    "sample_of",
-    "within_budget",
-]
-
 NETLAB = "tests/netlab/"
 REAL_PROCESSES = ("tests/cluster/", NETLAB)
 CAMPAIGNS = "tests/simulation/"  # a new file there may take minutes

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRecord, ReplicatedChildSpec
+from zmqcluster.cluster.supervisor.protocol.child_requests import StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ContinueReconciling,
     Members,
-    StartProcess,
     StopProcess,
     SupervisorHello,
     UpdateAcknowledged,

@@ -16,8 +16,6 @@ from zmqcluster.network.protocol.failure_detector.detector import FailureDetecto
 from zmqcluster.network.protocol.failure_detector.detector_events import PeerSilent
 from zmqcluster.network.protocol.timing import Timing
 
-__all__ = ["Detectors"]
-
 
 class PlainDetector:
     """Declares a peer down that was silent for longer than T."""

@@ -10,8 +10,6 @@ from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined, Sen
 from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS
 from zmqcluster.network.protocol.replication.replication_messages import StreamDelta
 
-__all__ = ["FAULTS", "NODES", "PLANTED_BUGS", "MapModel", "fails_with"]
-
 NODES = ("a@h", "b@h", "c@h", "d@h")
 FAULTS = ("die", "wait", "wait", "cut", "heal", "crash", "crash_replica", "restart")
 PLANTED_BUGS = [  # a method of the core, and its replacement

@@ -8,7 +8,7 @@ No row below ``durable`` imports it or a SQL store. ``DURABLE_DOOR`` is the sing
 are ordered like the rows.
 
 The Bus stands beside durable workers, although its row is higher, because it starts nodes through ``program``. Of the
-rows from ``durable`` up to that, it imports only ``HEALTH_ENDPOINT``, and that in a function.
+rows from ``durable`` up to that, it imports only ``HEALTH_ENDPOINT``, and that lazily.
 
 Django is imported only in ``DJANGO_HOMES``. The rest of the package reaches its integration through ``DJANGO_DOORS``,
 which do not import it.
@@ -64,7 +64,7 @@ USERS_OF_FACADE = {"demo", "lab"}  # a program that uses the package, and the ho
 DOORS = {f"{PACKAGE}._core": "core", f"{PACKAGE}.native.ids": "ids"}
 ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
 SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
-# The one import of durable workers from below: in a function of this file, which runs where a class says ``durable=``.
+# The one import of durable workers from below: lazily in this file, when a class says ``durable=``.
 DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly.durable_class")
 MESSAGE = f"{PACKAGE}.bus.message"  # it imports nothing of the package, and a server's node builds such messages
 HEALTH_ENDPOINT = f"{PACKAGE}.tools.monitoring.health"
@@ -91,11 +91,11 @@ class Import:
     target: str  # a dotted name; a module of the package where it is one
     by_string: bool = False
     for_types: bool = False
-    in_function: bool = False
+    is_lazy: bool = False  # with ``lazy``, or inside a function
 
     @property
     def is_durable_door(self) -> bool:
-        return self.in_function and (self.path, self.target) == DURABLE_DOOR
+        return self.is_lazy and (self.path, self.target) == DURABLE_DOOR
 
 
 def sources(root: Path) -> dict[str, str]:
@@ -160,7 +160,7 @@ def broken_rules(each: Import) -> Iterator[str]:
         yield f"{importer} imports {each.target}, a SQL store"
     if importer == "bus" and top == PACKAGE:
         stands_on_durable = ROW_OF["durable"] <= ROW_OF.get(group_of(each.target), 0) < ROW_OF["program"]
-        if stands_on_durable and not (each.target == HEALTH_ENDPOINT and each.in_function):
+        if stands_on_durable and not (each.target == HEALTH_ENDPOINT and each.is_lazy):
             yield f"the Bus imports {each.target}, which does not lie below it"
     if importer == "durable" and is_durable(each.target):
         yield from _broken_folder_rules(module_of(each.path), each.target)
@@ -254,9 +254,9 @@ class _Visitor(ast.NodeVisitor):
         self._type_blocks = 0
         self._functions = 0
 
-    def _add(self, node: ast.stmt, targets: list[str]) -> None:
+    def _add(self, node: ast.Import | ast.ImportFrom, targets: list[str]) -> None:
         for target in targets:
-            how = {"for_types": self._type_blocks > 0, "in_function": self._functions > 0}
+            how = {"for_types": self._type_blocks > 0, "is_lazy": self._functions > 0 or bool(node.is_lazy)}
             self.found.append(Import(self.path, node.lineno, target, **how))
 
     def visit_FunctionDef(self, node: ast.FunctionDef | ast.AsyncFunctionDef) -> None:

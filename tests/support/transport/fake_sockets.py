@@ -7,8 +7,6 @@ from collections import deque
 
 from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent
 
-__all__ = ["FakeMonitor", "ReadableFd"]
-
 
 class ReadableFd:
     """A descriptor that can always be read."""

@@ -9,8 +9,6 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-__all__ = ["Change", "TamperingProxy", "split"]
-
 GREETING_BYTES = 64
 COMMAND = 4
 Change = Callable[[list[bytes]], list[bytes]]

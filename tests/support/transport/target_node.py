@@ -20,12 +20,11 @@ from types import TracebackType
 from typing import Any
 
 from tests.support.node_process import ROOT, free_port
+from zmqcluster.core import call
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport.addresses import tcp_address
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.node import Node
-
-__all__ = ["Counter", "TargetNode"]
 
 START_S_MAX = 30.0
 

@@ -19,8 +19,6 @@ from zmqcluster.network.transport.memory.network import MemoryNetwork
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 
-__all__ = ["COOKIE", "KINDS", "RecordingDial", "RecordingNode", "TransportNetwork"]
-
 COOKIE = "a cookie for tests"
 # kind -> which of a node's endpoints is dialled, and the options of all nodes. The first node is the one that dials.
 ZMQ_KINDS: dict[str, tuple[int, dict[str, Any]]] = {

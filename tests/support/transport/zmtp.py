@@ -6,8 +6,6 @@ import contextlib
 import socket
 import struct
 
-__all__ = ["Address", "ZmtpConnection", "command", "frame", "greeting", "header", "plain_hello", "ready"]
-
 Address = tuple[str, int]
 
 

@@ -10,8 +10,6 @@ from typing import Any
 
 import pytest
 
-__all__ = ["OpenPage", "chromium", "expect", "open_page", "unreached_by_tab"]
-
 OPTIONS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking", "--disable-component-update"]
 
 MARK_CONTROLS = """() => {

@@ -16,8 +16,6 @@ import httpx
 from tests.support.node_process import free_port
 from tests.support.readme import ROOT
 
-__all__ = ["FOLLOW", "GUIDE", "WITHIN_S", "Site"]
-
 PAGES = ("docs/integrations/browser.md", "docs/integrations/socketio.md", "docs/reference/event-streams.md")
 GUIDE = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 (FOLLOW,) = re.findall(r"```javascript\n(.*?)```", GUIDE, re.DOTALL)

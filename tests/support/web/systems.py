@@ -21,8 +21,6 @@ from typing import Any, NamedTuple
 from tests.support.postgres_server import new_database
 from tests.support.web.browser import expect, open_page
 
-__all__ = ["SYSTEMS", "Place", "Site", "check"]
-
 WITHIN_S = 60
 SECRET = "hunter2"  # in the text of exceptions
 

@@ -1,7 +1,5 @@
 """A Bus in an ASGI application: ``wrap``, and sync consumers on the node of a test."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 

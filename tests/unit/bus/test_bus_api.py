@@ -1,7 +1,5 @@
 """``Bus`` and ``AsyncBus`` under the test kit: their behaviour, and their errors for mistakes of habit."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pickle

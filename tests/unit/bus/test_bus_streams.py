@@ -1,7 +1,5 @@
 """``stream`` under the test kit: what is a generator, its items, its errors, and its end."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """What the caller and the server's log say about a request that fails."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 

@@ -1,7 +1,5 @@
 """The arguments of the node that a Bus starts."""
 
-from __future__ import annotations
-
 import pytest
 
 import zmqcluster as zc

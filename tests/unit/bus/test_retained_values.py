@@ -1,7 +1,5 @@
 """The retained values of one node: what a subscription finds among them, and at what cost."""
 
-from __future__ import annotations
-
 import cProfile
 import pstats
 

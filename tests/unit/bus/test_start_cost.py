@@ -1,7 +1,5 @@
 """What a script imports and compiles for one message or request. That takes most of its CPU time."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

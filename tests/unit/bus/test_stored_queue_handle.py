@@ -1,7 +1,5 @@
 """``bus.stored_queue(name)`` and the commands that share its code, on both databases."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """With ``copy=False``, each array is read-only and aligned, and a long one is a view of its payload."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

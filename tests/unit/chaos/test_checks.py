@@ -1,7 +1,5 @@
 """Checks of a chaos run: each broken promise is named, and a healthy cluster has none."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Faults of a chaos run: repeatable by their seed, and never more than a cluster must survive."""
 
-from __future__ import annotations
-
 from itertools import islice
 from random import Random
 

@@ -1,7 +1,5 @@
 """Checks of a flood: each broken promise is named."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Invalid messages from a peer end its session and do not crash the replica."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An entry that a node cannot decode is left out there, but holds its name, and appears once its class is known."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from enum import StrEnum

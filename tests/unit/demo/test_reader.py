@@ -1,7 +1,5 @@
 """Files of donations as people save them: each gives the same rows, or a message that names the cause."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 from pathlib import Path
 

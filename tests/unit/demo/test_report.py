@@ -1,7 +1,5 @@
 """Totals of the demo."""
 
-from __future__ import annotations
-
 from decimal import Decimal
 
 from zmqcluster.demo.finance import Donation

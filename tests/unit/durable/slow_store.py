@@ -8,8 +8,6 @@ import zmqcluster as zc
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key
 
-__all__ = ["SlowStore", "saved_fields"]
-
 
 class SlowStore(MemoryStore):
     """Unreachable until ``away_until_s``; commits, and loses the next ``lost_answers_count`` answers."""

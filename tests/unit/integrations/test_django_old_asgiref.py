@@ -1,7 +1,5 @@
 """The releases of asgiref that Django still allows."""
 
-from __future__ import annotations
-
 import threading
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async

@@ -1,7 +1,5 @@
 """A release of Django that changes one of its private names is reported with its version."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import django

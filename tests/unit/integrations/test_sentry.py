@@ -1,7 +1,5 @@
 """Sentry's scopes and reports, with the real SDK. It patches Python, so it is never imported into this process."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

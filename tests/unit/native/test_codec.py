@@ -1,7 +1,5 @@
 """The codec: its bytes, limits and errors."""
 
-from __future__ import annotations
-
 import tracemalloc
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone, tzinfo

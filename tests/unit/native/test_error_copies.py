@@ -1,7 +1,5 @@
 """Errors of refused calls: a caller gets the same one wherever the server runs."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

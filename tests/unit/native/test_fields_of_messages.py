@@ -1,7 +1,5 @@
 """``@message`` declares the classes of its fields, and the log names each field that is left out."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

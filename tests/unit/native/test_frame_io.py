@@ -1,7 +1,5 @@
 """FrameReceiver and FrameSender, made of callables and of libzmq sockets."""
 
-from __future__ import annotations
-
 import errno
 import signal
 from collections.abc import Callable, Iterator

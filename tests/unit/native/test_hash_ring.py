@@ -1,7 +1,5 @@
 """HashRing: owners, moved keys and malformed arguments, in the compiled core and the reference."""
 
-from __future__ import annotations
-
 import pickle
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """The lease table: which heartbeats renew a lease, and when the OS process has to end."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable

@@ -1,7 +1,5 @@
 """Registration of message classes, and which fields of a value are sent."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Arrays and scalars of numpy, and buffers, in messages."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A process is called by its function in the log, in events and in inspections, also if that is not async."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

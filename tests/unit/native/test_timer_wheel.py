@@ -1,7 +1,5 @@
 """Timers in virtual time: order, long delays, cancelling."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork

@@ -1,7 +1,5 @@
 """The wire name of a class is the same whether its module is the main program or imported."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

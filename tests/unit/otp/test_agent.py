@@ -1,7 +1,5 @@
 """Agent: accepted functions, its value, restarts."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Application: settings, callbacks, start order, running applications."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Backoff: its waits and the checks of its values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Child specifications: accepted forms, checks, restart types."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """DynamicSupervisor: settings, stored specifications, reports."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """GenServer: handles, typed methods, plain and async handlers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from typing import Any

@@ -1,18 +1,17 @@
 """PartitionSupervisor: checks, routing, names of the partitions."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
 import pytest
 
-from zmqcluster.core import Ignore, Stop
+from zmqcluster.core import Ignore, Stop, call
 from zmqcluster.errors import AlreadyRegistered, ConfigError, NoProcessError, NotRegistered, StartFailed, UsageError
+from zmqcluster.ids import Via
 from zmqcluster.otp.child_spec import ChildSpec, child_spec
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.partition_supervisor import PartitionName, PartitionSupervisor
-from zmqcluster.runtime.process import Via, self, send, trap_exits
+from zmqcluster.runtime.process import self, send, trap_exits
 
 pytestmark = pytest.mark.zmqcluster(copy_messages=False)
 

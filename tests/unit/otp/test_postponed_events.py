@@ -1,15 +1,13 @@
 """The bound of the events that a state machine postpones."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
 import pytest
 
 import zmqcluster as zc
+from zmqcluster.core import call, cast
 from zmqcluster.errors import MailboxFull
-from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.otp.state_machine import StateMachine
 from zmqcluster.otp.state_machine_events import Answer, Called, Elapsed, Keep, Next, Postpone, Received, Timeout, Told
 

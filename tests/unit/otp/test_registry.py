@@ -1,7 +1,5 @@
 """Registry: checks, handles, partitions."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -20,14 +18,14 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.exits import Kill
-from zmqcluster.ids import Pid
+from zmqcluster.ids import Pid, Via
 from zmqcluster.otp.agent import Agent
 from zmqcluster.otp.child_spec import child_spec
 from zmqcluster.otp.registry import Entry, Registry
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.otp.task import Task
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.process import Via, exit, forever, is_alive, register, scheduler, self, spawn
+from zmqcluster.runtime.process import exit, forever, is_alive, register, scheduler, self, spawn
 
 pytestmark = pytest.mark.zmqcluster(copy_messages=False)
 

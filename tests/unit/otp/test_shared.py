@@ -1,7 +1,5 @@
 """``@shared``: a resource that exists once on each node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """StateMachine as a server: status, crash report, mailbox."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any
@@ -9,10 +7,9 @@ from typing import Any
 import pytest
 
 from tests.support.running import end_of, run
-from zmqcluster.core import Stop
+from zmqcluster.core import Stop, call, cast
 from zmqcluster.errors import Refusal, ServerExited, StartFailed
 from zmqcluster.exits import BadReturn
-from zmqcluster.otp.gen_server import call, cast
 from zmqcluster.otp.state_machine import (
     Answer,
     Called,

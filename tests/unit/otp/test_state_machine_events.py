@@ -1,7 +1,5 @@
 """Timers of a state machine."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.otp.state_machine_events import Elapsed, StateTimers, Timeout, TimeoutFired

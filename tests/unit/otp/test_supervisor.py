@@ -1,7 +1,5 @@
 """Supervisor: settings of a class, as the main program, names of children."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Task: checks, functions for many tasks, TaskServer."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

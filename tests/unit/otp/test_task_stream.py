@@ -1,7 +1,5 @@
 """Task streams: source, options, early exit."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``Background``: a node in a thread of its own, for code without an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Server-sent events of a stream, through both bodies. Real servers are in tests/cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -1,7 +1,5 @@
 """``zc.running``: a node in a program that has an event loop of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import gc

@@ -1,7 +1,5 @@
 """Settings of a node from its environment and a file; see also the command ``config``."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

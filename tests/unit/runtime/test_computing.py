@@ -1,7 +1,5 @@
 """Functions that compute in threads: who lowers the switch interval, who restores it, and what is logged."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

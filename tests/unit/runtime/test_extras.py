@@ -1,7 +1,5 @@
 """Modules that need an extra of the package."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import ConfigError

@@ -1,7 +1,5 @@
 """Loops around awaits of ours that return at once let the other processes run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

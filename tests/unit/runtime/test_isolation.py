@@ -1,7 +1,5 @@
 """A node that looks for peers and has never had one says so. In virtual time."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterator
 

@@ -1,7 +1,5 @@
 """Users' text cannot forge a line of the log, control a terminal, or fail to be written."""
 
-from __future__ import annotations
-
 import io
 import logging
 import re

@@ -1,7 +1,5 @@
 """Lag of the event loop: whether it was blocked until just now."""
 
-from __future__ import annotations
-
 from zmqcluster.runtime.loop_lag import LoopLag
 
 

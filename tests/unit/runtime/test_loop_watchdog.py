@@ -1,7 +1,5 @@
 """The watchdog logs a block of the loop with its cause, or none. In real time, about 20 ms."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import logging

@@ -1,7 +1,5 @@
 """A node: its life from start to stop, and its arguments."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A node refuses arguments of a wrong kind, and to start in a second thread."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Code on another event loop than its node: the error says so, and its ways out work."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """Reports of overload: counted at once, logged with a limit, and none is missing from the sums."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Processes: spawn, context variables, checks of arguments, and the end. More is in tests/conformance."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import functools

@@ -1,7 +1,5 @@
 """The threads for the program's blocking code: their number, what is said when all are busy, and who needs none."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

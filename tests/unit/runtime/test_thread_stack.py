@@ -1,7 +1,5 @@
 """Reading the stack of a thread that runs must not crash the interpreter."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A forked child keeps no lock and no connection of a store, so these end with a parent that is killed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """PostgreSQL on bad days: which errors end a start, and which ones pass, such as those of a full disk."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Alembic's autogenerate in the database of a store, with the setups of docs/operation/postgresql.md."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sqlite3

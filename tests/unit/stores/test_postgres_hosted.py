@@ -1,7 +1,5 @@
 """PostgreSQL as it is hosted: roles without superuser, timeouts, locks, triggers, row security and proxies."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import time

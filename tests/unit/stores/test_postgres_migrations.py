@@ -1,7 +1,5 @@
 """Migrations of PostgreSQL: beside commits and open transactions, killed, published, and without the rights."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import AsyncIterator

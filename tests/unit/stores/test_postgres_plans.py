@@ -1,7 +1,5 @@
 """The requests of the store read a few pages of large tables, whatever the statistics say."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The tables of stored queues, for roles that were set up for release 0.6."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

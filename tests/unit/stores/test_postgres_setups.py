@@ -1,7 +1,5 @@
 """PostgreSQL as people set it up: encodings, default settings, dumps, roles, poolers, and passwords in URLs."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

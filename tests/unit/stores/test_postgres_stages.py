@@ -1,7 +1,5 @@
 """A PostgreSQL store of 0.1.0 gets the tables for rows and mail, if its role may; a backup has them and the stage."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A primary with a synchronous standby: the store finds the primary, and returns nothing that a failover can undo."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

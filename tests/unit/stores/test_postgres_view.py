@@ -1,7 +1,5 @@
 """The view ``zmqcluster_index`` on PostgreSQL."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

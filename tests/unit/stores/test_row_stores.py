@@ -1,7 +1,5 @@
 """The stores without a server keep the rules of ``RowStoreContract``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zmqcluster.stores.memory import MemoryStore

@@ -1,7 +1,5 @@
 """SQLite files on bad days: the disk is full, the file is read-only, corrupted, removed, or of another release."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

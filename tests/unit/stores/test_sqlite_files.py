@@ -1,7 +1,5 @@
 """What people and other programs do to the files of a SQLite store: they read, copy, overwrite and delete them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Index entries in SQLite, beyond the contract: cost, long queries, unusual files and names, and the view."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3

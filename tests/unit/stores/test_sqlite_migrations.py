@@ -1,7 +1,5 @@
 """Migrations of a SQLite file: by a node, interrupted, without room, and by a later release."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """Rows and mail in SQLite, beyond the contract: cost, stages beside release 0.1.0, and backups."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sqlite3

@@ -1,7 +1,5 @@
 """``store=`` as other libraries spell it is understood or refused, and its password is never shown."""
 
-from __future__ import annotations
-
 import traceback
 from pathlib import Path
 from urllib.parse import quote

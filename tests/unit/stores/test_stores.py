@@ -1,7 +1,5 @@
 """Each store keeps the same rules: those of ``StoreContract``."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest.mock import patch

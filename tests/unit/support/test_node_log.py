@@ -1,7 +1,5 @@
 """The rate limit of log records."""
 
-from __future__ import annotations
-
 from zmqcluster.support.node_log import RateLimit
 
 

@@ -1,7 +1,5 @@
 """The checker accepts what some order explains, and finds what none does."""
 
-from __future__ import annotations
-
 from tests.support.names.linearizability import UNKNOWN, Operation, find_violation, registry_model
 
 

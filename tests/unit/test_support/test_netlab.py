@@ -1,7 +1,5 @@
 """Parts of the network lab that need no network: faults of wires, and RST segments."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

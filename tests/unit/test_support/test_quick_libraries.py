@@ -1,7 +1,5 @@
 """The quick tests need only what ``make test`` installs, and a run that has more libraries notices if they do not."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

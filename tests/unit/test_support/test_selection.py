@@ -1,7 +1,5 @@
 """The selections of tests: ``make test`` keeps its budget, and the sample of CI has tests of every other file."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

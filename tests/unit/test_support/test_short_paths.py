@@ -1,7 +1,5 @@
 """Temporary folders have room for the sockets of nodes, also under the long TMPDIR of macOS."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Callbacks of the virtual loop: their order, their cells, and those that are cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.testing.virtual_loop import VirtualLoop

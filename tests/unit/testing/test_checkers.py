@@ -1,7 +1,5 @@
 """Each checker accepts a healthy cluster and reports each planted violation."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.ids import Pid

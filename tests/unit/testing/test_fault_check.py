@@ -1,7 +1,5 @@
 """``check_faults`` finds the usual mistakes, passes their corrections, and never passes without having checked."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """``IndexStoreContract`` finds planted bugs, and the other contracts need none of its methods."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from types import SimpleNamespace

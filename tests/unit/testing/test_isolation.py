@@ -1,7 +1,5 @@
 """Isolation of a test with ``node``: its waits under a replaced clock, and the private names that it relies on."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """``check_jobs`` passes correct jobs, and names the boundary and the difference for typical mistakes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

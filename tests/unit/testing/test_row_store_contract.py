@@ -1,7 +1,5 @@
 """Each contract test for rows and mail bites: it fails on the store in memory with a planted bug."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Random faults of the simulated network, and its settings."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

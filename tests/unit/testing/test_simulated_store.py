@@ -1,7 +1,5 @@
 """Faults of the store, clocks and clients of a simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

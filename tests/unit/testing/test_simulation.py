@@ -1,7 +1,5 @@
 """Simulation: starting, calling and stopping nodes, invalid arguments, and the notes of failures."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextvars import ContextVar

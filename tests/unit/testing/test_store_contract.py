@@ -1,7 +1,5 @@
 """Each contract test of a store bites: it passes on a right store, and fails on one with a planted bug."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Event trace of a simulation."""
 
-from __future__ import annotations
-
 from zmqcluster.testing.trace import Trace
 
 

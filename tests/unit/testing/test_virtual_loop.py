@@ -1,7 +1,5 @@
 """Virtual clock: it moves only when no callback is ready, and no call waits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """``check_jobs`` and ``check_faults`` with jobs that wait for signals, are retried, or are held."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

@@ -19,7 +19,7 @@ from pydantic import BaseModel, BeforeValidator, Field, RootModel
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from zmqcluster.bus.values import Decoder, encode_value
-from zmqcluster.support.secret_text import MASK
+from zmqcluster.support.constants import MASK
 from zmqcluster.tools.commands.tap_lines import TappedBroadcast, json_line, text_line
 from zmqcluster.tools.gateway.counts import MessageRefused
 from zmqcluster.tools.gateway.formats import Json

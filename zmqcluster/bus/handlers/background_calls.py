@@ -6,8 +6,6 @@
 Rule: a function that stops its own calls is not called again, like a loop after ``break``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sized
@@ -19,8 +17,6 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.runtime.thread_stack import user_line
-
-__all__ = ["BackgroundCalls", "WaitingWork"]
 
 
 class WaitingWork(NamedTuple):

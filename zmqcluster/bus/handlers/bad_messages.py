@@ -10,8 +10,6 @@ the backlog, and it answers its calls. A message that was waiting at the previou
 bad messages is handled at full speed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from itertools import count
 from typing import Any, NamedTuple
@@ -20,8 +18,6 @@ from zmqcluster.bus.message import Message
 from zmqcluster.core import current_scheduler
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["CRASHES_MAX", "BadMessages", "MessageKey", "bad_messages", "key_of"]
 
 CRASHES_MAX = 4  # as many instances as the default restart limit allows
 MESSAGES_MAX = 10_000  # for each node. A message that was forgotten gets its three crashes again

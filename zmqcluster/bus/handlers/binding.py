@@ -4,8 +4,6 @@ A server's decorated method becomes an ordinary async function, so subscriptions
 Any other handler stays as it is. The binding also tells ownership.py when the registration has to end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -40,8 +38,6 @@ from zmqcluster.otp.server.init_origin import current_origin
 from zmqcluster.otp.supervision.lineage import Lineage, lineage_of
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.up_channel import LossCause, report_loss
-
-__all__ = ["HandlerBinding", "Start"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -5,8 +5,6 @@ runner.py has the thread and the event loop. What runs for every message is in n
 Invariant: whatever a function raises, also SystemExit, is logged, and does not reach the code that has called it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect
@@ -22,8 +20,6 @@ from zmqcluster.errors import NoConnectionError, Refusal
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.up_channel import LossCause, report_abandoned, report_loss
-
-__all__ = ["BusCallback", "Running"]
 
 log = logging.getLogger("zmqcluster.bus")
 

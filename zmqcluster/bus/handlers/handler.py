@@ -12,8 +12,6 @@ keep taking those messages of their own node. They take no others, because the c
 the resources that they use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -33,8 +31,6 @@ from zmqcluster.otp.server.late_failures import LATE_SUBSCRIPTIONS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job
-
-__all__ = ["AsyncHandler", "Handler", "Handlers"]
 
 log = logging.getLogger("zmqcluster.bus")
 

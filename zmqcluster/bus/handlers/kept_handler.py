@@ -16,8 +16,6 @@ steps, and each step waits for the previous one of all of them:
     3. the others handle their kept messages
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Hashable
@@ -47,8 +45,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["start_kept_handler"]
 
 log = logging.getLogger("zmqcluster.bus")
 

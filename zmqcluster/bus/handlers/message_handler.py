@@ -4,8 +4,6 @@ It stops as background_calls.py describes. A member of a queue first offers its 
 see bus/subscriptions/queue_receiver.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -34,8 +32,6 @@ from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import report_abandoned
-
-__all__ = ["UNREAD", "MessageHandler"]
 
 log = logging.getLogger("zmqcluster.bus")
 

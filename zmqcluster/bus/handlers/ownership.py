@@ -5,8 +5,6 @@ These keep a durable worker awake, and a graceful shutdown drains them later tha
 whose registration from ``init`` has ended with a crash or a move is started again, because no call would come.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -22,17 +20,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
 from zmqcluster.runtime.lifecycle.server_drains import server_drains
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "MOVES",
-    "Registration",
-    "drain_at_shutdown",
-    "end_with_process",
-    "end_with_server",
-    "registrations_of",
-    "start_worker_again",
-    "warn_once",
-]
 
 log = logging.getLogger("zmqcluster.bus")
 

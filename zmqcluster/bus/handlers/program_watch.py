@@ -6,8 +6,6 @@ The peers are asked through runtime/broadcasts/attendance.py.
 Invariant: for each name the calls alternate, begin with True, and end with its present state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque
@@ -24,8 +22,6 @@ from zmqcluster.bus.reruns import origin_of
 from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.meetings import meet, need_everybody
 from zmqcluster.runtime.broadcasts.attendance import Question
-
-__all__ = ["Changes", "prepare_watch"]
 
 log = logging.getLogger("zmqcluster.bus")
 

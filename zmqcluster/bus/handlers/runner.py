@@ -4,8 +4,6 @@ A plain handler runs in a thread, and an async handler in a task. Every call sta
 The runner returns a handler's result or raises its error. What either means is up to the caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
@@ -17,8 +15,6 @@ from typing import Any
 
 from zmqcluster.core import THREAD_POOL, current_scheduler
 from zmqcluster.support.daemon_threads import DaemonThreads, wait_in_virtual_time
-
-__all__ = ["HandlerRunner", "finished", "result_of_thread"]
 
 
 class HandlerRunner:

@@ -3,10 +3,6 @@
 They are internal. The cause of each is the error of the call itself.
 """
 
-from __future__ import annotations
-
-__all__ = ["HandlerNotStarted", "HandlerStopped", "RequestExpired", "ServerFailure"]
-
 
 class HandlerNotStarted(Exception):
     """The server's method did not start, and never will. The request or stored message can safely go elsewhere."""

@@ -11,8 +11,6 @@ The server's side is in otp/server/handler_calls.py. For ``on`` and ``serve``, n
 calls, and passes only those that fail to this module.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import json
@@ -68,8 +66,6 @@ from zmqcluster.otp.server.handler_calls import STORED_KEY, CallNotSent, MethodT
 from zmqcluster.otp.server.message_crashes import USE_RAISES
 from zmqcluster.otp.server.timed_calls import StartedCall, withdraw_call
 from zmqcluster.runtime.subscribers import Lagged
-
-__all__ = ["CALL_ERRORS", "ServerMethod", "is_server_state", "server_method_of"]
 
 CRASH_PAUSE_S = 2.0  # after a crash that counts: a supervisor allows three restarts in 5 s by default
 CALL_ERRORS = (ClusterError, CallNotSent)

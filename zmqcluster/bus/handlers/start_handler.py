@@ -1,7 +1,5 @@
 """``prepare_handler``: checks the arguments of ``bus.on``, and chooses the kind of its handler."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -13,8 +11,6 @@ from zmqcluster.bus.handlers.message_handler import MessageHandler
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
-
-__all__ = ["prepare_handler"]
 
 
 def prepare_handler(

@@ -10,8 +10,6 @@ that has ended is never opened again: its Bus gets a new one.
 One deadline, ``shutdown_s`` from the call of ``close`` or from SIGTERM, bounds all of the close.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -23,7 +21,7 @@ from contextvars import Context
 from enum import Enum, auto
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.callers import is_server_calling
@@ -54,14 +52,9 @@ from zmqcluster.runtime.process import forever
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.system.processes import has_cpu_quota
 from zmqcluster.support.up_channel import channel_of_job, report_abandoned
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.lifecycle.job_reporter import JobReporter
-    from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
-    from zmqcluster.bus.services.servers import Services
-
-__all__ = ["CLOSED", "BusAttachment"]
-
+lazy from zmqcluster.bus.lifecycle.job_reporter import JobReporter
+lazy from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks
+lazy from zmqcluster.bus.services.servers import Services
 
 log = logging.getLogger("zmqcluster.bus")
 

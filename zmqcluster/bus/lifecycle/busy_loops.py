@@ -11,8 +11,6 @@ so it gets further messages for as long as one of those loops is busy and has no
 Rule: all of this runs in the main thread, and some of it in a signal handler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextvars import ContextVar
@@ -21,8 +19,6 @@ from weakref import ref
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import Consumer
 from zmqcluster.core import ReadingLoop
-
-__all__ = ["BusyLoop", "BusyLoops", "note_enclosing_loops", "runs_in_main_thread"]
 
 BEGUN_LOOPS: ContextVar[tuple[ref[ReadingLoop], ...]] = ContextVar("zmqcluster.begun_loops", default=())
 

@@ -1,7 +1,5 @@
 """Identifies the code that calls a Bus: the node that it runs on, and whether it is part of a server."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context, copy_context
 from typing import Any, cast
@@ -13,15 +11,6 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.lifecycle.first_process import STARTED_BY_MAIN
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.runtime.node_loop import loop_of_nodes, nodes_on
-
-__all__ = [
-    "is_program_stopping",
-    "is_server",
-    "is_server_calling",
-    "scheduler_in_context",
-    "scheduler_of_caller",
-    "simulated_node",
-]
 
 
 def _schedulers_in(context: Context) -> list[Scheduler]:

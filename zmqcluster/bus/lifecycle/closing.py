@@ -10,8 +10,6 @@ step also waits for the requests that they have already made. A request without 
 would never end, so it gets only ``UNTIMED_REQUEST_S``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine
@@ -31,8 +29,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, REPORT_S, ShutdownTime, log_waiting
 from zmqcluster.support.up_channel import report_abandoned
-
-__all__ = ["finish_work", "send_outbox", "stop_stages"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -9,8 +9,6 @@ covers all Buses of the node, and the wait is repeated once for each subscriptio
 task that has ended its subscription is still at work, unless the node has something else that waits for messages.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import deque
@@ -28,8 +26,6 @@ from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import GROUP_UNREAD_S, IdleTime, WaitTime
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel, name_under_up, report_to_job
-
-__all__ = ["JobReporter"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -10,8 +10,6 @@ with its node.
 Rule: under its lock nobody logs or waits. A handler of logging may want that lock while it holds its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -38,8 +36,6 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.support.forks import call_in_gunicorn_worker, check_fork, reset_in_child
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["Lifetime"]
 
 log = logging.getLogger("zmqcluster.bus")
 

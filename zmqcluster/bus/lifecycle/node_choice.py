@@ -16,8 +16,6 @@ otherwise start a node for each loop. Such a *kept* node is a guess, and stops i
 So that this ends no handler, an idle kept node is stopped as soon as a Bus needs the caller's loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -41,8 +39,6 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.support.interrupts import run_to_end
-
-__all__ = ["NodeChoice"]
 
 log = logging.getLogger("zmqcluster.bus")
 

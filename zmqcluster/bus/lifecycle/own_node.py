@@ -4,8 +4,6 @@ A client with ``Multicast`` and a cookie also listens, at free ports, which its 
 client: it hosts no workers, and is answered on the connections that it opens, so it still works behind a firewall.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping
@@ -28,18 +26,6 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 from zmqcluster.support.up_channel import name_under_up
-
-__all__ = [
-    "BusOptions",
-    "check_options",
-    "comparable",
-    "dial_round_s",
-    "differing_options",
-    "has_addresses",
-    "own_node",
-    "settings_of",
-    "unreached_addresses",
-]
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 DEPTH_MAX = 8

@@ -1,7 +1,5 @@
 """Stops an async service with its event loop, if its node outlives that loop. It would fail all further requests."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from concurrent.futures import Future
@@ -9,8 +7,6 @@ from concurrent.futures import Future
 from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.services.servers import Server
 from zmqcluster.program.host.futures import SharedFuture, settle
-
-__all__ = ["stop_with_loop"]
 
 log = logging.getLogger("zmqcluster.bus")
 

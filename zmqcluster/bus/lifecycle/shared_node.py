@@ -4,8 +4,6 @@ While it runs it holds a lease: its registration with ``HOST``, which keeps the 
 that, and stops it when the program exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import logging
@@ -30,8 +28,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.forks import ForkStage, guard_forks, precede_other_hooks, reset_in_child
-
-__all__ = ["SHARED_NODES", "SharedNode"]
 
 log = logging.getLogger("zmqcluster.bus")
 

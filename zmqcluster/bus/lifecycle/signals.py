@@ -19,8 +19,6 @@ end a program, so the event loop raises ``SystemExit`` when those tasks have end
 the end of the main thread, so SIGTERM then runs the exit functions, and ends the process itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -50,22 +48,6 @@ from zmqcluster.runtime.introspection import (
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 from zmqcluster.support.system import sigterm_watchdog
-
-__all__ = [
-    "call_at_signal",
-    "cancel_if_terminated",
-    "exit_if_terminated",
-    "finish_at_sigterm",
-    "forget_at_signal",
-    "forget_block",
-    "is_block",
-    "is_terminating",
-    "is_waiting_for_signal",
-    "leave_at_sigterm",
-    "note_closing",
-    "time_after_sigterm_s",
-    "was_ctrl_c",
-]
 
 TERMINATED = 128 + signal.SIGTERM  # the exit status that a shell reports for the default action
 KILL_DELAY_S = 2.0  # for a close that has used all of its time to say goodbye, and for the rest of the exit

@@ -6,8 +6,6 @@ The supervisor does not restart this child together with a sibling that has cras
 ``main`` has registered, and nothing would register them again.
 """
 
-from __future__ import annotations
-
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.core import at_end, current_scheduler, set_label, trap_exits
@@ -16,8 +14,6 @@ from zmqcluster.errors import NoConnectionError
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-
-__all__ = ["child_spec_of"]
 
 
 def child_spec_of(lifetime: Lifetime) -> ChildSpec:

@@ -9,8 +9,6 @@ A message is *declined* if it has no consumer, and this Bus has been one of its 
 to stop that work, so no wait is for a declined message. The error counts it, but the close does not fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection
@@ -22,8 +20,6 @@ from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, ShutdownTime
 from zmqcluster.support.up_channel import report_abandoned
-
-__all__ = ["UnfinishedTasks"]
 
 log = logging.getLogger("zmqcluster.bus")
 

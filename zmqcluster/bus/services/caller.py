@@ -6,8 +6,6 @@ Invariant: a request is sent again only after an error of ``DID_NOT_RUN``, or if
 does not know its form.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Collection
 from contextlib import suppress
@@ -43,8 +41,6 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.remote.remote_errors import remote_error, restored
-
-__all__ = ["DESCRIBED", "ServiceCaller"]
 
 DID_NOT_RUN = (NoProcessError, Overloaded, LinkBusy)
 BALANCERS_MAX = 4096

@@ -4,8 +4,6 @@ The call itself is in native/bus/service_calls.pxi. Whatever it raises becomes a
 which is a ``Refusal`` or an error of ``raises=``, that also describes the error, and caller.py makes a copy of it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect
@@ -23,8 +21,6 @@ from zmqcluster.bus.services.parameters import ServiceParameters
 from zmqcluster.core import EncodedFunction, QueuedRequest, current_scheduler, failure_code
 from zmqcluster.errors import CallTimeout, ConfigError, DecodeError, EncodeError, NoProcessError, Refusal, RemoteError
 from zmqcluster.runtime.remote.remote_errors import remote_error
-
-__all__ = ["OUTCOMES", "Failure", "Outcome", "ServiceFunction"]
 
 NOT_CANCELLABLE = (
     "cancellable=True needs an `async def`, because nothing can interrupt the thread of a plain function. Write the "

@@ -3,14 +3,10 @@
 A decorator may turn a function into anything, so only the outermost layer is certain.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import partial
 from typing import Any
-
-__all__ = ["is_async_generator", "is_generator", "may_be_async", "may_be_generator"]
 
 LAYERS_MAX = 100  # ``__wrapped__`` may form a cycle
 

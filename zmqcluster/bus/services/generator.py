@@ -4,8 +4,6 @@ Invariant: all steps and the close run one after another, in one thread or one t
 generator may hold a lock, a database cursor or a context variable across its ``yield``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading
@@ -22,8 +20,6 @@ from zmqcluster.bus.services.function_kinds import is_async_generator, is_genera
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, VirtualSteps
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import QueuedRequest, StreamWriter
-
-__all__ = ["ServiceGenerator"]
 
 ENDED = encode_value(None)
 NO_GENERATOR = "the function has returned {}, which is no generator: use bus.request"

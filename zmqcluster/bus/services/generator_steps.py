@@ -1,7 +1,5 @@
 """The thread of a plain generator: how it reads a subscription, and how it runs in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
@@ -14,8 +12,6 @@ from typing import Any, Self
 from zmqcluster.bus.handlers.runner import HandlerRunner, result_of_thread
 from zmqcluster.core import ThreadReader
 from zmqcluster.support.daemon_threads import DaemonThreads, new_queue, perform
-
-__all__ = ["GENERATOR_THREAD", "GeneratorReader", "VirtualSteps"]
 
 CHECK_S = 0.5  # a plain generator that waits for a topic looks this often whether its reader has left
 END = object()

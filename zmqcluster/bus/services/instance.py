@@ -10,8 +10,6 @@ Rules: each request is a deferred reply, which is what the drain of groups waits
 one takes the next. The queue is in native/bus/service_queue.pxi.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
@@ -44,8 +42,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.current_node import node
-
-__all__ = ["ServiceInstance"]
 
 WAITING_MAX = 10_000
 WAITING_BYTES_MAX = 64 * 1024 * 1024

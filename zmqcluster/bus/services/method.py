@@ -3,8 +3,6 @@
 A request whose method did not start fails with NoProcessError, so its caller tries another server of the service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -27,8 +25,6 @@ from zmqcluster.errors import (
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["ServiceMethod"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -7,8 +7,6 @@ A server that is merely busy ranks behind free ones, but still gets requests, be
 time. Once a request has expired there, the server is *blocked*, and gets none until it reads its mailbox again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -16,8 +14,6 @@ from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.core import Call, current_scheduler
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import Pid
-
-__all__ = ["Occupancy"]
 
 PING = "$get_statistics"  # every server answers this system call in its turn, and runs no code of the user for it
 

@@ -10,8 +10,6 @@ only instance. It *hands them back*, and they wait at their callers.
 Invariant: a request that is handed back has left the queue, and has not begun.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable
@@ -23,8 +21,6 @@ from zmqcluster.bus.services.tickets import Demand, LineId
 from zmqcluster.core import HANDED_BACK, PREFETCH_S, Call, ServiceQueue, current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["Offers"]
 
 PREFETCH_COUNT_MAX = 1_000
 ROUND_TRIP_S_MAX = 0.5  # an offer without an answer by then went to a frozen caller

@@ -3,8 +3,6 @@
 The *place* of an argument is its position, or its keyword. All of this is thread-safe.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable
@@ -17,8 +15,6 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.native.annotations import named_by, scope_of, signature
 from zmqcluster.values.hint import Hint, Undefined
 from zmqcluster.values.rules import BUS
-
-__all__ = ["ServiceParameters"]
 
 log = logging.getLogger("zmqcluster.bus")
 

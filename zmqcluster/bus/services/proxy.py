@@ -5,8 +5,6 @@
 The contract is read once. The calls are in native/bus/requester.pxi.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections import abc
 from collections.abc import Callable
@@ -24,8 +22,6 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.native.declared_errors import declare
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.values.hint import Hint
-
-__all__ = ["new_proxy"]
 
 STREAMS = (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncGenerator, abc.AsyncIterable)
 UNUSABLE_RESULT = "the proxy of {!r} cannot decode by the return annotation of its contract: {}"

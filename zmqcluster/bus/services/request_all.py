@@ -8,8 +8,6 @@ Only a Bus that connects on need has or reads such a list. The call logs a warni
 no instance and does not answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial
@@ -34,8 +32,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["RequestToAll"]
 
 log = logging.getLogger("zmqcluster.bus")
 

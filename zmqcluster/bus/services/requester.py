@@ -3,8 +3,6 @@
     a task ──> outbox ──> PendingRequest.start ──> native/bus/requests.pxi ──> the caller wakes
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -16,8 +14,6 @@ from zmqcluster.bus.payloads import PlainDecoder
 from zmqcluster.bus.services.servers import Services
 from zmqcluster.core import BaseRequester, PendingRequest, TaskWaiter
 from zmqcluster.errors import CallTimeout
-
-__all__ = ["REQUESTER", "Requester"]
 
 
 class Requester(BaseRequester):

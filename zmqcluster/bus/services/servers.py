@@ -3,8 +3,6 @@
 Invariant: an instance that stops gracefully answers each request that was sent to it, or hands it back to its caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator
@@ -31,8 +29,6 @@ if TYPE_CHECKING:  # a program that only makes requests does not import these; s
     from zmqcluster.bus.handlers.server_method import ServerMethod
     from zmqcluster.bus.services.function import ServiceFunction
     from zmqcluster.bus.services.instance import ServiceInstance
-
-__all__ = ["Server", "Services"]
 
 log = logging.getLogger("zmqcluster.bus")
 

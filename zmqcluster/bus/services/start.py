@@ -1,7 +1,5 @@
 """The start of a service instance, which ``Bus.serve`` and ``AsyncBus.serve`` share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any
@@ -23,8 +21,6 @@ from zmqcluster.native.declared_errors import ErrorClasses, Raises, declare
 from zmqcluster.network.discovery.meetings import meet, need
 from zmqcluster.network.discovery.protocol.needs import TAKE
 from zmqcluster.otp.server.start import start_server
-
-__all__ = ["prepare_service", "serve"]
 
 
 def prepare_service(

@@ -1,7 +1,5 @@
 """The streams that a Bus reads: the block of each, and its errors. native/bus/stream_reader.pxi reads the items."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from functools import partial
@@ -16,8 +14,6 @@ from zmqcluster.errors import CallTimeout, ServerExited, UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.support.constants import CLEANUP_S_MAX
 from zmqcluster.support.interrupts import GuardedBlock, run_to_end
-
-__all__ = ["AsyncServiceStream", "ServiceStream"]
 
 
 class StreamBlock:

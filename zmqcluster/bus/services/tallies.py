@@ -1,10 +1,6 @@
 """The counts of the requests of one scope, which exist before any Bus makes a request."""
 
-from __future__ import annotations
-
 from zmqcluster.core import Scheduler, Tallies
-
-__all__ = ["RequestTallies"]
 
 
 class RequestTallies:

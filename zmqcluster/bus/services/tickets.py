@@ -12,11 +12,7 @@ can make it run twice. waiting_line.py is the caller's end, and offers.py the in
 Source: the late binding of Sparrow.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
-
-__all__ = ["NO_DEMAND", "TICKET", "UPDATE", "Demand", "LineId"]
 
 # Each begins a tuple, which continues with the fields of a LineId and of a Demand.
 TICKET = "ticket"

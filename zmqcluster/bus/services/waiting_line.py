@@ -7,8 +7,6 @@ Invariant: a request in the line is at no instance. It has its own timer, and le
 Rules: an instance has one ticket and one update at a time, so nothing piles up for one that is frozen.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools
@@ -22,8 +20,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.phase import is_ending_processes
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["WaitingLine"]
 
 # Far more than an instance's queue takes, because a whole ``gather`` enters the line before any offer can be read.
 # For the same reason there is no bound in bytes, which would fail a large ``gather`` that can finish in time.

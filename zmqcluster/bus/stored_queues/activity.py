@@ -1,10 +1,6 @@
 """``ConsumerActivity``: how many attempts a consumer starts for each topic, for the dashboard. No I/O and no clock."""
 
-from __future__ import annotations
-
 from collections import Counter
-
-__all__ = ["ConsumerActivity"]
 
 TOPICS_MAX = 100  # in one interval
 INTERVAL_S_MIN = 1.0

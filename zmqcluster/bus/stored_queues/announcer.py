@@ -13,8 +13,6 @@ The first copy on a topic waits, with its caller, until the subscribers of that 
 woken before that.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 from math import inf
@@ -26,8 +24,6 @@ from zmqcluster.core import Delivery
 from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.support.system.clocks import real_monotonic_s
-
-__all__ = ["Announcement", "Announcer"]
 
 INTERVAL_S = 0.002
 MEETING_POLL_S = 0.005

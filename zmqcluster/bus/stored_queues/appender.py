@@ -10,8 +10,6 @@ opens the store, and reads the definitions. It also checks a message without a q
 With the test kit's store there is no thread, and the loop also commits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import deque
@@ -32,8 +30,6 @@ from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted, Statem
 from zmqcluster.stores.queues.definitions import read_scope
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["Appender"]
 
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 2**20

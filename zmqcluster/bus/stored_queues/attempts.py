@@ -14,8 +14,6 @@ An attempt that has outlasted ``timeout_s`` is *overdue*. The time of a server's
     a call that has not started    is withdrawn: see otp/server/timed_calls.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json
@@ -37,8 +35,6 @@ from zmqcluster.native.codec import ENUM_HEADER
 from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.stores.queues.records import ORIGIN_HEADER, FetchedMessage
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
-
-__all__ = ["CURRENT_ATTEMPT", "ConsumerHandler", "HandlerAttempt"]
 
 OVERDUE_CHECK_S = 5.0  # an overdue method may end by deferring its reply
 

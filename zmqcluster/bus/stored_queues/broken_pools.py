@@ -7,8 +7,6 @@ When one child of a process pool dies, all work in that pool fails, and the pool
     ... of the message that broke it     a dead letter, because its retry would break the pool of the restarted program
 """
 
-from __future__ import annotations
-
 from collections import deque
 from concurrent.futures import BrokenExecutor, Executor
 from traceback import walk_tb
@@ -17,8 +15,6 @@ from weakref import WeakSet
 
 from zmqcluster.runtime.introspection import variable_in
 from zmqcluster.stores.queues.records import TaskLease
-
-__all__ = ["BrokenPools", "broken_pool_error"]
 
 Blame = Literal["pool", "any running message", "message", "poison"]
 

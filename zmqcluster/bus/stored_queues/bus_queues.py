@@ -1,15 +1,11 @@
 """``BusQueues``: what one Bus has for stored queues, from its first use of them until its end."""
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.stored_queues.appender import Appender
 from zmqcluster.bus.stored_queues.node_queues import acquire_queues
 from zmqcluster.bus.stored_queues.shared_timer import SharedTimer
-
-__all__ = ["BusQueues", "queues_of"]
 
 
 def queues_of(attachment: BusAttachment) -> BusQueues:

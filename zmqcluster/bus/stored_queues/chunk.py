@@ -5,8 +5,6 @@ commits the chunks of concurrent callers together. The caller keeps the time lim
 while the disk hangs, or the node's loop is blocked.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 
@@ -19,8 +17,6 @@ from zmqcluster.bus.stored_queues.shared_timer import SHARED_WAIT_S, SharedTimer
 from zmqcluster.core import TaskWaiter, ThreadWaiter
 from zmqcluster.errors import ConfigError, EnqueueError, UsageError
 from zmqcluster.support.interrupts import run_to_end
-
-__all__ = ["store_in_task", "store_in_thread"]
 
 
 def store_in_thread(lifetime: Lifetime, chunk: PendingMessages) -> str:

@@ -8,8 +8,6 @@ and all exchanges of a store in memory. One lock guards the state that the threa
     stop ──> fetches nothing further ──> its attempts end, or their time is over ──> a last exchange releases the rest
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -48,8 +46,6 @@ from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, 
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, RELEASED, TaskOutcome
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["prepare_consumer"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -4,8 +4,6 @@ Reads are retried while the store is unreachable. A change is not repeated: if t
 its answer was lost, the second would report that there was nothing to change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -25,8 +23,6 @@ from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
 from zmqcluster.stores.queues.records import RUNNING, QueueDefinition
 from zmqcluster.stores.queues.summary import tasks_with_id
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
-
-__all__ = ["QueueControl", "cancel_and_warn", "finish_backfill"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -1,7 +1,5 @@
 """The caller's side of ``enqueue``: it checks and encodes in its own thread, and stores a chunk of one message."""
 
-from __future__ import annotations
-
 import json
 import math
 import time
@@ -24,8 +22,6 @@ from zmqcluster.native.codec import ENUM_HEADER, with_enum_header
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.queues.records import NewMessage
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
-
-__all__ = ["EnqueueOptions", "checked_options", "checked_value", "enqueue_in_task", "enqueue_in_thread", "storable_ms"]
 
 STORED_MS_MAX = 2**60
 RETRIED_S_MAX = 86_400

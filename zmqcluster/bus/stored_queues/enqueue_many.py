@@ -4,8 +4,6 @@ With ids, all values are read and counted before the first commit, because a mes
 not be corrected. A list or a tuple is always checked first. Any other iterable is read exactly once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager
@@ -19,8 +17,6 @@ from zmqcluster.bus.stored_queues.iterables import check_same_order, checked_ite
 from zmqcluster.bus.stored_queues.message_ids import checked_ids, new_ids
 from zmqcluster.bus.stored_queues.reused_ids import error_of_many, note_results, reused_ids
 from zmqcluster.errors import ConfigError, EnqueueError
-
-__all__ = ["EnqueueManyCall"]
 
 CHUNK_MAX = 1_000
 CHUNK_BYTES_MAX = 2**20

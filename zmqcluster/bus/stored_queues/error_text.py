@@ -1,7 +1,5 @@
 """The text that a failed attempt leaves in the store, for the person who examines a dead letter."""
 
-from __future__ import annotations
-
 import re
 import traceback
 from collections.abc import Iterator
@@ -11,8 +9,6 @@ from zmqcluster.bus.stored_queues.poison import LOST_LEASE
 from zmqcluster.errors import RemoteExit, ServerExited
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.handler_calls import TRACE_ATTRIBUTE
-
-__all__ = ["may_take_effect", "storable", "traceback_of"]
 
 ERROR_LENGTH_MAX = 8_000
 CAUSED = "\n\nThe above exception, in another process, was the direct cause of the following exception:\n\n"

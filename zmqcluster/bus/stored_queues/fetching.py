@@ -9,14 +9,10 @@ Therefore a wake-up carries its message number, and each heartbeat looks at the 
 no cursors, or a late commit could be overtaken.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S
 from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, Fetch, Outlook, QueueLookahead, Source
-
-__all__ = ["FetchSchedule"]
 
 LATE_COMMIT_MS = 1_000  # the cursor of due times stays this far behind the database's clock
 # The pause after a task was due, but another transaction had locked it. It grows with the age of that task.

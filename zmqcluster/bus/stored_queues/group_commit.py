@@ -1,7 +1,5 @@
 """``GroupCommit``: one attempt to store the messages of several callers, and what it tells each of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -11,8 +9,6 @@ from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.stores.queues.appending import Appended, EarlierMessage, MessageBatch
 from zmqcluster.stores.queues.database import SqliteConnection, Transact
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
-
-__all__ = ["GroupCommit", "PendingMessages", "QueueMatcher"]
 
 RECENT_TOPICS_MAX = 256
 NOTHING_APPENDED = Appended([], 0, {})

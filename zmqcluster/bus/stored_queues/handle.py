@@ -3,8 +3,6 @@
 They check their arguments in the caller's thread, and control.py does the work on the node's loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any
@@ -20,8 +18,6 @@ from zmqcluster.bus.stored_queues.iterables import refuse_table
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, checked_ids
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
-
-__all__ = ["AsyncStoredQueue", "StoredQueue"]
 
 type ControlMethod[T] = Callable[..., Coroutine[Any, Any, T]]
 

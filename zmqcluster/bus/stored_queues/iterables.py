@@ -1,13 +1,9 @@
 """Checks of the arguments of ``enqueue_many`` that would silently give wrong messages. They read no item."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["check_same_order", "checked_iterable", "refuse_table"]
 
 BY_POSITION = "enqueue_many pairs values and ids by position, but "
 SET_OF_IDS = BY_POSITION + "ids is a set, which has no order"

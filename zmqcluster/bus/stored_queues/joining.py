@@ -5,8 +5,6 @@ in pages. It then polls only the first page that is unfinished. When it has pass
 ids again, because somebody may have retried a dead letter. The total cost is therefore linear in the number of ids.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter
@@ -25,8 +23,6 @@ from zmqcluster.stores.queues.progress import QueueCounts
 from zmqcluster.stores.queues.records import QueueDefinition
 from zmqcluster.stores.queues.retention import knows_all_ids
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
-
-__all__ = ["Operation", "QueueJoin", "poll_pause_s"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -8,8 +8,6 @@ in the store. Another consumer reclaims those leases in two cases:
 - The holder is proved dead: it had the lock of its name in a run directory of this node, and that lock is free.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress
@@ -21,8 +19,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.name_lock import is_name_held
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.system.processes import BOOT_ID
-
-__all__ = ["HEARTBEAT_S", "LEASE_S", "LeaseWatch", "is_proved_dead", "new_holder", "node_of_holder"]
 
 HEARTBEAT_S = 5.0
 LEASE_S = 20.0

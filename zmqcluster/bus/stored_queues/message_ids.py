@@ -1,7 +1,5 @@
 """The ids of stored messages: generates them, and checks those that a program gives. The checks raise ConfigError."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable
@@ -11,8 +9,6 @@ from uuid import UUID
 
 from zmqcluster.bus.checks import TOPIC_LENGTH_MAX, checked_name
 from zmqcluster.errors import ConfigError
-
-__all__ = ["check_storable", "checked_id", "checked_ids", "new_id", "new_ids"]
 
 
 def new_id() -> str:

@@ -1,7 +1,5 @@
 """``NodeQueues``: what the Buses of one node share for their stored queues. It ends with the last that has used it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Hashable, Iterable
@@ -21,8 +19,6 @@ from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["NodeQueues", "acquire_queues"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -1,7 +1,5 @@
 """``ConsumerOptions``: the checked arguments of ``consume``, and the creation of the queue that they describe."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -24,8 +22,6 @@ from zmqcluster.stores.queues.records import QueueDefinition
 from zmqcluster.stores.queues.repairs import matched_topics, release_name, repeated_times
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.support.constants import ENQUEUE_TIMEOUT_S
-
-__all__ = ["ConsumerOptions", "continue_backfill"]
 
 log = logging.getLogger("zmqcluster.bus")
 

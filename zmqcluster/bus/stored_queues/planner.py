@@ -8,8 +8,6 @@ Only one idle consumer is woken for new work. That consumer is then *on duty*: i
 it passes the wake-up on. A consumer is also on duty after it has returned a message to the queue.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from zmqcluster.bus.stored_queues.fetching import FetchSchedule
@@ -19,8 +17,6 @@ from zmqcluster.bus.stored_queues.saving import ExchangeSplitter, Part, UnsavedO
 from zmqcluster.bus.stored_queues.throttle import FetchThrottle
 from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, Fetch, Heartbeat
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, RELEASED, QueueDefinition, TaskLease, TaskOutcome
-
-__all__ = ["ExchangePlanner"]
 
 UNSAVED_MAX = 100  # beyond its concurrency. A consumer whose outcomes the store refuses must not run the whole backlog
 

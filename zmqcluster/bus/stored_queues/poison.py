@@ -11,8 +11,6 @@ Each lost lease counts as a failed attempt. An exception clears the suspicion, u
 A consumer's only message becomes a suspect at once if its next attempt is its last, so that it gets no extra attempt.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from math import inf
@@ -20,8 +18,6 @@ from math import inf
 from zmqcluster.bus.stored_queues.leases import LEASE_S
 from zmqcluster.runtime.backoff import backoff_ms
 from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
-
-__all__ = ["DIED", "SILENT", "SuspectIsolation", "outcomes_of_lost_leases"]
 
 PATIENCE_S = 10.0
 

@@ -4,8 +4,6 @@ leases.py decides which consumers those are, and poison.py what becomes of their
 of its own, so a problem with another consumer's rows never delays this consumer's acknowledgements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zmqcluster.bus.stored_queues.leases import LeaseWatch, is_proved_dead, node_of_holder
@@ -14,8 +12,6 @@ from zmqcluster.bus.stored_queues.poison import DIED, SILENT, outcomes_of_lost_l
 from zmqcluster.stores.queues.exchange import ExchangeTransaction, leases_of
 from zmqcluster.stores.queues.exchange_records import Exchange
 from zmqcluster.stores.queues.records import TaskOutcome
-
-__all__ = ["LeaseReclaimer"]
 
 
 class LeaseReclaimer:

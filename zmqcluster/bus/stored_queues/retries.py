@@ -3,8 +3,6 @@
 The rate of the log is bounded. poison.py makes the same decision for an attempt that has lost its lease.
 """
 
-from __future__ import annotations
-
 import logging
 import traceback
 from concurrent.futures import BrokenExecutor
@@ -40,8 +38,6 @@ from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutc
 from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.up_channel import LossCause, report_loss
-
-__all__ = ["RetryPolicy"]
 
 log = logging.getLogger("zmqcluster.bus")
 

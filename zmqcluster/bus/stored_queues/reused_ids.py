@@ -14,8 +14,6 @@ the next attempt is the first again, and the retry of a refused attempt has to b
 It runs in the caller of ``enqueue``, whose context says what it is handling, and which may run the code of its classes.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from contextvars import copy_context
@@ -34,8 +32,6 @@ from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.queues.appending import EarlierMessage
 from zmqcluster.stores.queues.records import ORIGIN_HEADER, NewMessage
 from zmqcluster.values.plain import Encoded, SentMember, SentObject, bare_name, opened, plain
-
-__all__ = ["error_of_many", "has_equal_value", "note_results", "raise_for_reused_id", "reused_ids"]
 
 OTHER_VALUE = "has another value"
 CANCELLED = "was cancelled, purged or dropped"

@@ -4,8 +4,6 @@ Rule: a failed exchange is not repeated unchanged. The cause may be an outage, b
 or more bytes than a ``statement_timeout`` allows, and the rest of the exchange must get through.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Literal
@@ -13,8 +11,6 @@ from typing import Literal
 from zmqcluster.runtime.backoff import retry_pause_s
 from zmqcluster.stores.queues.exchange_records import Exchange
 from zmqcluster.stores.queues.records import TaskOutcome
-
-__all__ = ["ExchangeSplitter", "Part", "UnsavedOutcomes"]
 
 Part = Literal["heartbeat", "outcomes", "fetch"]
 

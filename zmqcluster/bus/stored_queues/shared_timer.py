@@ -5,15 +5,11 @@ So a task first awaits a plain future. After at most ``SHARED_WAIT_S``, or when 
 the tasks that still wait, and each of them continues with its own time limit.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop, Future
 from contextlib import suppress
 from threading import get_ident
 
 from zmqcluster.bus.portal import Portal
-
-__all__ = ["SHARED_WAIT_S", "SharedTimer"]
 
 SHARED_WAIT_S = 0.25
 

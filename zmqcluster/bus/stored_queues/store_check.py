@@ -7,8 +7,6 @@ stored, so a consumer that has the wrong store does not stop the producers that 
 A script may enqueue before it has heard from any peer. So the first message without a queue waits for their answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from math import inf
@@ -20,8 +18,6 @@ from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.link import Link
-
-__all__ = ["StoreCheck"]
 
 WAIT_SHARE = 0.5  # of a caller's ``timeout_s``. The rest is for its commit
 OTHER_STORE = (

@@ -13,15 +13,11 @@ It still takes first attempts, because the fault may lie in the messages.
 That rule holds only while the queue has another consumer, since nobody else could take the retries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 
 from zmqcluster.runtime.backoff import backoff_ms, retry_pause_s
 from zmqcluster.stores.queues.records import TaskLease
-
-__all__ = ["FAILURES_MIN", "FREE_STOPS_MAX", "FetchThrottle", "QueuePause"]
 
 FAILURES_MIN = 20  # of different messages, without a success between them
 RETRY_INTERVAL_S = 1.0

@@ -16,8 +16,6 @@ Each node with stored queues has a process of one name, which takes these messag
     ("work", queues)                                      wakes all consumers of these queues
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Hashable, Iterable
@@ -33,8 +31,6 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import receive
 from zmqcluster.stores.queues.records import QueueDefinition
 from zmqcluster.stores.queues.store import QueueStore, is_open_in_program
-
-__all__ = ["Wakeups"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -1,11 +1,9 @@
 """``Backlog``: the messages that wait for the reader of one subscription. The core has its ring: see backlog.pxi."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from zmqcluster.bus.checks import TopicFilter
 from zmqcluster.bus.subscriptions.consumers import Consumer
@@ -14,11 +12,7 @@ from zmqcluster.core import Delivery, Gap, ReentrantLock
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import HoldingBacklog
 from zmqcluster.support.constants import REPLAY_S
 from zmqcluster.support.up_channel import LossCause, report_loss
-
-if TYPE_CHECKING:
-    from zmqcluster.bus.handlers.callbacks import BusCallback
-
-__all__ = ["BACKLOG_MAX", "Backlog"]
+lazy from zmqcluster.bus.handlers.callbacks import BusCallback
 
 BACKLOG_MAX = 250_000  # messages, by default
 BACKLOG_BYTES_MAX = 64 * 1024 * 1024

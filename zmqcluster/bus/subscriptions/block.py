@@ -3,8 +3,6 @@
 The reader itself is in the core: see native/bus/reader.pxi.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 
@@ -14,8 +12,6 @@ from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
-
-__all__ = ["OnLagged", "SubscriptionBlock"]
 
 OnLagged = Callable[[Lagged], object]
 

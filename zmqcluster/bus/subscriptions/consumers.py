@@ -9,16 +9,12 @@ At the end, the message that is still unacknowledged either counts as handled, o
     another thread or task ends the subscription        it waits for the consumer; a gap if that takes too long
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from enum import Enum, auto
 from typing import Any
 
 from zmqcluster.support.system.threads import is_running
-
-__all__ = ["AckState", "Consumer", "Consumers", "current_consumer"]
 
 Consumer = threading.Thread | asyncio.Task[Any]
 

@@ -13,8 +13,6 @@ The other methods choose which subscriptions end:
     close                  all that are left, as its last step
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Coroutine, Iterable, Mapping
 from typing import Any
@@ -29,8 +27,6 @@ from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
-
-__all__ = ["OpenSubscriptions", "start_on_node"]
 
 
 class OpenSubscriptions:

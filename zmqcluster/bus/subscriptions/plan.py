@@ -1,7 +1,5 @@
 """``SubscriptionPlan``: the checked arguments of ``subscribe`` or ``on``, from which each block gets its backlog."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any, TypedDict
 
@@ -12,8 +10,6 @@ from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.values import Decoder
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.constants import REPLAY_S
-
-__all__ = ["SubscriptionOptions", "SubscriptionPlan"]
 
 
 class SubscriptionOptions(TypedDict, total=False):

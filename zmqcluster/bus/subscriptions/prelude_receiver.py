@@ -7,8 +7,6 @@ The prelude is what a subscription would have begun with at that position: the v
 messages of ``past_s`` until then. A value that has been retained since is among the kept messages, in its place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from collections.abc import Iterable, Mapping
@@ -22,8 +20,6 @@ from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import EarlierValuesWanted, ValuesWanted
-
-__all__ = ["Prelude", "PreludeReceiver"]
 
 
 class Prelude(NamedTuple):

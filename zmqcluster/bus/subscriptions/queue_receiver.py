@@ -9,8 +9,6 @@ A message with ``wait=True`` is handed over through its publisher, if that answe
 Invariant: a message is handled by one member, or a member gets ``Lagged``, or the log says that no member was left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter, deque
@@ -34,8 +32,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.up_channel import report_abandoned
-
-__all__ = ["QueueReceiver"]
 
 log = logging.getLogger("zmqcluster.bus")
 

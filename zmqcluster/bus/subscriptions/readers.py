@@ -9,8 +9,6 @@ limit. And a cycle of full subscriptions is certain only if every possible reade
                                      and all that the program has started during the block
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextvars import ContextVar
@@ -19,8 +17,6 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.support.system.threads import Thread, is_running
-
-__all__ = ["Readers"]
 
 # The id of the task that has last begun a block, and the number of that block. A task inherits it from its creator.
 LAST_BLOCK: ContextVar[tuple[int, int]] = ContextVar("zmqcluster.last_block", default=(0, 0))

@@ -9,8 +9,6 @@ The node's newest huge message counts in no backlog, or its readers would seem t
 The core puts each message into the backlog: see native/bus/sinks.pxi.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
@@ -24,8 +22,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import OPEN, Filter
 from zmqcluster.runtime.overload import count_missed, report_overload
 from zmqcluster.runtime.totals import OF_SUBSCRIPTIONS, totals_of
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["Receiver"]
 
 BUDGET: NodeKey[BacklogBudget] = NodeKey("bus.budget")
 BUDGET_BYTES = 256 * 1024 * 1024

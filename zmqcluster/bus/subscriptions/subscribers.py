@@ -1,7 +1,5 @@
 """``bus.subscribers``, on the node's loop. The peers are asked through runtime/broadcasts/attendance.py."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from functools import partial
@@ -18,8 +16,6 @@ from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.attendance import Question
 from zmqcluster.runtime.broadcasts.promises import Owed
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job
-
-__all__ = ["NAMES_SHOWN_MAX", "wait_for_subscribers"]
 
 NAMES_SHOWN_MAX = 20
 

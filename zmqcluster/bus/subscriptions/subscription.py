@@ -1,7 +1,5 @@
 """Subscriptions of a Bus: within a ``with`` block, the reader takes messages from a backlog and decodes them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -36,9 +34,6 @@ from zmqcluster.errors import UsageError
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.interrupts import GuardedBlock
 from zmqcluster.support.up_channel import LossCause, report_abandoned
-
-__all__ = ["AsyncSubscription", "Subscription"]
-
 
 log = logging.getLogger("zmqcluster.bus")
 

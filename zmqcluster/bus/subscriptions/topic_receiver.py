@@ -9,8 +9,6 @@ Invariant: a retained value never follows a newer message of its topic, unless t
 gone. It follows itself only after a gap. native/bus/last_messages.pxi decides that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable
@@ -32,8 +30,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import CLOSED, JOINING, OPEN
 from zmqcluster.runtime.broadcasts.replay.recoveries import replay_own_past
 from zmqcluster.runtime.broadcasts.replay.recovery import begins_in_past
 from zmqcluster.runtime.fairness import wait_until
-
-__all__ = ["TopicReceiver"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -13,8 +13,6 @@ seen that.
 Source: the drain of a subscription in NATS, which unsubscribes, waits for a round trip, and handles what is left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable
@@ -29,8 +27,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.fairness import wait_until
-
-__all__ = ["MemberDrain", "reply_after_calls", "reply_after_leave"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

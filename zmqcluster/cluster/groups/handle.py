@@ -15,8 +15,6 @@ Order: each member receives the messages of one sender in the order of sending, 
 Source: OTP pg, also for ``scope``. Broadcast: Syn publish; one message per node: Phoenix.PubSub.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping
@@ -47,16 +45,6 @@ from zmqcluster.runtime.lifecycle.phase import phase_of, shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
 from zmqcluster.runtime.subscribers import Lagged, publish_locally
-
-__all__ = [
-    "Groups",
-    "GroupsServer",
-    "cached_candidates",
-    "drain_member",
-    "drain_members",
-    "pickable_members",
-    "start_for_node",
-]
 
 log = logging.getLogger("zmqcluster.cluster")
 

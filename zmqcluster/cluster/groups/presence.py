@@ -14,8 +14,6 @@ A presence is written on the node of its process. To change one from another nod
 Source: Phoenix.Presence and Phoenix.Tracker. There is no separate down period: presences leave at nodedown.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 
@@ -33,8 +31,6 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive
-
-__all__ = ["Presence", "PresenceServer"]
 
 PREFIX = PRESENCES.prefix  # of the names under which replicas are registered
 

@@ -4,8 +4,6 @@ The members of a node arrive a round trip after its session has begun. Until the
 So does a hidden node, whose members are in no other node's view.
 """
 
-from __future__ import annotations
-
 from zmqcluster.cluster.groups.protocol.memberships import Memberships
 from zmqcluster.core import Route, Scheduler
 from zmqcluster.network.protocol.replication.keys import Key, decode_key
@@ -14,8 +12,6 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
-
-__all__ = ["GroupRoutes"]
 
 
 class GroupRoutes(ScopeRoutes):

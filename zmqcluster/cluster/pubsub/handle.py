@@ -18,8 +18,6 @@ whether it reads too slowly, its node does, its node was not connected, or it ha
 Source: Phoenix.PubSub. ``Groups`` list their members, and send only to nodes that have some.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from typing import Any
 
@@ -40,8 +38,6 @@ from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, on_subscribed
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
-
-__all__ = ["PubSub"]
 
 registry_of = lru_cache(256)(partial(Registry, keys="duplicate"))  # creating a handle is slow, keeping it is cheap
 

@@ -5,8 +5,6 @@ and losses arrive as ``Lagged``. The reader takes them from there itself, and th
 native/process/mailbox_reader.pxi.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -18,8 +16,6 @@ from zmqcluster.exits import Killed, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.process import exit, set_label, spawn
 from zmqcluster.runtime.subscribers import gaps_of
-
-__all__ = ["Listener"]
 
 LEFT = Shutdown("the listener has left")
 NOTHING = object()

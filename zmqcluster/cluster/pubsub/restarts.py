@@ -6,8 +6,6 @@ Nothing counts the broadcasts of each topic, so any message in the old mailbox, 
 may have been one that the server has missed. The count of its ``Lagged`` is therefore 0.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable
 from typing import Any, NamedTuple
@@ -24,8 +22,6 @@ from zmqcluster.otp.supervision.lineage import ChildProcess, child_of
 from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.subscribers import Pattern, gap_notice
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = ["restarts_of"]
 
 ABSENCES_MAX = 100_000
 

@@ -1,7 +1,5 @@
 """The processes of a PubSub on one node: those of a local Registry, which also make and remove its routes."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 
@@ -12,8 +10,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry_table import RegistrySettings
 from zmqcluster.otp.registry_tree import Partition, RegistryTree
-
-__all__ = ["PubSubTree"]
 
 
 class Subscriptions(Partition):

@@ -4,8 +4,6 @@ The subscriptions are the entries of a Registry with duplicate keys, which remov
 here is derived from those entries.
 """
 
-from __future__ import annotations
-
 import logging
 from itertools import islice
 from typing import NamedTuple
@@ -17,8 +15,6 @@ from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.runtime.subscribers import Pattern, Subscribers
-
-__all__ = ["SubscriberIndex"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -1,7 +1,5 @@
 """``MailboxSubscription``: what one process wants of a PubSub, and the checks of topics."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any
 
@@ -9,8 +7,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.patterns import check_pattern
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["MailboxSubscription", "check_topic", "text_of"]
 
 
 def text_of(topic: str) -> str:

@@ -9,11 +9,9 @@
 A change of a subscription, here or on a peer, invalidates only the routes that it affects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.cluster.pubsub.subscription import check_topic, text_of
 from zmqcluster.core import Delivery, Gap, Route, Scheduler, Sink, Tallies
@@ -29,11 +27,7 @@ from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
 from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
-
-if TYPE_CHECKING:
-    from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
-
-__all__ = ["KIND", "Topics", "topics_of"]
+lazy from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
 
 KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
 INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap

@@ -13,8 +13,6 @@ name, or the one that ``resolve`` chooses. The other gets the exit signal ``Name
 and exits, unless it traps exits to hand over its state. If a second process must never run, use ``StrongRegistry``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final
@@ -37,8 +35,6 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry_table import Entry, Row, accepts, call_plain
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.fairness import let_others_run
-
-__all__ = ["ClusterRegistry"]
 
 _MISSING: Final = object()
 

@@ -3,8 +3,6 @@
 Only the registry on the node of a process writes its names. ``registry`` is the key of the registry in ``node_local``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 from typing import Any
@@ -18,8 +16,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.runtime.fairness import count_await
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["register_name", "unregister_name"]
 
 
 def register_name(registry: NodeKey[UniqueNames], key: Any, pid: Pid, value: Any, rank: int) -> Awaitable[None]:

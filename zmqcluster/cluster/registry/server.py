@@ -6,8 +6,6 @@ register, unregister ──> UniqueNames ──┬─> other nodes
                                        └─> NameConflict                to a process of this node that lost its name
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -16,7 +14,7 @@ from zmqcluster.cluster.map_replica import MapReplica
 from zmqcluster.cluster.registry.protocol.unique_names import Conflict, NameFreed, UniqueNames
 from zmqcluster.cluster.replica import notify_replica
 from zmqcluster.cluster.replica_keys import REGISTRIES
-from zmqcluster.core import DEFAULT_TIMEOUT_S, at_end, at_stop, current_scheduler, encode
+from zmqcluster.core import DEFAULT_TIMEOUT_S, at_end, at_stop, call, current_scheduler, encode
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyRegistered, ClusterError, EncodeError, NoProcessError, NotRegistered, Refusal
 from zmqcluster.exits import NameConflict
@@ -28,12 +26,9 @@ from zmqcluster.network.protocol.replication.entries import PID, VALUE
 from zmqcluster.network.protocol.replication.keys import Key, decode_key
 from zmqcluster.network.protocol.replication.replication_messages import ValuesUpdate
 from zmqcluster.network.protocol.replication.shared_values import UnsentValues
-from zmqcluster.otp.gen_server import call
 from zmqcluster.otp.registry_table import Entry, Registered, Unregistered, call_plain, notify
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import exit, spawn
-
-__all__ = ["PREFIX", "RegistryServer", "Resolve"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

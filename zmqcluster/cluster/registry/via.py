@@ -1,7 +1,5 @@
 """A name in a cluster registry as a destination: ``RegistryVia``."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
@@ -18,8 +16,6 @@ from zmqcluster.native.message_types import register_signal
 from zmqcluster.network.protocol.replication.entries import PID
 from zmqcluster.network.protocol.replication.keys import encode_key
 from zmqcluster.runtime.process import send
-
-__all__ = ["RegistryVia"]
 
 
 class RegistryVia:

@@ -9,8 +9,6 @@ that loses the majority stops the holders of its names before others can acquire
 ``ClusterRegistry`` stays available; docs/servers/cluster-registry.md says when to use which.
 """
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -28,7 +26,7 @@ from zmqcluster.cluster.strong_registry.server import PREFIX, ClaimWithdrawn, St
 from zmqcluster.core import current_scheduler, encode, message
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import NodeName, Pid
+from zmqcluster.ids import Destination, NodeName, Pid
 from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.network.protocol.replication.entries import PID, VALUE
 from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
@@ -36,9 +34,7 @@ from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.fairness import let_others_run
-from zmqcluster.runtime.process import Destination, is_duration, send
-
-__all__ = ["StrongRegistry", "StrongRegistryState", "StrongVia"]
+from zmqcluster.runtime.process import is_duration, send
 
 TIMEOUT_S_MAX = 1e9  # 30 years; a longer or infinite timeout is clamped to this
 

@@ -6,8 +6,6 @@
 The protocol core decides when a lease is about to expire, see ``Claims.end_leases``.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 
@@ -21,8 +19,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Emit
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.process import exit
-
-__all__ = ["NOT_RENEWED", "LeaseExpiry"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

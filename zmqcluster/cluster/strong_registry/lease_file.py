@@ -9,8 +9,6 @@ Only a voter at a loopback address can know that: its earlier incarnations ran o
 could reach them. Invariant: a node is in the file before it gets the voter's first answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os
@@ -21,8 +19,6 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.name_holder import has_process_ended
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, is_of_this_host, socket_path
 from zmqcluster.support.private_files import write_private
-
-__all__ = ["LeaseFile"]
 
 UNSEEN = 0  # replaces the id of a process whose exit cannot be observed from this host
 UNKNOWN = f"{UNSEEN} ?"

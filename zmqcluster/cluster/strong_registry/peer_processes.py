@@ -7,14 +7,10 @@
 A peer on another host has no such proof: its names are free when its lease expires.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zmqcluster.network.transport.name_holder import NameHolder
 from zmqcluster.runtime.node import Node
-
-__all__ = ["PeerProcesses"]
 
 RETRY_S = 0.02
 TRIES = 25  # the kernel closes the connections of a process before it has ended

@@ -7,8 +7,6 @@
 Invariant: a holder exits before its lease expires, even if this replica has crashed or stopped and has no successor.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque
@@ -33,7 +31,7 @@ from zmqcluster.cluster.strong_registry.protocol.lock_names import user_key
 from zmqcluster.cluster.strong_registry.protocol.strong_names import OtherVoters, StrongNames
 from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted, LeaseStarted, LeaseTooLong
 from zmqcluster.cluster.strong_registry.thread_lease import ThreadLease
-from zmqcluster.core import NoReply, message
+from zmqcluster.core import NoReply, call, message
 from zmqcluster.errors import DecodeError, NoProcessError, Refusal, UsageError
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
@@ -41,11 +39,8 @@ from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.network.protocol.effects import Effect, Respond, Send
 from zmqcluster.network.protocol.node_events import BlockedHeartbeat, NodeDown, NodeUp
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import is_alive, send
-
-__all__ = ["PREFIX", "ClaimWithdrawn", "StrongRegistryServer", "Ticket"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -6,8 +6,6 @@
 The thread needs no GIL, so the node keeps its names during a long computation, up to ``hung_ms`` of its timing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
@@ -15,8 +13,6 @@ from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted
 from zmqcluster.native.lease_table import LeaseTable
 from zmqcluster.network.wire.frames import heartbeat_ack_prefix
 from zmqcluster.runtime.node import Node
-
-__all__ = ["ThreadLease"]
 
 
 class ThreadLease:

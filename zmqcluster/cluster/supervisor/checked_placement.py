@@ -4,16 +4,12 @@ If ``choose`` raises or does not return a member, the error is logged and the ha
 strategy would crash the supervisor on every node, and all children with it.
 """
 
-from __future__ import annotations
-
 import logging
 
 from zmqcluster.cluster.supervisor.protocol.placement import ChildId, Member, Placement, Uniform, is_steady
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import NoMember
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["CheckedPlacement"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -13,8 +13,6 @@ A *run* is the number of one start of a child. Many children start side by side,
 and the supervisor answers requests meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -25,8 +23,9 @@ from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.supervisor.departures import Departures, is_busy, may_delay_stop, stop_before_next_message
 from zmqcluster.cluster.supervisor.loading_children import LoadingChildren
 from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
+from zmqcluster.cluster.supervisor.protocol.child_requests import StartProcess
 from zmqcluster.cluster.supervisor.protocol.staggered_growth import PIDS, SHUTDOWN_TIMERS, START_ORDERS, add_item
-from zmqcluster.cluster.supervisor.protocol.supervisor_messages import StartProcess, StopProcess
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import StopProcess
 from zmqcluster.core import (
     LocalMessage,
     UndroppableMessage,
@@ -50,8 +49,6 @@ from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.process import cancel_timer, exit, send
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = ["DELAY_STOP_S", "PROCESSES", "ChildProcesses", "Departing", "ShutdownTimeout", "SpawnFailed"]
 
 PROCESSES: ScopedKeys[ChildProcesses] = ScopedKeys("zmqcluster.processes:")  # by the scope of their supervisor
 

@@ -16,8 +16,6 @@ A drain holds up all jobs of the server, so it is called off after DRAIN_S, and 
 stays for its steps, the times above begin anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -38,8 +36,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.streams.open_streams import has_open_streams
 from zmqcluster.runtime.lifecycle.server_drains import drain_children, needs_drain
-
-__all__ = ["FINISH_S", "HANDLER_S", "Departures", "is_busy", "may_delay_stop", "stop_before_next_message"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

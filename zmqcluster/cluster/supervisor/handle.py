@@ -14,7 +14,7 @@ A child that exits is restarted on its node according to its ``restart``. After 
 ``max_seconds`` it has failed: it stays in the list of children, and the other children are not affected.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # some annotations name types that only a stub has
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
@@ -30,11 +30,11 @@ from zmqcluster.cluster.supervisor.joining import MailboxBarrier, wait_until_joi
 from zmqcluster.cluster.supervisor.make_spec import checked_id, make_spec
 from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import WAITING, ReplicatedChildSpec
+from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound, Ensure
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostProfile
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, Uniform
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
-    ChildFound,
     ChildNotFound,
     ChildTerminated,
     FirstStartFailed,
@@ -42,15 +42,8 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     RestartLimitReached,
     RetryLater,
 )
-from zmqcluster.cluster.supervisor.server import (
-    MAX_CHILDREN,
-    PREFIX,
-    Ensure,
-    HostOptions,
-    SupervisorServer,
-    Terminate,
-)
-from zmqcluster.core import current_scheduler, message, work_at
+from zmqcluster.cluster.supervisor.server import MAX_CHILDREN, PREFIX, HostOptions, SupervisorServer, Terminate
+from zmqcluster.core import call, current_scheduler, message, work_at
 from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
@@ -64,17 +57,14 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import NameConflict
-from zmqcluster.ids import Pid
+from zmqcluster.ids import Pid, Via
 from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import ChildSpec, Restart
-from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.current_node import connect
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
-from zmqcluster.runtime.process import Via, is_alive, monitor, receive, spawn
-
-__all__ = ["ChildState", "ClusterSupervisor", "start_each"]
+from zmqcluster.runtime.process import is_alive, monitor, receive, spawn
 
 if TYPE_CHECKING:
     from zmqcluster.otp.server.start_types import Init  # pyright: ignore[reportMissingModuleSource]

@@ -9,8 +9,6 @@ A replica answers its peers while it joins, so nodes that start together do not 
 another node waits only for the members that this replica has heard of, because that node has joined before it asks.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
@@ -22,8 +20,6 @@ from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = ["JOINS", "MailboxBarrier", "begin_join", "wait_until_joined"]
 
 JOINS: ScopedKeys[asyncio.Task[None]] = ScopedKeys("zmqcluster.joining:")  # by scope, until the replica has joined
 

@@ -5,8 +5,6 @@
 No child needs a coroutine that waits for its state, so durable children fail over as fast as others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX
@@ -15,8 +13,6 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.durability import Durability, LoadedState
 from zmqcluster.runtime.process import send
-
-__all__ = ["LoadingChildren", "StatesLoaded"]
 
 RELOAD_S = 1.0  # delay between attempts to load a state whose replicas are unreachable
 STEP_S_MAX = 0.005  # of one batch: an ``init`` may block the event loop

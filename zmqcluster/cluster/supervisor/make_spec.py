@@ -1,20 +1,16 @@
 """Validation of the arguments of ``ClusterSupervisor.ensure``, which become a ReplicatedChildSpec."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
 from zmqcluster.core import encode
 from zmqcluster.errors import ConfigError
-from zmqcluster.ids import check_registrable, is_name
+from zmqcluster.ids import Via, check_registrable, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.runtime.process import Via, is_duration
-
-__all__ = ["ChildSettings", "checked_id", "make_spec"]
+from zmqcluster.runtime.process import is_duration
 
 NUMBER_MAX = 1 << 53  # larger numbers in a spec are clamped to this, which is effectively unlimited
 

@@ -1,12 +1,8 @@
 """Placement strategy that chooses at random: ``UniformRandom``."""
 
-from __future__ import annotations
-
 from zmqcluster.cluster.supervisor.protocol.placement import Member
 from zmqcluster.errors import NoMember
 from zmqcluster.runtime.current_node import node
-
-__all__ = ["UniformRandom"]
 
 
 class UniformRandom:

@@ -3,8 +3,6 @@
 ClusterSupervisor.ensure ──Ensure──> SupervisorServer ──> ReplicatedSupervisor ──StartProcess──> ChildProcesses
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
@@ -31,7 +29,7 @@ from zmqcluster.cluster.supervisor.joining import MailboxBarrier, begin_join
 from zmqcluster.cluster.supervisor.loading_children import StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, WAITING, ChildRecord, is_spec
-from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure
+from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure, StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate, UnsentMessages
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostProfile
@@ -47,7 +45,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     Members,
     QuorumChanged,
     RetryLater,
-    StartProcess,
     StopProcess,
     StopWhenIdle,
     TableDigest,
@@ -85,16 +82,6 @@ from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits
-
-__all__ = [
-    "MAX_CHILDREN",
-    "PREFIX",
-    "Ensure",
-    "HostOptions",
-    "RetryFailed",
-    "SupervisorServer",
-    "Terminate",
-]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -11,8 +11,6 @@ No caller would start a singleton again after it has exceeded its restart limit,
 nodes that list it do that, and not its owner, which may be lost: a child's record does not say that it is a singleton.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -33,8 +31,6 @@ from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import send_after
-
-__all__ = ["Singleton", "SingletonStarter"]
 
 RETRY_S = 1.0
 CHECK_S = 1.0

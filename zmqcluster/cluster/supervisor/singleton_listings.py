@@ -14,8 +14,6 @@ A child's record does not say that the child is a singleton, so the replicas tel
 None marks a singleton that the sender has only heard of.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 import zlib
@@ -27,8 +25,6 @@ from zmqcluster.core import LocalMessage, current_scheduler, encode
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.process import send_after
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = ["CheckListings", "ListingChanged", "OwnListing", "SingletonListings", "own_listings"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -1,12 +1,8 @@
 """Load shedding: limits the requests that wait for a child to start while states are being loaded."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Protocol
-
-__all__ = ["WaitingStarts"]
 
 LATE_MAX = 5_000  # limit while the store is slow; a request takes about 2 KB, and its worker 4 KB once it starts
 WAITING_MAX = 25_000  # limit while the store answers in time

@@ -20,8 +20,6 @@ state_format.py has the stored tables, but for TRACES: ``{name: [the first time 
 Release 0.2 may have moved an alarm without changing its trace, so the time shows whether an entry still applies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -37,7 +35,8 @@ from zmqcluster.core import current_scheduler, hide_from_collector, runs_handler
 from zmqcluster.durable.alarms.claims import TimerClaim, claim_in, new_claim
 from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
 from zmqcluster.durable.state import tracing
-from zmqcluster.durable.state.agenda import SKEW_MS, Feature, Work, is_failure, spread_backoff_ms
+from zmqcluster.durable.state.agenda import SKEW_MS, is_failure, spread_backoff_ms
+from zmqcluster.durable.state.feature import Feature, Work
 from zmqcluster.durable.state.rivals import SIGN_EVERY_S
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_state
 from zmqcluster.durable.state.state_format import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
@@ -48,20 +47,6 @@ from zmqcluster.runtime.backoff import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
 from zmqcluster.support.constants import STATE_BYTES_MAX
-
-__all__ = [
-    "TRACES",
-    "Alarm",
-    "Alarms",
-    "DurableTimers",
-    "cancel_alarm",
-    "claim_running_attempts",
-    "drop_stale_traces",
-    "get_alarm",
-    "save_trace",
-    "set_alarm",
-    "trace_of",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

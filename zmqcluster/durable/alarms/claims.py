@@ -13,8 +13,6 @@ A claim only delays an attempt, so no occurrence is lost. The claims of the node
 cluster knows by itself where its workers run: see rivals.py for partitions.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
@@ -25,8 +23,6 @@ from zmqcluster.durable.state.rivals import SILENCE_S
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.system.processes import has_ended, pid_space
-
-__all__ = ["TimerClaim", "claim_in", "new_claim"]
 
 _claimants: WeakValueDictionary[tuple[str, int], Node] = WeakValueDictionary()  # of this OS process
 

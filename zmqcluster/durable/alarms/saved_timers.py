@@ -6,8 +6,6 @@ A timeout whose handler raises, or is lost with its node, is retried as an alarm
 timer of its own, because a machine must get its timeouts and its messages in the order in which they happened.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.durable.alarms.alarms import DurableTimers
@@ -15,8 +13,6 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import TIMEOUTS
 from zmqcluster.otp.state_machine_events import StateTimers, Timeout, TimeoutFired
 from zmqcluster.runtime.process import cancel_timer, send_after
-
-__all__ = ["SavedTimers"]
 
 
 class SavedTimers(StateTimers, DurableTimers):

@@ -5,8 +5,6 @@ ends. A local time that does not exist on a day is an hour later; one that exist
 periods are elapsed time.
 """
 
-from __future__ import annotations
-
 import logging
 from datetime import UTC, datetime, timedelta, timezone
 from functools import cache
@@ -14,8 +12,6 @@ from typing import NamedTuple
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["Schedule", "time_of", "unix_ms_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 

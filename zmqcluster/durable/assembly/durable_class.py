@@ -7,8 +7,6 @@ The *kind* of a class is its argument ``durable=``: its name in the store.
 This is the only durable module that lower layers import, so it also passes on ``start_writer``, which assembles a node.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
@@ -18,7 +16,7 @@ from typing import Any, ClassVar, get_origin
 from zmqcluster.core import current_scheduler, end_callback_keys, new_pair
 from zmqcluster.durable.alarms.alarms import Alarms
 from zmqcluster.durable.alarms.saved_timers import SavedTimers
-from zmqcluster.durable.assembly.writer_process import start_writer
+from zmqcluster.durable.assembly.writer_process import start_writer as start_writer
 from zmqcluster.durable.indexes.definition import Hints
 from zmqcluster.durable.indexes.index import Index, indexes_in, install_indexes
 from zmqcluster.durable.jobs.commands import add_durable_methods, is_repair
@@ -52,8 +50,6 @@ from zmqcluster.otp.server.durability import DurableHandlers, StateReceiver
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
 from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = ["DurableClass", "LoadingChild", "define_class", "start_writer"]
 
 CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # in an annotation that is text
 

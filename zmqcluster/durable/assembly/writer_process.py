@@ -9,8 +9,6 @@
 A second process, the *listener*, receives the news of other nodes, because the first one may be waiting for the store.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 
@@ -30,8 +28,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.process import receive, register, spawn
 from zmqcluster.stores.store import Key, Store
-
-__all__ = ["WriterProcess", "start_writer"]
 
 DUPLICATE_ENDED = "duplicate ended"  # message to the listeners of other nodes
 

@@ -14,8 +14,6 @@ The node that has made an age mark knows its exact age. Any other node uses the 
 which the nodes add intervals of their monotonic clocks, and which is therefore never fast.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -32,8 +30,6 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["AGE_CLOCKS", "AgeClock", "Deadline", "period_ms_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -11,8 +11,6 @@ A node that *holds* a key delays the start of that server. An awake server commi
 two handlers. Nothing is edited while a node is missing, because that node may run the server and cannot be asked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -37,8 +35,6 @@ from zmqcluster.errors import ClusterError, NoProcessError, NotRegistered
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, register, spawn
 from zmqcluster.stores.store import Change, Key, Saved
-
-__all__ = ["EDITED_MAX", "STEP_PAUSE_S", "Expirer", "ExpiryHost", "window_s_of_kind"]
 
 log = logging.getLogger("zmqcluster.durable")
 

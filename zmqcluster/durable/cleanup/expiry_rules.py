@@ -24,8 +24,6 @@ mark. When the first checkpoint is old enough, the rule goes through the rows on
 *Garbage* is a range of rows that is no longer read, and that is deleted a page at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -37,17 +35,15 @@ from typing import Any
 from zmqcluster.durable.cleanup.sweep_clock import Mark, SweepTime
 from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.outcomes import KEPT_MS, outcome_key
-from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, JOBS, FailedJob
+from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, FailedJob
 from zmqcluster.durable.jobs.row_format import row_range
 from zmqcluster.durable.once.kept_replies import REPLIES_MAX, KeptReplies
 from zmqcluster.durable.once.reply_rows import Generations, position_of, prefix_of
 from zmqcluster.durable.rows.collection import RowReader, unread_range
 from zmqcluster.durable.rows.garbage import DELETED_ROWS_MAX
 from zmqcluster.durable.rows.stored_format import GARBAGE
-from zmqcluster.durable.state.state_format import EXPIRY, REPLIES
+from zmqcluster.durable.state.state_format import EXPIRY, JOBS, REPLIES
 from zmqcluster.runtime.wall_clock import wall_clock
-
-__all__ = ["Edit", "Subject", "next_edit"]
 
 log = logging.getLogger("zmqcluster.durable")
 

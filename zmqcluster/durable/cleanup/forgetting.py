@@ -12,8 +12,6 @@ The *letters* in a server's inbox belong to its key and not to its state, so the
 ``mail=True``. An InboxRemoval then removes the first of them in the commit of the tombstone, and the rest afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -45,8 +43,6 @@ from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import RowChange, RowWrites, Stage, row_store_of
 from zmqcluster.stores.store import Change, Key, Saved, Store
-
-__all__ = ["FencedDeletion", "delete_state", "forget", "remove_rows"]
 
 log = logging.getLogger("zmqcluster.durable")
 

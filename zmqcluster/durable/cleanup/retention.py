@@ -18,8 +18,6 @@ keeps the state of its receiver. One that arrives after the question goes to a f
     DeadlineBackfill   gives sleeping workers a deadline if theirs is missing or does not hold
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import logging
@@ -34,15 +32,15 @@ from zmqcluster.durable.cleanup.deadline import AgeClock, Deadline, period_ms_of
 from zmqcluster.durable.cleanup.forgetting import FencedDeletion, remove_rows
 from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.durable.commit.committer import Committer
-from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.mail.letter import CLOCK
-from zmqcluster.durable.state.agenda import Feature, Work
+from zmqcluster.durable.state.feature import Feature, Work
 from zmqcluster.durable.state.fields import DurableFields
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import (
     ALARMS,
     DEADLINE,
     IMPORTING,
+    JOBS,
     REPEATS,
     ROLLBACK_ALARM,
     TIMEOUTS,
@@ -57,8 +55,6 @@ from zmqcluster.runtime.process import spawn, spawn_link
 from zmqcluster.stores.row_store import Page, Stage
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["EXPIRED", "RETAINED", "DeadlineBackfill", "RetainedKind", "Retention", "retained_kind"]
 
 log = logging.getLogger("zmqcluster.durable")
 

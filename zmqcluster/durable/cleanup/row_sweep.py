@@ -11,8 +11,6 @@ One node at a time sweeps a kind: the one that keeps writing its SweepRecord, wh
 sweep reads only states that have rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator
@@ -28,8 +26,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import Page, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = ["IMPORT_MS_MAX", "RowSweep", "names_a_life", "remove_ended_lives"]
 
 log = logging.getLogger("zmqcluster.durable")
 

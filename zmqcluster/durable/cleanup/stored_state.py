@@ -12,8 +12,6 @@ If the server has committed since that read, the store refuses the edit. If the 
 edit succeeds and the server becomes stale: the store refuses its next change, and it restarts from the edited state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any
@@ -39,8 +37,6 @@ from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import RowChange, with_entries
 from zmqcluster.stores.store import Change, Key, Saved
-
-__all__ = ["StoredState", "edit_stored"]
 
 
 async def edit_stored(

@@ -11,8 +11,6 @@ only the time for which its node has seen the record unchanged, so no interval c
 once only waste work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -22,8 +20,6 @@ from zmqcluster.core import decode, encode, hash64
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.store import Change, Key, Saved
-
-__all__ = ["SWEEPS", "TAKEOVER_S", "TICK_S", "Mark", "SweepRecord", "SweepTime"]
 
 log = logging.getLogger("zmqcluster.durable")
 

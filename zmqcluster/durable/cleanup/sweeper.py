@@ -12,8 +12,6 @@ the handler has run. So that the handler does not run on a stale state, all are 
 or a duplicate instance ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -49,8 +47,6 @@ from zmqcluster.runtime.introspection import ids_used_by_tasks
 from zmqcluster.runtime.process import cancel_timer, send_after
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["AwakeLimit", "IdleRound", "SweepRoundDue", "Sweeper"]
 
 log = logging.getLogger("zmqcluster.durable")
 

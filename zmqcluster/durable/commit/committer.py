@@ -20,8 +20,6 @@ instance may be stale: see staleness.py.
     LoadBatches    how many states one request loads
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -53,8 +51,6 @@ from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, Row
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved, Store
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["ROWS_MAX", "Committer", "FirstPage", "LoadBatches", "Wake"]
 
 log = logging.getLogger("zmqcluster.durable")
 

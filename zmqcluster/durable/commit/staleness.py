@@ -17,8 +17,6 @@ SQLite the check is left out if no other program has committed since the last on
 A node with peers does the same while it expects such a program, a *stranger*: see workers/other_clusters.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time
@@ -29,8 +27,6 @@ from zmqcluster.core import (
 from zmqcluster.network.protocol.aligned_timers import until_multiple
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.node import Node
-
-__all__ = ["MISSING_S_MAX", "SETTLE_S", "Staleness"]
 
 SETTLE_S = 10.0  # enough for reconnected nodes to stop their duplicates, and for a paused node to rejoin
 MISSING_S_MAX = 600.0  # a machine that is missing for longer is probably gone; the periodic check remains

@@ -6,16 +6,12 @@ of the store that takes a list of queries, and returns an answer for each.
     ask, add ──> waiting ──take, before a commit──> selected ──answer, after it──> each query's receiver
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
 from zmqcluster.durable.commit.store_requests import LockedChanges, Request, StoreRequests, key_of
-
-__all__ = ["AnswerReceiver", "Read", "StoreQueries"]
 
 
 class AnswerReceiver[T](Protocol):

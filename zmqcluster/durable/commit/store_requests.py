@@ -19,8 +19,6 @@ each timeout, gets StoreTimeout. The probe is a commit, because a store that can
     LockedChanges    the changes that wait for a row that another transaction has locked
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -33,18 +31,6 @@ from zmqcluster.errors import ConfigError, StoreTimeout
 from zmqcluster.stores.sql_store import RowLocked
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Store
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = [
-    "UNCONFIRMED_S",
-    "CatalogLease",
-    "ChangeBatch",
-    "HeardProblems",
-    "LockedChanges",
-    "Request",
-    "RequestBreaker",
-    "StoreRequests",
-    "key_of",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -1,15 +1,11 @@
 """StoreStage: the *stage* of a node's store, which says how far its schema is migrated. See stores/migrations.py."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
 from zmqcluster.durable.commit.store_queries import StoreQueries
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.store import Store
-
-__all__ = ["POLL_S", "StoreStage"]
 
 POLL_S = 30.0  # between two reads of the stage of a store that lacks the tables of rows and mail
 

@@ -17,8 +17,6 @@ a node that is cut off. An entry that is right then stays right, and the scan ma
 The wait is skipped if all nodes confirm that they have the index, or if nobody has ever saved a state of the kind.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -49,9 +47,8 @@ from zmqcluster.durable.indexes.hosts import (
 )
 from zmqcluster.durable.indexes.saved_attributes import read_attributes
 from zmqcluster.durable.indexes.server_entries import JOBS_DEFINITION, JobEntries, job_entries_in
-from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.state_format import is_placeholder
+from zmqcluster.durable.state.state_format import JOBS, is_placeholder
 from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.errors import ConfigError, StateNotEncodable
@@ -61,8 +58,6 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.index_store import IndexedState, IndexStore, Repair
 from zmqcluster.stores.row_store import Page, Stage
 from zmqcluster.stores.store import Store
-
-__all__ = ["LEASE_S", "NodeIndexes"]
 
 log = logging.getLogger("zmqcluster.durable")
 

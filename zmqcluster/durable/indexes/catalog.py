@@ -14,8 +14,6 @@ The last arrow is a *withdrawal*: whoever writes states without an index first s
 Each change is a compare-and-swap of the whole text. A later release may add fields, which this one ignores.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
@@ -25,18 +23,6 @@ from typing import Any, Literal
 from zmqcluster.core import current_scheduler
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "CATALOGS",
-    "BackfillProgress",
-    "Catalog",
-    "Definition",
-    "Listed",
-    "Status",
-    "change_catalog",
-    "known_catalogs",
-    "read_catalog",
-]
 
 CATALOGS: NodeKey[dict[str, Catalog]] = NodeKey("durable.catalogs")
 

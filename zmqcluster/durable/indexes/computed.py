@@ -4,16 +4,12 @@ An ordinary index needs an attribute for each part of its key. An earlier releas
 unchanged, so they would be wrong after a rollback. A computed key is right for each state that any release has saved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from zmqcluster.durable.indexes.definition import NO_COLUMNS, Hints, IndexDefinition
 from zmqcluster.durable.indexes.index import Index
 from zmqcluster.durable.indexes.keys import TYPE_NAMES, encode_value
-
-__all__ = ["ComputedIndex"]
 
 
 class ComputedIndex(Index):

@@ -14,8 +14,6 @@ A *plain* cursor, as release 0.10 writes it, has the position itself after anoth
 secret, so ``find`` refuses the cursor of another query before it reads anything.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -24,8 +22,6 @@ from zlib import crc32
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.errors import UsageError
 from zmqcluster.native.brief_text import outline
-
-__all__ = ["Cursors", "Position", "secret_in", "secret_of", "with_secret"]
 
 Position = tuple[bytes, str]  # the key and the name of a hit
 

@@ -7,8 +7,6 @@ Invariant: two classes with equal stored definitions give each saved state the s
 a *fingerprint* of the defaults, and of the version of the class, whose ``code_change`` may set any attribute.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import date, datetime
@@ -22,8 +20,6 @@ from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import COLUMN_TYPES, TYPE_NAMES, encode_value, json_of, type_name
 from zmqcluster.errors import ConfigError, StateNotEncodable
 from zmqcluster.native.annotations import Scope, named_by
-
-__all__ = ["NO_COLUMNS", "Hints", "IndexDefinition"]
 
 Hints = Mapping[str, tuple[Any, Scope]]
 MACHINE_STATE = "_state"  # the field that a StateMachine names as "state"

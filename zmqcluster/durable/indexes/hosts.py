@@ -5,8 +5,6 @@ each commit. During a deploy, hosts may declare different indexes, and an index 
 without a store reads an index through a host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -14,19 +12,14 @@ from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.durable.indexes.catalog import Catalog, Definition
 from zmqcluster.durable.indexes.server_entries import JOBS_DEFINITION, IndexingState
 from zmqcluster.durable.jobs.host import ServerJobs
-from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.state.peer_requests import ask_all, ask_any
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.errors import IndexNotReady, NoConnectionError, NoProcessError, NotExported, RemoteExit
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "HOSTED", "Declared", "Hosts",
-    "ask_any_host", "ask_hosts", "declared_here", "hosted_classes", "leave_to_instances", "wanted_here",
-]
 
 Declared = dict[str, Definition]  # by the name of the index
 HOSTED: NodeKey[dict[str, list[Any]]] = NodeKey("durable.hosted")

@@ -12,8 +12,6 @@ The *catalog* of a kind says which indexes are complete. Each read gets it from 
 entries and the states, so each answer is complete, or an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Callable, Sequence
@@ -44,9 +42,6 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["ATTRIBUTES_MAX", "Hits", "Index", "IndexReader", "Query", "indexes_in", "install_indexes"]
-
 
 ATTRIBUTES_MAX = 6  # a key must fit an index of PostgreSQL, beside the name of its worker
 PAGE_HITS = 250

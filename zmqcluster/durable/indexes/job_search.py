@@ -9,8 +9,6 @@ The index only names workers. What is listed comes from their states, so an outd
 index is withdrawn during a search, a scan begins again: it repeats jobs, and misses none.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
@@ -30,10 +28,10 @@ from zmqcluster.durable.indexes.server_entries import (
     surplus_prefix,
 )
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, job_rows, with_steps
-from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, JobRecord, records_in
+from zmqcluster.durable.jobs.record import FAILED, FailedJob, JobRecord, records_in
 from zmqcluster.durable.jobs.unstarted import Unstarted, unstarted_work
 from zmqcluster.durable.rows.collection import RowReader
-from zmqcluster.durable.state.state_format import entry_of
+from zmqcluster.durable.state.state_format import JOBS, entry_of
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import DecodeError, IndexNotReady, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
@@ -42,11 +40,6 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.row_store import Page, RowStore, row_store_of
 from zmqcluster.stores.store import Key, Saved, Store
-
-__all__ = [
-    "ALL_IDS", "STATUSES", "UNSTARTED_STATUSES", "JobFilter", "JobIndex", "JobSearch", "SavedJob",
-    "find_jobs", "jobs_of_worker", "shown_status",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -14,8 +14,6 @@ Equal numbers have equal bytes, whatever their types. A long value is cut, and e
 The columns are a JSON object. Both SQLite and PostgreSQL must be able to parse each one, or a query of the view fails.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection
@@ -38,11 +36,6 @@ from zmqcluster.durable.rows.stored_format import (
     encode_table_key,
 )
 from zmqcluster.errors import UsageError
-
-__all__ = [
-    "COLUMN_TYPES", "TYPE_NAMES", "VALUE_BYTES_MAX", "EncodedValue",
-    "encode_value", "first_value", "json_of", "type_name",
-]
 
 VALUE_BYTES_MAX = 200
 HASH_BYTES = 16

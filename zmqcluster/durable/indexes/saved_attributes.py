@@ -4,8 +4,6 @@ Defaults and ``code_change`` apply. They run as a *dry run*, in a process of the
 alarms, rows, letters and jobs of a ``code_change`` are left to the server's real start.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from datetime import date
@@ -24,8 +22,6 @@ from zmqcluster.native.codec import decode_stored
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = ["read_attributes"]
 
 Attributes = dict[str, Any]
 CODE_CHANGE_S = 15.0  # for one state

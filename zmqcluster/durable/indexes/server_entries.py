@@ -15,8 +15,6 @@ So the jobs of a status are counted without their states, and the entry that fin
 A running job has no entry, because ``Store.due`` finds its worker: a job that just succeeds writes none.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
@@ -27,18 +25,13 @@ from typing import Any, NamedTuple
 from zmqcluster.core import CommitTracker
 from zmqcluster.durable.indexes.catalog import Definition
 from zmqcluster.durable.indexes.keys import json_of
-from zmqcluster.durable.jobs.record import FAILED, JOBS, Job, all_just_run, listed_jobs
+from zmqcluster.durable.jobs.record import FAILED, Job, all_just_run, listed_jobs
 from zmqcluster.durable.jobs.row_format import encode_name
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.state_format import entry_of, split_entries
+from zmqcluster.durable.state.state_format import JOBS, entry_of, split_entries
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import IndexedChange, with_entries
 from zmqcluster.stores.store import Change
-
-__all__ = [
-    "HASH_BYTES", "JOBS_DEFINITION", "IndexingState", "JobEntries",
-    "entry_key", "job_entries", "job_entries_in", "name_hash", "status_prefix", "surplus_of", "surplus_prefix",
-]
 
 MUTABLE = (list, dict, tuple)
 UNKNOWN = object()

@@ -7,8 +7,6 @@ attempt begins at the top again, and each step that has finished returns its sav
 This module checks what a program passes, and adds the calls of a job to its class. runner.py runs the attempts.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Awaitable, Callable, Coroutine
@@ -37,19 +35,6 @@ from zmqcluster.native.codec import decode_stored
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.backoff import Backoff, RetryOn, check_retry_on
 from zmqcluster.runtime.process import is_duration
-
-__all__ = [
-    "CurrentJob",
-    "JobMethod",
-    "check_tries",
-    "current_job",
-    "current_steps",
-    "job",
-    "sleep",
-    "step",
-    "step_key",
-    "wait",
-]
 
 NOT_TAKEN = "no job {0} has taken the signal {1!r}: it has ended, or that wait has had its signal or its timeout"
 

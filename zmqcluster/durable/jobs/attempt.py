@@ -12,8 +12,6 @@ Rules:
 - If the server crashes, the attempt continues without one, until the next instance adopts or stops it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable
@@ -32,33 +30,6 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import process_info, send, spawn
-
-__all__ = [
-    "ASK",
-    "CALL",
-    "CAST",
-    "LEND",
-    "NEW_CALL",
-    "RELEASE",
-    "REUSED_KEY",
-    "SAVE",
-    "SAVE_ALL",
-    "Attempt",
-    "AttemptEnded",
-    "AttemptFailure",
-    "AttemptPause",
-    "Grant",
-    "HasTerms",
-    "JobFunction",
-    "JobObserver",
-    "OpenStep",
-    "OpenSteps",
-    "PermitTerms",
-    "Permits",
-    "held",
-    "terms_of",
-]
-
 
 # Typed methods that ``@job`` adds to its class. Their first arguments are the job's id and the attempt's number.
 CALL = "@job call"

@@ -4,8 +4,6 @@ runtime/introspection.py reads the private state of asyncio for it. Where it fin
 another library, a waiting job stays in memory, and a resumed one waits for its timers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial
@@ -14,11 +12,6 @@ from typing import Any, NamedTuple
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime import introspection
 from zmqcluster.runtime.introspection import chain_of, held_by
-
-__all__ = [
-    "Inspect", "TaskTimeout", "TaskWaits",
-    "awaits_only", "errors_around", "gathering_of", "is_timeout", "is_under_timeout", "timers_around", "waits_of",
-]
 
 TIMEOUTS = ("Timeout", "CancelScope")  # also of async_timeout and anyio
 

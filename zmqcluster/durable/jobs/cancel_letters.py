@@ -9,8 +9,6 @@ While a worker runs no job, ``jobs --cancel`` replaces its starts in the store. 
 has read already, and so repeat the steps that have begun since. The same read therefore reports them to the inbox.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 
@@ -23,8 +21,6 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import DecodeError
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import InboxRange, Letter, Page
-
-__all__ = ["end_if_cancelled"]
 
 RETRY_S = 0.25
 SKIP_S = 10.0  # how long full pages without a cancellation are not read again; else each job would read a whole backlog

@@ -7,8 +7,6 @@ replaces those starts by cancellations, and removes the cutoffs. See ``commands.
 A sweep reads the whole inbox. So while the worker has a backlog of letters, it pauses between two sweeps.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from zmqcluster.core import UndroppableMessage, current_scheduler
@@ -22,8 +20,6 @@ from zmqcluster.durable.state.state_format import SENT
 from zmqcluster.runtime.process import send
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = ["CUTOFFS", "CancelledStarts", "Cutoff", "SweepDue", "sweep_forgotten"]
 
 CUTOFFS = "zc.cutoffs"  # entry of the state
 RECENT_MS = 60_000  # an older cutoff may have outlasted a rollback

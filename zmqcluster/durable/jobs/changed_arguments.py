@@ -14,8 +14,6 @@ Rules:
 - A private field may be a cache or a connection. A change in it that cannot be saved or repeated holds no job.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -34,8 +32,6 @@ from zmqcluster.durable.jobs.row_format import VALUE_BYTES_MAX, StepRecord, deco
 from zmqcluster.durable.jobs.snapshots import DataChange, DataSnapshot, Path, Rewrite, is_record, objects_along
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.codec import decode_stored, encode_stored
-
-__all__ = ["ChangedArguments", "Closure", "roots_of", "snapshot_of"]
 
 JOB_BYTES_MAX = 64 * 1024 * 1024  # of all changes of one job
 LOST = (

@@ -11,8 +11,6 @@ A held job is one that the running release cannot run, because its saved steps o
 A job is also held for a reused key, on which ``accept`` and ``retry`` decide: see reused_keys.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -68,12 +66,6 @@ from zmqcluster.errors import (
 from zmqcluster.native.annotations import signature
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import InboxRange, Letter
-
-__all__ = [
-    "CANCEL", "LIST", "OWN_METHODS", "REFUSED", "REPAIR",
-    "accept", "add_durable_methods", "cancel_for_caller", "cancel_in_handler", "check_job_id", "check_signal",
-    "discard", "end_cancelled_start", "is_repair", "retry", "signal", "sweep_starts",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -19,8 +19,6 @@ the last fields of its row, and a release ignores those that it does not know.
   as that of a function is not.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Callable, Collection
@@ -36,11 +34,6 @@ from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
 from zmqcluster.native.shapes.custom_shape import CustomShape
-
-__all__ = [
-    "PLAIN", "FurtherFingerprints",
-    "binds_arguments", "fingerprint", "full_fingerprint", "has_same_arguments", "step_fingerprints",
-]
 
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 DEPTH_MAX = 16  # what is nested more deeply is not compared

@@ -11,7 +11,7 @@ number of the job's attempt, which is one run of that function, so the server re
 A signal that no job takes may stand for a payment. So each is logged, without its value, if the caller ignores that.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # some annotations name types that only a stub has
 
 import asyncio
 import builtins
@@ -68,8 +68,6 @@ if TYPE_CHECKING:
         CommandProperty,
         StartCommand,
     )
-
-__all__ = ["BoundJob", "JobHandle", "check_all_awaited", "check_awaited", "is_result_dropped"]
 
 log = logging.getLogger("zmqcluster.durable")
 

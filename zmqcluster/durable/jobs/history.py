@@ -3,8 +3,6 @@
 An outcome is kept for at least a day. It is found by its worker and its id: there is no index over all of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import replace
@@ -19,8 +17,6 @@ from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = ["EndedJob", "ended_jobs"]
 
 
 class EndedJob(NamedTuple):

@@ -18,8 +18,6 @@ Rules:
 - Each handler that changes a job ends with ``on_change`` or ``on_progress``.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Container
 from functools import partial
@@ -84,8 +82,6 @@ from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Letter, Stage
-
-__all__ = ["HOST_METHODS", "JOBS_MAX", "RESULT", "WAKE", "WATCH", "ServerJobs", "check_store", "named"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -4,26 +4,15 @@ These functions need no class of the program, so tools can use them on any store
 inline, which means in its record, and later ones are in the store's table.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from zmqcluster.durable.jobs.record import JOBS, NEVER_MS, FailedJob, JobRecord, records_in, records_of
+from zmqcluster.durable.jobs.record import FailedJob, JobRecord, records_in, records_of
 from zmqcluster.durable.jobs.row_format import StepRecord, decode_name, row_range, step_name
 from zmqcluster.durable.rows.collection import RowReader
+from zmqcluster.durable.state.state_format import JOBS, NEVER_MS
 from zmqcluster.otp.server.job_info import JobInfo, StepInfo
-
-__all__ = [
-    "info_of",
-    "info_of_failed",
-    "infos_of",
-    "inline_rows",
-    "job_rows",
-    "jobs_in",
-    "with_steps",
-]
 
 
 def info_of(job_id: str, record: JobRecord) -> JobInfo:

@@ -16,8 +16,6 @@ the job. So one that keeps failing delays no other letter, and is parked instead
 A signal that the job has taken, but whose value its code has not received, leaves a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -29,7 +27,7 @@ from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, en
 from zmqcluster.durable.commit.pending_rows import WriteSet
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed
-from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, JOBS, FailedJob, Job
+from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, FailedJob, Job
 from zmqcluster.durable.jobs.row_format import Outcome, is_job_id, row_range
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.unstarted import find_letter, may_be_letter
@@ -39,19 +37,13 @@ from zmqcluster.durable.rows.collection import key_after, reader_of
 from zmqcluster.durable.rows.garbage import delete_later
 from zmqcluster.durable.state.agenda import misfit
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.state_format import EXPIRY
+from zmqcluster.durable.state.state_format import EXPIRY, JOBS
 from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.errors import ConfigError, NotSaved, Refusal
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.runtime.process import is_duration, send, spawn
 from zmqcluster.stores.store import Key
-
-__all__ = [
-    "KEPT_MS", "POLL_S", "TELL_END", "UNKNOWN", "Outcomes",
-    "discard_failed", "find_failed", "hint_own_inbox", "is_removed", "keep_failed", "keep_s_of", "kept_generations",
-    "outcome_key", "remove_failed", "tell_cancelled", "warn_of_unreceived", "warn_of_unusable_handler",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -11,16 +11,12 @@ which stands for the release that has saved it, and for the job's last retry. A 
 Concurrent steps have no mark, because a job may rightly ask for them in another order, or not at all.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, OpenSteps, held
 from zmqcluster.durable.jobs.record import JobRecord
 from zmqcluster.durable.jobs.replay import GRACE_S_MAX, DeliveryOrder, JobHistory, awaits_only_steps
 from zmqcluster.durable.jobs.row_format import WAIT, StepRecord
-
-__all__ = ["SavedPath"]
 
 POLL_S = 0.25
 PASSED_OVER = (

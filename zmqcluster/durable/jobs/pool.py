@@ -11,8 +11,6 @@ The drain precedes the exit signals, so the servers still handle calls as usual,
 stops, the steps get the time that it offers, unless their ``Workers`` have set a shorter ``shutdown_s``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter
@@ -26,8 +24,6 @@ from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import DRAINING
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["NODE_JOBS", "QUEUED_MAX", "Drain", "NodeJobs", "node_jobs"]
 
 log = logging.getLogger("zmqcluster.durable")
 

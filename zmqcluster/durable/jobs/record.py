@@ -51,8 +51,6 @@ The file has three parts: ``JobRecord`` and ``Job``; the functions that read the
 hold a record or a part of one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any, Literal, NamedTuple
 
@@ -62,14 +60,6 @@ from zmqcluster.durable.jobs.signals import SIGNALS, Signals, awaited_in
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, entry_of, split_entries
 from zmqcluster.runtime.backoff import backoff_ms
-
-__all__ = [
-    "COUNT", "ENDED", "FAILED", "FAILURES", "INLINE_BYTES_MAX", "INLINE_JOBS_MAX", "JOBS", "NEVER_MS", "WAITERS_MAX",
-    "WHOLE_JOB",
-    "FailedJob", "Job", "JobRecord", "LastError", "Permit", "RetryPlan", "ReusedKey", "Status",
-    "all_just_run", "checked_records_in", "first_due_ms", "first_wake_ms", "listed_jobs", "record_of", "records_in",
-    "records_of",
-]
 
 COUNT = "zc.jobs.count"
 ENDED = "zc.jobs.ended"

@@ -7,8 +7,6 @@ imported package: Django imports an app's tasks.py only for its first task. It d
 A *mark* stands for a release and the code of one job, which a notebook or a test may change without changing a file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import sys
@@ -20,8 +18,6 @@ from weakref import WeakKeyDictionary
 
 from zmqcluster.durable.jobs.fingerprints import fingerprint
 from zmqcluster.runtime.introspection import bytecode_of
-
-__all__ = ["Release", "running_release"]
 
 # Which of their modules are imported depends on what the node has done so far.
 IGNORED_PACKAGES = (sys.stdlib_module_names | {"zmqcluster"}) - {"__main__"}

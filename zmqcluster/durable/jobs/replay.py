@@ -23,8 +23,6 @@ on them, and a change of a rule or a constant can send such a job down another b
 3. The asyncio timeout that had cancelled a step is found again among the job's timers: see ReplayedTimeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from asyncio import current_task
@@ -43,8 +41,6 @@ from zmqcluster.durable.jobs.release import running_release
 from zmqcluster.durable.jobs.row_format import SLEEP, StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import ProcessExit
 from zmqcluster.runtime.introspection import is_handling
-
-__all__ = ["GRACE_S_MAX", "DeliveryOrder", "JobHistory", "Turn", "awaits_only_steps"]
 
 # --- the history
 

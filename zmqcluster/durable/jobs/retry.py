@@ -10,20 +10,17 @@ The command line gives one ``from_step`` to many jobs, and may be run again afte
 without ``repeat``, which refuses whatever may double an effect.
 """
 
-from __future__ import annotations
-
 from zmqcluster.core import decode
 from zmqcluster.durable.jobs.listing import job_rows
 from zmqcluster.durable.jobs.outcomes import is_removed, remove_failed
-from zmqcluster.durable.jobs.record import JOBS, FailedJob, Job, RetryPlan
+from zmqcluster.durable.jobs.record import FailedJob, Job, RetryPlan
 from zmqcluster.durable.jobs.row_format import WAIT, StepRecord, Tries, decode_name, encode_name, row_key, step_name
 from zmqcluster.durable.jobs.signals import wait_name
 from zmqcluster.durable.once.reply_rows import window_s_of
 from zmqcluster.durable.rows.collection import reader_of
 from zmqcluster.durable.state.saved_state import SavedState
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import UsageError
-
-__all__ = ["plan_retry", "reopen_failed"]
 
 NAMED_MAX = 5  # steps in one error
 COMPENSATED = (

@@ -11,8 +11,6 @@ own. The job's code must not get the KeyReused, because it might compensate for 
 A call always tries its own key first. So after a ``retry``, a call with the first arguments still counts once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
@@ -28,8 +26,6 @@ from zmqcluster.durable.once.kept_replies import STEP_KEY, encoded_text
 from zmqcluster.errors import KeyReused
 from zmqcluster.otp.server.handler_calls import STORED_KEY
 from zmqcluster.stores.store import Key
-
-__all__ = ["KeyedCall", "call_with_key", "key_after_reuse"]
 
 CALL_LENGTH_MAX = 500
 PROBLEM = REUSED_KEY + (

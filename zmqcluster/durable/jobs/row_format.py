@@ -12,20 +12,11 @@ A row may have further fields from a later release, which are ignored. record.py
 its first rows inline.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DecodeError, EncodeError
 from zmqcluster.native.codec import encode_stored
-
-__all__ = [
-    "SLEEP", "VALUE_BYTES_MAX", "WAIT",
-    "Outcome", "StepRecord", "Tries",
-    "check_id", "decode_name", "encode_bounded", "encode_name", "encode_result", "is_job_id", "row_key", "row_name",
-    "row_range", "step_name",
-]
 
 SLEEP, WAIT = -1, -2  # the fingerprints of steps that have no arguments
 

@@ -7,8 +7,6 @@ function has raised. If the saved arguments or the limit no longer fit the code,
 job waits for another release.
 """
 
-from __future__ import annotations
-
 import logging
 import traceback
 from typing import Any
@@ -36,8 +34,6 @@ from zmqcluster.exits import Crashed
 from zmqcluster.integrations.sentry import report_job_failure
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.runtime.forked_child import end_child_of_loop
-
-__all__ = ["JobRunner", "end_as_failed"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -10,15 +10,9 @@ This is noted in the details of the job's record, which only handlers change. So
     "unreceived"   [the steps that have a signal, and whose end is not saved]
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = [
-    "EARLY_MAX", "NAME_LENGTH_MAX", "SIGNALS", "Signals", "awaited_in", "checked_signal", "signal_of", "wait_name",
-]
 
 NAME_LENGTH_MAX = 200  # of a signal, and of a step
 EARLY_MAX = 64  # signals of one job whose waits have not begun

@@ -13,8 +13,6 @@ A DataChange is a stored format. It names its object by the *path* to it, which 
 lead there from the arguments, as they were before the step.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections import deque
@@ -30,8 +28,6 @@ from zmqcluster.durable.jobs.fingerprints import PLAIN, fingerprint
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
-
-__all__ = ["DataChange", "DataSnapshot", "Path", "Rewrite", "is_record", "objects_along"]
 
 CLASSES_MAX = 1024
 UNSET = object()  # stands for a field without a value, or a missing key

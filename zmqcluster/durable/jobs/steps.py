@@ -17,8 +17,6 @@ Rules:
 - A try begins only with a slot of the node, on a server that the store has confirmed, in an attempt that is not ending.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools
@@ -53,8 +51,6 @@ from zmqcluster.integrations.sentry import WORK_SCOPE, StepScope
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.runtime.backoff import backoff_ms, chosen_delay_ms, retry_after_ms
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-
-__all__ = ["STEPS", "Steps"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -28,8 +28,6 @@ Losses under another release say nothing about this one. After a deploy or a rol
 repeated losses, and resumes without a calm or a turn. To notice that, it wakes now and then during a long pause.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zmqcluster.durable.jobs.attempt import Attempt
@@ -37,8 +35,6 @@ from zmqcluster.durable.jobs.record import Job, JobRecord, RepeatedLosses, recor
 from zmqcluster.durable.jobs.release import running_release
 from zmqcluster.durable.state.agenda import SKEW_MS, spread_backoff_ms
 from zmqcluster.runtime.backoff import BACKOFF_MS_MAX
-
-__all__ = ["LENDING_LOSSES", "Suspects", "is_killer", "is_suspicious", "mark_attempt", "sleep_ms"]
 
 LOSSES_MIN = 12  # with fewer, some failovers in a row would make all jobs of a class resume one by one
 LENDING_LOSSES = 5  # from so many on, a job gives its permits back during its pauses, which are then long

@@ -12,8 +12,6 @@ Rules:
   variables, and a resumed job, which skips its finished steps, would go on with other ones than before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
@@ -35,9 +33,6 @@ from zmqcluster.integrations.django.detection import ready_django
 from zmqcluster.runtime.backoff import Backoff, RetryOn, matches_retry_on
 from zmqcluster.runtime.computing import NamedWork
 from zmqcluster.stores.store import Key
-
-__all__ = ["STEP", "RunningStep", "StepFunction", "run_in_thread"]
-
 
 STEP: ContextVar[RunningStep | None] = ContextVar("zmqcluster.step", default=None)  # the running task's try
 # A task that is only a message, as in ``gather(worker.add(1), worker.add(2))``, sends it in the order of its creation.

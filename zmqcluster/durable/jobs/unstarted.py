@@ -14,8 +14,6 @@ A cancellation uses up the idempotency key of its letter, unless that is a *dupl
 has the same method and key. The cancellation may overtake that letter, whose job must still start.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
@@ -27,12 +25,6 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key
 from zmqcluster.support.secret_text import masked_text
-
-__all__ = [
-    "REPAIR", "Unstarted",
-    "cancel_unstarted", "cancelled_letter", "find_letter", "is_cancellation", "is_of_duplicate", "is_sent_after",
-    "job_id_of", "may_be_letter", "unstarted_work", "with_limit",
-]
 
 REPAIR = "@job repair"  # the typed method for an operator's commands
 CANCELLER = "zc.cancelled"  # the kind of a cancellation's sender, whose name is that of the job

@@ -17,8 +17,6 @@ A job that expects a grant, or a further signal, first *lingers*: it stays in me
 grows with the steps that it would replay. Its record says "running" meanwhile, and listings show it as suspended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Generator
@@ -40,8 +38,6 @@ from zmqcluster.durable.rows.collection import reader_of
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.errors import ClusterError
 from zmqcluster.runtime.process import spawn
-
-__all__ = ["AWAKE_S_MAX", "AwaitedJob", "Reason", "Waits"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -25,8 +25,6 @@ Reservations are rows of ``waiting``, under a prefix that no group has. Release 
 whereas it would warn of another table, and would take further rows of ``holders`` for permits that may run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
@@ -39,8 +37,6 @@ from typing import Any, NamedTuple
 from zmqcluster.durable.limits.protocol import PermitRequest, request_of, time_of_ticket
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS, decode_table_key, decode_value, encode_table_key
 from zmqcluster.durable.rows.table import Table
-
-__all__ = ["PRIORITY_MAX", "RESERVED", "CachedTable", "PermitBacklog", "Reservation", "Reservations"]
 
 PRIORITY_MAX = 1_000_000
 RANK_LENGTH = 6  # hexadecimal digits

@@ -22,8 +22,6 @@ A corrupt state cannot be rewritten. The limit frees the slot all the same, and 
 job uses no permit that it had: it asks again for a lost try, and checks the limit's holders for a permit that it kept.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
@@ -37,7 +35,7 @@ from zmqcluster.core import UndroppableMessage, current_scheduler
 from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.jobs.pool import NODE_JOBS
-from zmqcluster.durable.jobs.record import JOBS, Job, JobRecord, Permit, checked_records_in, records_in
+from zmqcluster.durable.jobs.record import Job, JobRecord, Permit, checked_records_in, records_in
 from zmqcluster.durable.limits.protocol import (
     GRANT,
     RESERVE,
@@ -52,7 +50,7 @@ from zmqcluster.durable.limits.settings import DECLARED, ORDERED, key_of_limit
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
 from zmqcluster.durable.state.peer_requests import answers_of_all
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.state_format import TIMEOUTS
+from zmqcluster.durable.state.state_format import JOBS, TIMEOUTS
 from zmqcluster.durable.state.state_writer import AWAKE, awake_servers, current_writer
 from zmqcluster.durable.workers.call import NotHosted, call_job, is_running, stored_jobs
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, RemoteError, RestartsExceeded, StartFailed
@@ -64,22 +62,6 @@ from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import REVISION_BITS
 from zmqcluster.stores.store import Key, Saved
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "ANSWER_S",
-    "Courier",
-    "Lookahead",
-    "PermitReport",
-    "WorkerPresence",
-    "is_declared",
-    "is_ordered",
-    "letter_to_limit",
-    "permit_of",
-    "presence_of",
-    "request_for",
-    "revoke_permits",
-    "worker_of",
-]
 
 log = logging.getLogger("zmqcluster.cluster")
 

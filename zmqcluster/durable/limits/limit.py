@@ -4,8 +4,6 @@ A limit is a ``Workers`` with one key. Each limit has a server class of its own,
 store. The ``Limit`` object checks arguments, and calls that worker.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import cache
@@ -33,8 +31,6 @@ from zmqcluster.errors import ConfigError, NotInProcess
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.row_store import RowStore
-
-__all__ = ["Limit"]
 
 NAME = re.compile(r"[\w.:/-]{1,100}")
 GROUP_LENGTH_MAX = 200

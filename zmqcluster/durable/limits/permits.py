@@ -26,8 +26,6 @@ Rules:
   removed it, and its permit is a *stray*, which is given back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -73,8 +71,6 @@ from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key
-
-__all__ = ["GRANT_METHOD", "AttemptPermits", "NodeLimits", "ServerPermits", "node_limits"]
 
 # The requests of one job in the backlog of a limit. They are few, because the job's server saves each.
 ASKED_MAX = 16  # for each group and priority

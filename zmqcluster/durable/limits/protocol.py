@@ -29,31 +29,10 @@ The limit learns of a phase late: from a letter of the job, from an answer, or f
 ``TRANSITIONS`` says what the limit does then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from math import ceil
 from typing import Any, Final, NamedTuple
-
-__all__ = [
-    "GRANT",
-    "RESERVE",
-    "STALLED_MS",
-    "TRANSITIONS",
-    "GrantAnswer",
-    "GrantPace",
-    "JobSide",
-    "LimitSide",
-    "PermitRequest",
-    "Phase",
-    "RateWindow",
-    "Transition",
-    "new_ticket",
-    "request_of",
-    "ticket_in_place_of",
-    "time_of_ticket",
-]
 
 # A limit or a worker that has not run for so long is taken to be down. This outlasts a failover and the next scan for
 # alarms and mail.

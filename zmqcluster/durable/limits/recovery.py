@@ -14,8 +14,6 @@ the limit only waits for the letter that releases the permit.
 - ``forget`` deletes a removed limit, and refuses one in use, which would lose its holders, backlog and overrides.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter
@@ -54,8 +52,6 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.row_store import InboxRange
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.support.own_command import own_command
-
-__all__ = ["ReservationReport", "audit", "check_not_active", "check_unused", "is_holder", "wake_stranded_jobs"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -11,14 +11,12 @@ Rules:
 - In an ordered limit, a holder that loses its slot leaves a *reservation*, unless its job has said that it is done.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import field
 from itertools import islice
 from typing import Any, NamedTuple
 
-from zmqcluster.core import UndroppableMessage, current_scheduler
+from zmqcluster.core import UndroppableMessage, call, cast, current_scheduler
 from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.durable.limits.backlog import PermitBacklog, Reservation, Reservations
 from zmqcluster.durable.limits.delivery import Courier, Lookahead, PermitReport
@@ -48,11 +46,9 @@ from zmqcluster.durable.rows.table import Table
 from zmqcluster.durable.state.saved_state import own_state
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid, Ref
-from zmqcluster.otp.gen_server import GenServer, call, cast
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.runtime.process import cancel_timer, send_after, spawn, spawn_link
-
-__all__ = ["LimitServer"]
 
 AUDIT = "zc.audit"  # the alarm of the audit. It also starts a limit that has work
 AUDIT_S = 10.0

@@ -4,8 +4,6 @@ A setting of None means no bound. The settings in force are those that the code 
 ``Limit.set`` on top of them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -16,21 +14,6 @@ from zmqcluster.core import message
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "DECLARED",
-    "HOLDERS_MAX",
-    "KIND_PREFIX",
-    "ORDERED",
-    "SHOWN_HOLDERS_MAX",
-    "LimitHolder",
-    "LimitSettings",
-    "LimitStatus",
-    "checked_settings",
-    "is_amount",
-    "is_limit",
-    "key_of_limit",
-]
 
 KIND_PREFIX = "zmqcluster.limit:"
 HOLDERS_MAX = 100_000  # also without ``running``, because all holders are in the limit's memory

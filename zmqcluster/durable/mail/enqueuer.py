@@ -10,8 +10,6 @@ The node deletes its row when it stops. The row's alarm is the time at which it 
 next node that opens a row after that time deletes it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
@@ -29,8 +27,6 @@ from zmqcluster.runtime.process import register
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites, Stage
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["ENQUEUER", "KIND", "Enqueuer", "current_enqueuer"]
 
 KIND = "zc.enqueuers"  # of the rows
 SENDER_KIND = "zc.node"  # of the sender of the letters, whose name is that of the node

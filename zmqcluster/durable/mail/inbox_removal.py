@@ -15,8 +15,6 @@ The removal takes the letters of its first read, and those that the worker sends
 after ``forget`` began, and is left for the worker's next state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from uuid import uuid4
 
@@ -26,8 +24,6 @@ from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.store import Change, Key, Saved
-
-__all__ = ["InboxRemoval"]
 
 HELD_BYTES_MAX = 16 * 1024 * 1024  # of the letters in one commit; further ones are returned one by one, before it
 TRIES_MAX = 100

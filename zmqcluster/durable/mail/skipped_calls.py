@@ -4,6 +4,4 @@ Those releases answer a call that repeats an idempotency key with other argument
 as a parked letter with the call, to a kind that no node runs. The tools show and drop it, and never retry it.
 """
 
-__all__ = ["SKIPPED_CALLS"]
-
 SKIPPED_CALLS = "skipped.calls"

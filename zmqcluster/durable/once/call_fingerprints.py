@@ -23,8 +23,6 @@ The normal form is a stored format, with these rules:
   a call with such an argument is refused.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextvars import Context, ContextVar
@@ -49,8 +47,6 @@ from zmqcluster.native.shapes.library_shape import library_shape
 from zmqcluster.native.shapes.model_shape import generated_fields, is_model
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.native.shapes.shape import Shape
-
-__all__ = ["checksum_as_given", "checksum_of", "hashes_of"]
 
 PLAIN = frozenset((type(None), int, str, bytes))  # their values are their own normal forms
 CACHED_MAX = 1_024  # methods, and classes

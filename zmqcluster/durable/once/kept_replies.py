@@ -18,27 +18,12 @@ Release 0.1.0 writes only the first entry. A reply without a record comes from t
 applies to every method. It gets a record with ANY_METHOD when it is copied to a row.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from zmqcluster.core import copy_value, hash64
 from zmqcluster.durable.state.state_format import REPLIES
-
-__all__ = [
-    "ANY_METHOD",
-    "MISSING",
-    "REFUSED",
-    "REPLIES_MAX",
-    "STEP_KEY",
-    "Found",
-    "KeptReplies",
-    "ReplyRecord",
-    "encoded_text",
-    "hash_of_method",
-]
 
 RECORDS = "zc.once"
 FINGERPRINTS = "zc.once.fingerprints"

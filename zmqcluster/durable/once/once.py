@@ -18,8 +18,6 @@ waits for room, as a letter does.
 Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Coroutine
@@ -69,8 +67,6 @@ from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.otp.server.handler_call_format import note_handled
 from zmqcluster.otp.server.handler_calls import STORED_KEY, attach_traceback, unpacked_arguments, with_reply
 from zmqcluster.stores.row_store import Stage
-
-__all__ = ["FIRST_TRY", "RETRY", "STEP_RETRY", "TOO_LATE", "TRY", "call_once", "refuse_misfit"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -25,8 +25,6 @@ and in the same request for the keys of the calls in its mailbox.
     KnownKeys     a filter in memory that shows that a key is new
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Collection, Iterator
@@ -48,26 +46,13 @@ from zmqcluster.durable.once.kept_replies import (
     hash_of_method,
 )
 from zmqcluster.durable.rows.collection import reader_of
-from zmqcluster.durable.state.agenda import Feature
+from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import REPLIES, decode_or_keep
 from zmqcluster.errors import EncodeError, StateNotEncodable, StateTooLarge
 from zmqcluster.native.codec import encode_stored
 from zmqcluster.support.constants import STATE_BYTES_MAX
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "GENERATIONS",
-    "KEYS_MAX",
-    "NODE_KEYS_MAX",
-    "Generations",
-    "KnownKeys",
-    "ReplyRows",
-    "RowsOfKey",
-    "position_of",
-    "prefix_of",
-    "window_s_of",
-]
 
 WINDOW_S = 86_400.0  # unless the class has ``once_window_s``
 DIGEST_BYTES = 16

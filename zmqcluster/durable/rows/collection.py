@@ -19,8 +19,6 @@ snapshot.
     CollectionAttribute   the descriptor that gives a server its Log or Table
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
@@ -45,26 +43,6 @@ from zmqcluster.native.codec import encode_stored
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.stores.row_store import Page, RowRange, RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = [
-    "PAGE_ROWS",
-    "VALUE_BYTES_MAX",
-    "WATCHED_MAX",
-    "Collection",
-    "CollectionAttribute",
-    "KeyType",
-    "Row",
-    "RowId",
-    "RowIteration",
-    "RowReader",
-    "RowSource",
-    "ServerRows",
-    "key_after",
-    "reader_of",
-    "rows_of",
-    "unread_range",
-]
-
 
 _new = object.__new__
 

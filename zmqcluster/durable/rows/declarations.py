@@ -12,8 +12,6 @@ When a server starts, the Logs and Tables of its saved state are compared with t
     a Log or Table           a plain attribute       ``code_change`` replaces it, or the server does not start
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 from collections.abc import Container, Generator, Mapping
@@ -35,8 +33,6 @@ from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.native.annotations import Scope, named_by
 from zmqcluster.stores.row_store import Stage
-
-__all__ = ["changing_code", "install_collections", "open_collections"]
 
 ORDERED_KEYS = (str, bytes, int, tuple)  # a prefix or a bound of another type would match nothing
 CLASSES: dict[str, type[Collection]] = {Log._TYPE: Log, Table._TYPE: Table}

@@ -9,8 +9,6 @@ A step begins after a commit, or when the node makes its periodic round over idl
 two handlers, because it queues the server's state for a commit, and a running handler may have half changed that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial
@@ -22,8 +20,6 @@ from zmqcluster.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, Collec
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ClusterError
 from zmqcluster.stores.row_store import Page
-
-__all__ = ["DELETED_ROWS_MAX", "collect_garbage", "delete_later", "drop"]
 
 DELETED_ROWS_MAX = 1_000  # in one step
 

@@ -23,9 +23,6 @@ from zmqcluster.durable.rows.stored_format import COLLECTION, END, LOG, START, p
 from zmqcluster.errors import BadPosition, DecodeError, UsageError
 from zmqcluster.otp.streams.resumable import ResumePosition
 
-__all__ = ["Log", "LogMark", "Position", "parse_position"]
-
-
 POSITION_MAX = 2**63 - 2
 TEXT = re.compile(r"(-1|[0-9]{1,19})|([0-9]{1,19})-([0-9a-f]{8})([0-9a-f]{8})([0-9a-f]{8})")
 

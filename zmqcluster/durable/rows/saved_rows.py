@@ -4,8 +4,6 @@ A view reads nothing until it is asked. It has the positions of the state that i
 are at the time of the read.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any, NoReturn, cast
 
@@ -19,8 +17,6 @@ from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = ["SavedLog", "SavedTable", "saved_collections", "states"]
 
 
 async def states(kind: str, after: str = "") -> AsyncIterator[tuple[str, dict[str, Any]]]:

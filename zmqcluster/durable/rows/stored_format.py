@@ -23,8 +23,6 @@ The keys of a Table are encoded so that the order of the bytes is the natural or
 Keys of different types are ordered by their tags. Source: the tuple layer of FoundationDB, with other tags.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, date, datetime, timedelta
 from typing import Any, NamedTuple
@@ -36,39 +34,6 @@ from zmqcluster.durable.state.state_format import noted_entries
 from zmqcluster.errors import DecodeError, UsageError
 from zmqcluster.native.brief_text import outline
 from zmqcluster.native.codec import decode_stored, encode_stored
-
-__all__ = [
-    "AFTER_ALL_KEYS",
-    "AWARE_TAG",
-    "BYTES_TAG",
-    "COLLECTION",
-    "DATE_TAG",
-    "DROPPED",
-    "END",
-    "ESCAPED_ZERO",
-    "GARBAGE",
-    "ID_TAG",
-    "INT_TAG",
-    "KEY_BYTES_MAX",
-    "LOG",
-    "NAIVE_TAG",
-    "NEGATIVE_TAG",
-    "ROWS",
-    "START",
-    "STR_TAG",
-    "TABLE",
-    "TERMINATOR",
-    "TUPLE_TAG",
-    "CollectionHead",
-    "decode_table_key",
-    "decode_value",
-    "encode_table_key",
-    "encode_value",
-    "heads_of",
-    "position_key",
-    "prefix_range",
-    "saved_heads",
-]
 
 ROWS = "zc.rows"
 GARBAGE = "zc.garbage"

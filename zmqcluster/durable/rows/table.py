@@ -37,9 +37,6 @@ from zmqcluster.durable.rows.stored_format import (
 from zmqcluster.errors import UsageError
 from zmqcluster.native.brief_text import outline
 
-__all__ = ["Table", "find_mismatch"]
-
-
 Prefix = str | bytes | tuple[Any, ...]
 
 TYPE_NAMES = {

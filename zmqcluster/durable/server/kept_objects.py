@@ -8,8 +8,6 @@ Otherwise a later change through ``self._open`` would be confirmed, and never sa
 recorded before the call, which may move, replace or remove them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from contextlib import suppress
@@ -22,9 +20,6 @@ from zmqcluster.core import encode, shared_parts
 from zmqcluster.errors import ClusterError
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import has_fields
-
-__all__ = ["KeptObject", "encoding_or_id", "keep_fields", "restored"]
-
 
 CLASSES_MAX = 1024
 COLLECTIONS = (dict, list, tuple, deque, set, frozenset)

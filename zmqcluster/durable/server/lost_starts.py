@@ -15,8 +15,6 @@ Its name is a hash, because the row or its tombstone may outlast a ``forget``, a
 A mark only protects the node, so a worker starts without one if the store refuses it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any, NamedTuple
@@ -30,8 +28,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.stores.last_commit import STARTS_KIND
 from zmqcluster.stores.row_store import InboxRange, Stage
 from zmqcluster.stores.store import Change, Key, Saved
-
-__all__ = ["MarkedStart", "may_be_suspect"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -1,7 +1,5 @@
 """Comparison of the stores of connected nodes: a server that moves to a node with another store loses its state."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress
@@ -14,8 +12,6 @@ from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive
 from zmqcluster.stores.store import Store
-
-__all__ = ["NAME", "OtherStores"]
 
 log = logging.getLogger("zmqcluster.durable")
 

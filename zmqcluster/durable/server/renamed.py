@@ -4,8 +4,6 @@ The state then has the version of the class, lacks a declared attribute, and has
 declared one. A release that only adds attributes finds no unknown one, and the release before it lacks none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,8 +17,6 @@ lazy from zmqcluster.values.converter import Making, Misfit
 lazy from zmqcluster.values.hint import field_hints
 lazy from zmqcluster.values.reader import HintReader
 lazy from zmqcluster.values.rules import BUS
-
-__all__ = ["check_not_renamed"]
 
 
 def check_not_renamed(fields: DurableFields, server: Any, state: bytes, extra_fields: dict[str, Any], key: str) -> None:

@@ -9,8 +9,6 @@ an unsaved attribute, such as a subscription, a task or a deferred reply. So it 
 ``Workers``, whose ``init`` may take arguments.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.cluster.replica_keys import REGISTRIES
@@ -25,8 +23,6 @@ from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.start import VIA
 from zmqcluster.otp.streams.open_streams import has_open_streams
 from zmqcluster.runtime.introspection import ids_used_by_tasks
-
-__all__ = ["RestartDue", "should_restart", "take_down"]
 
 ROLLED_BACK = Crashed("Refusal", "a refused call has changed the saved state", "")
 

@@ -8,8 +8,6 @@ The rollback cannot repair attributes that are not saved, so a worker that has s
 the servers that keep running, it restores the objects that something else refers to in place: see kept_objects.py.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import SimpleNamespace
 from typing import Any
@@ -19,8 +17,6 @@ from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.server.kept_objects import encoding_or_id, restored
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ClusterError, UsageError
-
-__all__ = ["roll_back"]
 
 REPLY_WITHDRAWN = "this call has run, but its reply was given by another call, which was then refused and rolled back"
 

@@ -19,8 +19,6 @@ Rules:
 - So does a call that is refused, unless the class sets ``roll_back_refusals`` to False: see rollback.py and restart.py.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -46,7 +44,7 @@ from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, S
 from zmqcluster.durable.jobs.commands import sweep_starts
 from zmqcluster.durable.jobs.host import ServerJobs, check_store
 from zmqcluster.durable.jobs.outcomes import hint_own_inbox
-from zmqcluster.durable.jobs.record import ENDED, FAILED, JOBS
+from zmqcluster.durable.jobs.record import ENDED, FAILED
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
@@ -55,13 +53,15 @@ from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
 from zmqcluster.durable.server.renamed import check_not_renamed
 from zmqcluster.durable.server.restart import RestartDue, should_restart, take_down
 from zmqcluster.durable.server.rollback import roll_back
-from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue, Feature
+from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue
+from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
 from zmqcluster.durable.state.lost_casts import report_lost_casts, report_lost_messages
 from zmqcluster.durable.state.saved_state import Forgotten, SavedState
 from zmqcluster.durable.state.state_format import (
     ALARMS,
     DEADLINE,
+    JOBS,
     MARKS,
     REPEATS,
     RETRIES,
@@ -83,18 +83,6 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = [
-    "DUPLICATE",
-    "NO_QUORUM",
-    "LoadedState",
-    "ServerState",
-    "begin_to_end",
-    "handle_info",
-    "load_state",
-    "restore_state",
-    "wait_until_saved",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -8,8 +8,6 @@ a copy would not be saved, and is an error at the next ``yield``. A Log or a Tab
 those bytes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any, NamedTuple, NoReturn
 
@@ -21,8 +19,6 @@ from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState
 from zmqcluster.durable.state.state_format import decode_entries
 from zmqcluster.errors import EncodeError, UsageError
 from zmqcluster.runtime.process import dictionary
-
-__all__ = ["SettledState"]
 
 OLDER_COPIES_MAX = 8  # of attributes that have changed since; they are checked when the generator ends
 

@@ -12,8 +12,6 @@ Release 0.2 left a *marker*, a state of its own, for each kind with repeating al
 and records in the marker that it has finished. So a search that was killed is repeated by the next node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
@@ -33,8 +31,6 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.row_store import RowStore, Stage
 from zmqcluster.stores.sql_store import Schema, SqlStore
 from zmqcluster.stores.store import Change, Key
-
-__all__ = ["StoreUpgrade", "change_to_upgraded"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -4,8 +4,6 @@ A callback is kept with the rows and letters that its handler has written, so wh
 discards the callback too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -24,8 +22,6 @@ from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import spawn
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["after_commit", "start_after_deletion"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -24,8 +24,6 @@ The file also holds the two coroutines with which an inbox awaits async handlers
 awaits only Python's own type of coroutine, so this file must stay uncompiled.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache
@@ -61,22 +59,6 @@ from zmqcluster.native.annotations import signature
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.runtime.backoff import backoff_ms
 from zmqcluster.runtime.process import cancel_timer, send_after
-
-__all__ = [
-    "FULL",
-    "SKEW_MS",
-    "Agenda",
-    "AgendaDue",
-    "Feature",
-    "FullForNow",
-    "Work",
-    "await_each",
-    "finish_later",
-    "is_failure",
-    "is_misfit_error",
-    "misfit",
-    "spread_backoff_ms",
-]
 
 FORGOTTEN = Shutdown("forgotten")  # the exit reason in place of Superseded that causes no restart
 SKEW_MS = 1_000  # tolerated clock skew: between two hosts, or between the wall clock and the timers' clock

@@ -12,8 +12,6 @@ A state is an encoded dict. Its entries that are not fields of the class are the
   can run side by side, until a ``code_change`` that names them has run. Each is logged once.
 """
 
-from __future__ import annotations
-
 import ast
 import copy
 import dataclasses
@@ -36,8 +34,6 @@ from zmqcluster.native.wire_names import wire_name
 from zmqcluster.otp.server.durability import OF_HANDLES
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.support.constants import STATE_BYTES_MAX
-
-__all__ = ["IMMUTABLE", "DurableFields", "check_annotations_in_init", "claim_kind", "convert"]
 
 log = logging.getLogger("zmqcluster.durable")
 

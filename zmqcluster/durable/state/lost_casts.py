@@ -4,16 +4,12 @@ So are the other messages that a stale server takes along, such as broadcasts. T
 instance, because that may have got its own copy.
 """
 
-from __future__ import annotations
-
 import logging
 
 from zmqcluster.core import count_dropped, current_scheduler
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["report_lost_casts", "report_lost_messages"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -1,13 +1,9 @@
 """Orphans: what a crashed durable server leaves for its restart on this node, such as the casts in its mailbox."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.stores.store import Key
-
-__all__ = ["Orphans"]
 
 KEPT_S = 5.0  # how long they wait for the restart: enough to load the state, and for a backoff
 

@@ -4,8 +4,6 @@ A *member* is a connected node that is not a client. A *host* is a node that can
 because it runs the workers of a kind. A node does not know which of its peers are hosts, so it has to ask them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
@@ -14,8 +12,6 @@ from zmqcluster.core import current_scheduler, hash64
 from zmqcluster.errors import ClusterError
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import is_connected, node
-
-__all__ = ["HostAnswer", "answers_of_all", "ask_all", "ask_any", "ask_hosts"]
 
 T = TypeVar("T")
 

@@ -15,8 +15,6 @@ Signs cannot be relied on if the work blocks the event loop. The node then yield
 after each further refusal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable
@@ -27,8 +25,6 @@ from zmqcluster.core import CommitTracker, current_scheduler
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["SIGN", "Rivalry"]
 
 SIGN = "zc.alive"  # entry of the state: [node, Unix time in ms]
 SIGN_EVERY_S = 2.5

@@ -5,16 +5,12 @@
 An event stays saved until it is handled. If its handler raises, it is dropped, as a cast from the mailbox is.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.otp.state_machine_events import Event, Internal, Told
-
-__all__ = ["SavedEvents"]
 
 POSTPONED = "zc.postponed"
 

@@ -9,8 +9,6 @@ A state is *settled* when a handler returns: it is then encoded, and queued for 
 The functions at the end of the file find the state of the server that calls them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable
@@ -20,27 +18,14 @@ from zmqcluster.core import CommitTracker, UndroppableMessage, caller, current_s
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.commit.pending_rows import PendingRows
-from zmqcluster.durable.state.agenda import Agenda, Feature
+from zmqcluster.durable.state.agenda import Agenda
+from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms
 from zmqcluster.errors import NotInProcess, ProcessExit, ServerExited, UsageError
 from zmqcluster.exits import Shutdown
 from zmqcluster.otp.server.handler_calls import STORED_KEY
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.stores.store import Key
-
-__all__ = [
-    "ASLEEP",
-    "DRY_RUN",
-    "OWN_KEY",
-    "Forgotten",
-    "SavedState",
-    "is_dry_run",
-    "own_key",
-    "own_server",
-    "own_state",
-    "saved",
-]
-
 
 ASLEEP = Shutdown("asleep")  # the exit reason after ``sleep_after_s``, or above ``max_awake``
 OWN_KEY = "zmqcluster.own_key"  # in the dictionary of a process that runs beside a durable server

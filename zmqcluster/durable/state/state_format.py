@@ -26,8 +26,6 @@ only if the alarm still has its time, and an entry of REPEATS may have lost its 
 into the REPEATS of a state with a deadline. That is no alarm, and is ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from zlib import crc32
@@ -36,35 +34,6 @@ from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode_stored, encode_noted, encode_stored, join_notes, split_notes, split_parts
 from zmqcluster.native.notes import Undecoded
-
-__all__ = [
-    "ALARMS",
-    "DEADLINE",
-    "EXPIRY",
-    "FORMER_LIVES",
-    "IMPORTING",
-    "JOBS",
-    "MARKS",
-    "NEVER_MS",
-    "NOTES",
-    "REPEATS",
-    "REPLIES",
-    "RETRIES",
-    "ROLLBACK_ALARM",
-    "SENT",
-    "TIMEOUTS",
-    "attempts_of",
-    "decode_entries",
-    "decode_or_keep",
-    "decode_state",
-    "encode_state",
-    "entry_of",
-    "is_placeholder",
-    "next_wake_ms",
-    "noted_entries",
-    "stalled_repeats",
-    "with_entries",
-]
 
 NOTES = "zc.notes"
 REPLIES = "zc.replies"

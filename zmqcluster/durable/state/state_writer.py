@@ -16,8 +16,6 @@ finds its job in the store, and then starts the worker, whose ``init`` could sav
 in between. So ``forget`` first *announces* itself on each node, which waits for its job calls, and delays new ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection, Container, Generator, Iterable
@@ -38,22 +36,6 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.store import Key, Saved, Store
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "AWAKE",
-    "CHECK_S",
-    "CLIENT_LISTENER",
-    "END_S_MAX",
-    "HOLD_S_MAX",
-    "LISTENER",
-    "STORE_ADVICE",
-    "AwakeServers",
-    "HostedIndexes",
-    "StartGate",
-    "StateWriter",
-    "awake_servers",
-    "current_writer",
-]
 
 LISTENER = "zmqcluster.store_problems"  # the name of the process that receives news from the writers of other nodes
 CLIENT_LISTENER = "zmqcluster.store_news"  # the name of the process that receives the problems on a client

@@ -5,14 +5,10 @@ is off. It is an object of a higher layer: tools/monitoring/work_tracer.py. A *t
 the work. Work that begins outside a trace has "", which is not stored, and makes no span.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Literal, NamedTuple, Protocol
 
 from zmqcluster.stores.store import Key
-
-__all__ = ["Destination", "Tracer", "trace_with", "tracer"]
 
 
 class Destination(NamedTuple):

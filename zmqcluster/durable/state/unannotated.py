@@ -4,8 +4,6 @@ Most are constants, and some stand for what ``init`` sets up, as ``client = None
 error only when a handler gives it a value that could have been saved, or changes its contents through ``self``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 
@@ -13,8 +11,6 @@ from zmqcluster.core import Call, encode
 from zmqcluster.durable.state.fields import IMMUTABLE
 from zmqcluster.errors import EncodeError, UsageError
 from zmqcluster.ids import Pid, Ref
-
-__all__ = ["ClassContainer", "UnannotatedAttributes", "watch_containers"]
 
 NOT_ASSIGNED = object()
 CONTAINERS = (list, dict, set, deque)

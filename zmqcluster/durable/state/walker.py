@@ -4,16 +4,11 @@ A *walk* reads a page, visits it, pauses, and reads the next. The sweep of rows,
 backfill of indexes are walks. Each of them decides for itself which node walks, when, and where a walk resumes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 
 from zmqcluster.stores.row_store import Page
-
-__all__ = ["WalkPace", "pages_of", "walk"]
-
 
 SLOW_PAGE_S = 2.0  # a page that takes longer makes the next one smaller
 GROWTH = 4  # the factor by which pages grow and shrink

@@ -4,8 +4,6 @@ A *worker* is a durable server that is started on demand. Only ``Workers`` know 
 mail, jobs and ``forget`` reach them through the interfaces of this file, without importing them.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from zmqcluster.core import current_scheduler
@@ -13,16 +11,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "HANDLER_DEADLINES",
-    "NODE_WORKERS",
-    "SENT_CASTS",
-    "NodeWorkers",
-    "SentCasts",
-    "Wakers",
-    "handlers_time_left_s",
-]
 
 
 class NodeWorkers(Protocol):

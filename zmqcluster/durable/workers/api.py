@@ -9,8 +9,6 @@ committed state. Calls and casts that did not reach it are sent again, in their 
 Source: the virtual actors of Orleans.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from itertools import islice
@@ -35,9 +33,6 @@ from zmqcluster.native.annotations import signature
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.job_info import JobInfo
-
-__all__ = ["SHARDS_MAX", "Workers"]
-
 
 SHARDS_MAX = 65_536  # every node has a record and a name of each shard
 WOKEN_MAX = 1_000  # workers that the waker starts at the same time

@@ -26,8 +26,6 @@ another job has ended. Such a call asks the store before it starts the worker, w
 may be lost, so the waiting job also has a time at which it looks again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import logging
@@ -118,19 +116,6 @@ from zmqcluster.runtime.process import spawn
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "CallRetries",
-    "NotHosted",
-    "WorkerCall",
-    "call_job",
-    "handle_template",
-    "is_running",
-    "start_for_call",
-    "stored_jobs",
-    "wake_job",
-    "wakeups_in_flight",
-]
 
 OTHER_RELEASE = (
     "The arguments fit the method of this program, but the worker runs on {}, whose program is another release. "

@@ -9,8 +9,6 @@ A worker in a shard has no registered name. Messages go to its *address*, a name
 uses the layout that a host has named.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -24,9 +22,6 @@ from zmqcluster.durable.workers.starter import DIRECTORIES, Layout, Place, Worke
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
-
-__all__ = ["Directory", "SwitchingLayout", "directory_of"]
-
 
 FOLLOW_S = 5.0  # how long a client looks for keys in former layouts, unless a host names them again
 

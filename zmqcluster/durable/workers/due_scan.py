@@ -11,8 +11,6 @@ A shard starts without its workers. Its node therefore scans at once, one time f
 also starts the workers that are due before the next scan: their timers have ended with them.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable
@@ -30,8 +28,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.aligned_timers import until_multiple
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import monitor, receive, register
-
-__all__ = ["SCAN_S", "DueScan"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

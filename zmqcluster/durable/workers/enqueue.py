@@ -5,8 +5,6 @@ Whatever can be wrong with a letter raises at its send. In a job's step, a lette
 that a step that runs again does not send it twice.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading
@@ -26,8 +24,6 @@ from zmqcluster.durable.workers.waker import NodeWakers
 from zmqcluster.errors import ConfigError, Overloaded, UsageError
 from zmqcluster.runtime.introspection import is_awaited
 from zmqcluster.stores.store import Key
-
-__all__ = ["Enqueue"]
 
 INSIDE = (
     "{0}.enqueue() would commit apart from the state of this durable server, so a crash could lose one of the two, or "

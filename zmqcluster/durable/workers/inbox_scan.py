@@ -4,8 +4,6 @@ A *letter* is a stored message, and the *inbox* of a worker is its letters. A *h
 may be lost: see waker.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -18,8 +16,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import register
 from zmqcluster.stores.row_store import RowStore
-
-__all__ = ["InboxScan"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -4,8 +4,6 @@ This file checks the send, so that whatever is wrong raises at once, and not aft
 to the handler's writes. ``enqueue`` shares the checks of keys and delays.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from typing import Any
@@ -19,8 +17,6 @@ from zmqcluster.durable.workers.waker import waker_of
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.introspection import is_awaited
 from zmqcluster.stores.store import Key
-
-__all__ = ["MISFIT", "OnCommit", "check_values", "checked_delay", "checked_key"]
 
 KEY_BYTES_MAX = 2_000  # an entry of an index of PostgreSQL has at most 2,704
 OUTSIDE = (

@@ -15,8 +15,6 @@ token names its OS process, so that on the same host nobody waits for a node tha
 Nodes of 0.10.0 use the same row, and answer marks, but their tokens never say that they are members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -33,8 +31,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.support.system.processes import has_ended, pid_space
-
-__all__ = ["ANSWER_S", "OtherClusters"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -4,8 +4,6 @@ A supervisor does not always do that. A shard that has moved starts its workers 
 worker that has exceeded its restart limit waits for the next call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 
@@ -21,8 +19,6 @@ from zmqcluster.network.protocol.restart_policy import TEMPORARY
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["leave_stopped", "start_again"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -17,8 +17,6 @@ new instance, so it is sent only while no cast is unconfirmed, and nothing follo
 casts wait, the route asks for the pid.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import copy
@@ -75,20 +73,6 @@ from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.constants import BUSY_BYTES
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "CALL_BYTES",
-    "MAYBE_DONE",
-    "NOT_DONE",
-    "PAUSES_S",
-    "SEND_QUEUE",
-    "Outgoing",
-    "WorkerRoute",
-    "bytes_of",
-    "call_and_send_casts",
-    "current_send_queue",
-]
-
 
 SEND_QUEUE: NodeKey[SendQueue] = NodeKey("workers.send_queue")
 CALLER: contextvars.ContextVar[object] = contextvars.ContextVar("workers.caller")  # a ``call_and_send_casts``

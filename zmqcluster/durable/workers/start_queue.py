@@ -18,8 +18,6 @@ The queue is where a call is first known to need a start: with shards on the wor
 caller's.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict, deque
@@ -28,9 +26,6 @@ from itertools import chain
 
 from zmqcluster.core import AdmissionRule, current_scheduler
 from zmqcluster.runtime.overload import report_overload
-
-__all__ = ["StartQueue", "Ticket"]
-
 
 RUNNING_MAX = 1_000  # at the beginning of a burst
 RUNNING_MIN = 4

@@ -11,8 +11,6 @@ A *client* is a node that runs no workers, and is no member of their cluster sup
 The members therefore never count a client: not for placement, a quorum, or their shares of alarms and mail.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from functools import partial
@@ -55,22 +53,6 @@ from zmqcluster.otp import erpc
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import ScopedKeys
-
-__all__ = [
-    "DIRECTORIES",
-    "START_FOR_CALL",
-    "START_FOR_CLIENT",
-    "START_S_MAX",
-    "Layout",
-    "LayoutChanged",
-    "Place",
-    "WorkerNames",
-    "WorkerStarter",
-    "WorkerVia",
-    "check_reachable",
-    "node_at",
-    "start_remotely",
-]
 
 Place = Pid | tuple[str, str]  # an instance; or the worker's address and the node of its shard, which starts it
 

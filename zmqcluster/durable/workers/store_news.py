@@ -3,15 +3,11 @@
 A node with durable servers gets these reports in its state writer. Most clients have no store, and so no writer.
 """
 
-from __future__ import annotations
-
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.commit.store_requests import HeardProblems
 from zmqcluster.durable.state.state_writer import CLIENT_LISTENER
 from zmqcluster.runtime.process import receive
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["listen_to_store_problems", "reported_store_problem"]
 
 HEARD: NodeKey[HeardProblems] = NodeKey("workers.store_problems")
 

@@ -4,8 +4,6 @@ Nothing else would show it: no call times out, and the jobs keep their permits. 
 anyway, because their work stays due in the store.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -13,8 +11,6 @@ from typing import NamedTuple
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.ids import Pid
-
-__all__ = ["StuckHandlers"]
 
 log = logging.getLogger("zmqcluster.durable")
 

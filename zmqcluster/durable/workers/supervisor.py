@@ -15,8 +15,6 @@ workers of another. A wait times out when the remaining work has not shrunk for 
 Unless the program has set ``shutdown_s``, a slow handler and work that still shrinks get the time of the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Collection
@@ -55,8 +53,6 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.workers_node import list_workers_node
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["RUNNING", "STAND_INS", "WorkersSupervisor"]
 
 InUse = tuple[int, tuple[int, ...]]  # see ``Directory.in_use``
 Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overloaded

@@ -16,8 +16,6 @@ that fail to start; ``HintRelay``, which finds that peer; and inbox_scan.py, whi
 Two processes drive the waker while its ``Workers`` run on this node: see waker_server.py and due_scan.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -44,8 +42,6 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["PREFIX", "WAKERS", "NodeWakers", "Waker", "on_mail", "waker_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

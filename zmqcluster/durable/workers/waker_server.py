@@ -4,8 +4,6 @@ It takes the *hints* of other nodes, which tell a worker to read its letters, an
 also starts the periodic scan of the store, and the search for jobs that wait for a limit which no node runs any more.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.cluster.supervisor.joining import JOINS
@@ -22,8 +20,6 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.process import send_after, spawn_link
-
-__all__ = ["WakerServer"]
 
 SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
 

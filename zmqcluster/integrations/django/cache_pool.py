@@ -9,8 +9,6 @@ All nodes of the process share the pool. It has no more sets than were once in u
 Single operations on a list or dict are atomic, so there is no lock that a fork could copy.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import weakref
@@ -21,9 +19,6 @@ from typing import Any
 from django.core.cache import BaseCache, caches
 
 from zmqcluster.support.forks import reset_in_child
-
-__all__ = ["call_with_caches", "client_of_thread", "holds_caches", "release_all_caches", "release_caches"]
-
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -4,8 +4,6 @@ Django keeps a client in each context. A process or task that inherits the conte
 thread at the same time, and each step would leave a new client to the garbage collector.
 """
 
-from __future__ import annotations
-
 import inspect
 from contextvars import ContextVar
 from functools import wraps
@@ -16,8 +14,6 @@ from django.conf import settings
 from django.core.cache import BaseCache, caches
 
 from zmqcluster.integrations.django.cache_pool import client_of_thread
-
-__all__ = ["use_cache_proxies"]
 
 # The attributes that the program has set, for each alias.
 CHANGES: ContextVar[dict[str, dict[str, object]]] = ContextVar("zmqcluster.django_cache_changes")

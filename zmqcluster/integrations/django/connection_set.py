@@ -3,8 +3,6 @@
 One thread uses a set at a time. Source: close_old_connections and reset_queries of django.db.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable
@@ -16,9 +14,6 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from zmqcluster.integrations.django.private_names import ConnectionInternals, is_in_atomic
-
-__all__ = ["ConnectionSet"]
-
 
 log = logging.getLogger("zmqcluster.node")
 

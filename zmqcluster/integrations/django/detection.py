@@ -1,15 +1,9 @@
 """Detection of Django. Each function returns None, and imports nothing, in a program that does not use it."""
 
-from __future__ import annotations
-
 import sys
 from functools import cache
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from zmqcluster.integrations.django.integration import DjangoIntegration
-
-__all__ = ["imported_django", "ready_django"]
+lazy from zmqcluster.integrations.django.integration import DjangoIntegration
 
 
 def imported_django(module: str = "django") -> DjangoIntegration | None:

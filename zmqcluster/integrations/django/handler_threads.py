@@ -7,8 +7,6 @@ handler, as for each request, would have no bound. So each run of a handler or t
 A run that holds a transaction or an iterator waits for no other: those may be waiting for its locks or its connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
@@ -27,9 +25,6 @@ from zmqcluster.integrations.django.cache_pool import call_with_caches, holds_ca
 from zmqcluster.integrations.django.lender import ConnectionLender
 from zmqcluster.support.daemon_threads import DaemonThreads, perform
 from zmqcluster.support.private_names import changed_in
-
-__all__ = ["HandlerThreads", "uses_database_server"]
-
 
 SPARE_LANES = 64  # a slow call delays about one in so many of the runs that have made a call before it
 HOLD_S = 0.02  # a run that makes no call for so long gives its connections back

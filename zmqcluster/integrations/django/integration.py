@@ -3,8 +3,6 @@
 They get the one instance from detection.py.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
@@ -27,8 +25,6 @@ from zmqcluster.integrations.django.cache_proxy import use_cache_proxies
 from zmqcluster.integrations.django.handler_threads import HandlerThreads, uses_database_server
 from zmqcluster.integrations.django.lender import ConnectionLender
 from zmqcluster.support.private_names import private_attribute
-
-__all__ = ["DjangoIntegration"]
 
 
 class NodeContext(ThreadSensitiveContext):

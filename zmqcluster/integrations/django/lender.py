@@ -9,8 +9,6 @@ After its function, a set of connections is:
     closed     otherwise; with Django's pool, that returns it
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
@@ -18,8 +16,6 @@ from collections.abc import Callable
 from django.apps import apps
 
 from zmqcluster.integrations.django.connection_set import ConnectionSet
-
-__all__ = ["ConnectionLender"]
 
 
 class ConnectionLender:

@@ -3,8 +3,6 @@
 This module does not import Django.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import sys
@@ -13,19 +11,6 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.support.private_names import changed_in, private_attribute
-
-__all__ = [
-    "ConnectionInternals",
-    "has_committed_manually",
-    "is_django_test",
-    "is_in_atomic",
-    "is_live_server",
-    "is_manual",
-    "move_hooks_first",
-    "pid_of_tests",
-    "set_return_value",
-    "thread_waiting_for",
-]
 
 DJANGO = "Django"
 

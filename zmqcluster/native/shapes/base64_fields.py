@@ -4,8 +4,6 @@ The gateway has none of the program's classes. So a Bus names these fields in th
 encodes them again, as ``model_dump`` does. A dict that comes back would otherwise be decoded a second time.
 """
 
-from __future__ import annotations
-
 import base64
 import sys
 from collections.abc import Mapping, Sequence
@@ -14,8 +12,6 @@ from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 from zmqcluster.native.annotations import annotations_of
-
-__all__ = ["BASE64", "annotations_of_fields", "base64_pairs", "in_base64"]
 
 BASE64 = "#base64"  # a dict with the format of each such field
 FORMATS = {"Base64Encoder": "base64", "Base64UrlEncoder": "base64url"}  # by the encoder of pydantic

@@ -1,14 +1,10 @@
 """Shape of a class with ``message(cls, encode=, decode=)``: its only part is what ``encode`` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.shape import FieldError, Shape
-
-__all__ = ["ENCODED", "CustomShape", "hook_advice"]
 
 ENCODED = "$encoded"  # the name of the part, which no field can have
 

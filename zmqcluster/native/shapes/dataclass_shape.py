@@ -1,7 +1,5 @@
 """Shape of a dataclass: its fields, and the other attributes of a value, such as those that ``__post_init__`` sets."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 from functools import cached_property
@@ -11,8 +9,6 @@ from zmqcluster.native.reachable_code import assigned_names
 from zmqcluster.native.shapes.base64_fields import annotations_of_fields, base64_pairs
 from zmqcluster.native.shapes.record_fields import init_name, record_fields
 from zmqcluster.native.shapes.shape import IMMUTABLE, MISSING, Shape, excluded_pairs
-
-__all__ = ["DataclassShape"]
 
 HEAP_TYPE = 1 << 9  # in __flags__ of a class that is written in Python
 

@@ -1,7 +1,5 @@
 """Shapes of classes of the standard library and of pydantic that have no fields: a deque, a path, a URL, a secret."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Sequence
@@ -11,8 +9,6 @@ from typing import Any
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.shape import Shape
 from zmqcluster.support.private_names import changed_in
-
-__all__ = ["COLLECTIONS", "EMPTY_WHEN_CALLED", "FACTORIES", "SECRET", "LibraryShape", "library_shape"]
 
 COLLECTIONS = (Counter, OrderedDict, defaultdict, deque)  # need no declaration
 EMPTY_WHEN_CALLED = (bool, int, float, str, bytes, list, tuple, dict, set, frozenset, *COLLECTIONS)

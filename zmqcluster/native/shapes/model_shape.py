@@ -1,7 +1,5 @@
 """Shape of a model of pydantic 2: its fields by their names in Python, extra and private ones, and which were set."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from datetime import date, time
@@ -11,8 +9,6 @@ from zmqcluster.native.reachable_code import assigned_names
 from zmqcluster.native.shapes.base64_fields import base64_pairs
 from zmqcluster.native.shapes.shape import Shape, excluded_pairs, not_set
 from zmqcluster.support.private_names import private_attribute
-
-__all__ = ["EXTRA", "FIELDS_SET", "PRIVATE", "UNSET", "ModelShape", "generated_fields", "is_model"]
 
 UNSET = "#unset"  # the fields that are not in model_fields_set
 # The slots of a model. Pydantic's only public way to set them, model_construct, runs the hooks of the class.

@@ -9,8 +9,6 @@ Rule: numpy evaluates some texts, and overflows on some sizes, so it gets only t
 that were checked here. The caller has imported numpy.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sys
@@ -20,8 +18,6 @@ from typing import Any
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.shapes.shape import FieldError
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
-
-__all__ = ["build_dtype", "checked_shape", "describe_dtype", "has_padding", "plain_dtype"]
 
 SIMPLE = r"([<>|](?:[biufcSUV][1-9][0-9]{0,7}|[mM]8(?:\[(?:[1-9][0-9]{0,8})?[A-Za-z]{1,2}\])?))(/[0-9]{1,3})?"
 DIMENSIONS_MAX = 64  # as in numpy 2

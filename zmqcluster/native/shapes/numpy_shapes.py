@@ -7,8 +7,6 @@ numpy is imported only when one of its values or tags is met. See numpy_dtypes.p
 encoding/arrays.pxi for the fast path of most arrays.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Sequence
@@ -21,8 +19,6 @@ from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_dtypes import build_dtype, checked_shape, describe_dtype, has_padding
 from zmqcluster.native.shapes.shape import FieldError, Shape
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
-
-__all__ = ["NUMPY_PREFIX", "numpy_classes", "numpy_shape"]
 
 NUMPY_PREFIX = "numpy."  # of the tags
 

@@ -3,14 +3,10 @@
 Neither library is imported here: a program that has such a class has imported it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from functools import lru_cache
 from typing import Any
-
-__all__ = ["construct", "has_fields", "init_name", "is_attrs", "is_struct", "record_fields"]
 
 CLASSES_MAX = 1024
 

@@ -1,7 +1,5 @@
 """Shapes of attrs classes and of the Structs of msgspec. Their values are encoded exactly as those of a dataclass."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import sys
@@ -12,8 +10,6 @@ from zmqcluster.native.shapes.dataclass_shape import DataclassShape
 from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.record_fields import is_attrs, is_struct
 from zmqcluster.native.shapes.shape import STRUCT_TAG, Shape
-
-__all__ = ["record_shape"]
 
 CACHED_HASH = "_attrs_cached_hash"  # of a class with cache_hash. A hash differs between OS processes
 

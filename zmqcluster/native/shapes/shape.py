@@ -7,8 +7,6 @@ were sent replace what it has made of them.
 Names in a note: ``x`` is a field, ``.x`` another attribute, and ``#x`` a fact about the value.
 """
 
-from __future__ import annotations
-
 import copy
 import threading
 import weakref
@@ -18,20 +16,6 @@ from typing import Any, Final
 from zmqcluster.errors import DecodeError, EncodeError
 from zmqcluster.native.newer_types import is_fingerprinting, without_buffers
 from zmqcluster.native.notes import DETAIL, ESSENTIAL, LAYOUT, Undecoded, warn_once
-
-__all__ = [
-    "EXCLUDED",
-    "MISSING",
-    "PARTIAL",
-    "STRUCT_TAG",
-    "EncodePart",
-    "FieldError",
-    "Shape",
-    "excluded_pairs",
-    "is_in_optional_part",
-    "is_partial",
-    "not_set",
-]
 
 MISSING: Final[Any] = object()
 PARTIAL = "#partial"  # an attribute was left out, because it cannot be encoded

@@ -1,12 +1,8 @@
 """Shape of a named tuple."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.native.shapes.shape import Shape
-
-__all__ = ["TupleShape"]
 
 
 class TupleShape(Shape):

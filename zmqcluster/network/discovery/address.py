@@ -1,14 +1,10 @@
 """Addresses: what discovery finds, and what it announces about its own node."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Address", "Host"]
 
 
 @frozen

@@ -12,8 +12,6 @@ Rules:
 Source: libcluster, whose strategies connect one by one in the polling process, and disconnect all on a failed lookup.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod
@@ -33,8 +31,6 @@ from zmqcluster.network.protocol.session.handshake import is_spelled_otherwise
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["Discovery", "DiscoveryOptions"]
 
 NO_ANSWER = "no answer yet"
 PAUSE_S = 0.01  # debounce after a change, because changes often come in bursts

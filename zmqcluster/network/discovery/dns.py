@@ -7,23 +7,18 @@ A name server that fails, or has no record, closes no connection. Source: libclu
 strategies, which disconnect all nodes then.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Mapping
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
+
+lazy from dns.asyncresolver import Resolver
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.address import Host
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.discovery.host_addresses import without_second_names
-
-if TYPE_CHECKING:
-    from dns.asyncresolver import Resolver
-
-__all__ = ["DNS", "DNSSRV", "KubernetesDNS", "KubernetesDNSSRV", "domain_of_cluster"]
 
 CLUSTER_DOMAIN = "CLUSTER_DOMAIN"  # the environment variable
 

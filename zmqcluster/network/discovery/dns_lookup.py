@@ -7,8 +7,6 @@ server fails, or that has records of other types. An answer that is too long for
 Source: resolv.conf(5), ``search`` and ``ndots``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from importlib import import_module
@@ -18,8 +16,6 @@ import dns.name
 from dns.asyncresolver import Resolver
 from dns.exception import DNSException
 from dns.resolver import NXDOMAIN, NoAnswer
-
-__all__ = ["look_up"]
 
 LOOKUP_S_MAX = 5.0  # of one name, with all name servers and retries
 

@@ -7,8 +7,6 @@ that program's entry. A graceful end is noted only after a failure under the sam
 the failed one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
@@ -21,8 +19,6 @@ from zmqcluster.network.node_identity import INCARNATION_RANDOM_BITS, is_client_
 from zmqcluster.network.transport.name_lock import read_loop_lag_ms
 from zmqcluster.network.transport.node_entry import SUFFIX, NodeEntry, entry_names, read_entry
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["CRASH", "KEPT_MS", "KILLED", "LEFT", "ProgramEnd", "crash_name", "note_end", "note_kill", "read_ends"]
 
 CRASH: NodeKey[str] = NodeKey("discovery.crash")  # the class of the exception with which the node's program ends
 

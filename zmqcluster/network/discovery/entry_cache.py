@@ -1,7 +1,5 @@
 """``EntryCache``: the entries of a host, for a node that looks often. It reads only changes, and tests no lock."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -9,8 +7,6 @@ from typing import NamedTuple
 
 from zmqcluster.network.discovery.protocol.needs import Needs
 from zmqcluster.network.transport.node_entry import SUFFIX, NodeEntry, entry_names, read_entry
-
-__all__ = ["CachedEntry", "EntryCache"]
 
 
 class CachedEntry(NamedTuple):

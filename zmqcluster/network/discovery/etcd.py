@@ -6,12 +6,10 @@ A killed node is therefore no longer found after LEASE_S. A node puts its entry 
 It needs the extra ``zmqcluster[etcd]``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
 
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
@@ -19,11 +17,7 @@ from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.network.etcd.transactions import put, read_all
-
-if TYPE_CHECKING:
-    from zmqcluster.network.etcd.client import EtcdClient
-
-__all__ = ["EtcdDiscovery"]
+lazy from zmqcluster.network.etcd.client import EtcdClient
 
 LEASE_S = 10
 ANSWER_S = 2.0

@@ -10,8 +10,6 @@ Only the last run directory counts, because it belongs to exactly the programs o
 ``/tmp``, and a container that shares only the network lists sockets under the same paths in another ``/tmp``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
@@ -23,8 +21,6 @@ from zmqcluster.network.transport.name_locks import KEEP_S
 from zmqcluster.network.transport.node_entry import entry_names
 from zmqcluster.network.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, socket_path
 from zmqcluster.support.system.unix_sockets import listening_paths
-
-__all__ = ["has_hidden_programs", "stamps_of"]
 
 STAMP = "created"
 RESTORED_S = KEEP_S + 2.0  # a node that rests checks its sockets up to a second late

@@ -6,13 +6,9 @@ A lookup finds a node on a dual-stack host twice, at an IPv4 and at an IPv6 addr
     shop@[fd00::5]    this host too, so it is dual-stack: names with IPv6 addresses are second names
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
-
-__all__ = ["is_of_this_host", "without_second_names"]
 
 
 def is_of_this_host(address: IPv4Address | IPv6Address) -> bool:

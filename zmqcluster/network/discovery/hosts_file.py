@@ -5,8 +5,6 @@ shop@10.0.0.5
 shop@10.0.0.6       the new machine does not need a comment, only a line
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Collection
@@ -17,8 +15,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.support.daemon_threads import in_own_thread
-
-__all__ = ["HostsFile"]
 
 FILE_CHARS_MAX = 1 << 20
 WORD = re.compile(r"""[^\s,;"']+""")  # some write commas or quotes, as in other formats

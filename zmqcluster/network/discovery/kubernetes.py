@@ -10,8 +10,6 @@ Rules:
 Source: libcluster's Kubernetes strategy. It polls, finds terminating pods too, and disconnects all nodes after a 403.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -32,8 +30,6 @@ from zmqcluster.network.discovery.dns import domain_of_cluster
 from zmqcluster.network.discovery.host_addresses import without_second_names
 from zmqcluster.network.discovery.kubernetes_pods import HOSTS, LOOKUPS
 from zmqcluster.support.host_lookup import look_up
-
-__all__ = ["Kubernetes"]
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 PAGE_COUNT_MAX = 500  # objects in one answer, as kubectl does

@@ -5,16 +5,12 @@
 Terminating pods are left out, because they would be connected to again while they leave.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["HOSTS", "LOOKUPS", "PodAddress"]
 
 
 @dataclass(frozen=True, slots=True)

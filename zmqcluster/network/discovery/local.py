@@ -6,8 +6,6 @@ cluster and cookie always find each other. A node with ``AnnounceOnly`` is only 
 The client of a Bus dials only the programs that it needs: see meetings.py. Any other node dials all.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Collection
@@ -24,8 +22,6 @@ from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import CLIENT, HIDDEN
 from zmqcluster.network.transport.run_directory import OTHER_USERS, is_of_this_host
-
-__all__ = ["AnnounceOnly", "Local", "LocalBuses", "default_local"]
 
 DIALS_MAX = 4  # at a time
 SLOT_S = 1.0  # then a dial no longer counts, so that suspended programs delay no other for long

@@ -4,15 +4,11 @@ A node that stops uses it to tell a dead peer from an unreachable one, and to fi
 network/discovery/node_entries.py implements it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Protocol
 
 from zmqcluster.core import Scheduler
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["LOCAL_NODES", "LocalNodes", "PublishedTopics", "announce_subscription"]
 
 LOCAL_NODES: NodeKey[LocalNodes] = NodeKey("runtime.local_nodes")
 

@@ -7,16 +7,12 @@ subscriber's entry. A subscriber that stays suspended while many scripts come an
 publishers of a scope.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Container, Iterable
 from pathlib import Path
 
 from zmqcluster.core import hash64
-
-__all__ = ["MANY_PUBLISHERS", "leave_note", "read_notes", "remove_notes"]
 
 SUFFIX = ".notes"
 NOTES_MAX = 1_000

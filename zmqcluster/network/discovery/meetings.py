@@ -8,8 +8,6 @@ that meet late have missed nothing of each other, unless one was overdue: see lo
 Only the client of a Bus has meetings. On any other node, the functions of this module do nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
@@ -24,21 +22,6 @@ from zmqcluster.network.discovery.loss_notes import MANY_PUBLISHERS, leave_note,
 from zmqcluster.network.discovery.protocol.dial_plan import PATIENCE_MS, DialPlan
 from zmqcluster.network.discovery.protocol.needs import SEND, SHARE, NeedPath, Needs, path_of
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = [
-    "HIDDEN_PROGRAMS",
-    "MEETINGS",
-    "TICK_MS",
-    "Meetings",
-    "holding_at_most",
-    "is_meeting",
-    "join_pool",
-    "leave_pool",
-    "meet",
-    "need",
-    "need_everybody",
-    "refill_pools",
-]
 
 log = logging.getLogger("zmqcluster.discovery")
 

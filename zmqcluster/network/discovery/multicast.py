@@ -12,8 +12,6 @@ account of the host could read and forge its heartbeats. Such a node finds other
 Source: libcluster's Gossip strategy, whose heartbeats have no signature and can be replayed by anybody.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -41,8 +39,6 @@ from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.system.sockets import share_udp_port
-
-__all__ = ["Multicast"]
 
 PORT = 45892
 GROUP = "233.252.1.32"

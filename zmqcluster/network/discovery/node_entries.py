@@ -9,8 +9,6 @@ A node has an entry in each run directory, and writes it again where a cleanup j
 Source: epmd, a daemon on each host, whose registrations end with their connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -47,7 +45,6 @@ from zmqcluster.network.transport.node_entry import (
     NodeEntry,
     entry_directories,
     entry_names,
-    list_entries,
     live_entry,
     scan,
 )
@@ -55,8 +52,6 @@ from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.support.private_files import write_private
 from zmqcluster.support.system.processes import process_status
-
-__all__ = ["NodeEntries", "NodeEntry", "list_entries"]
 
 log = logging.getLogger("zmqcluster.discovery")
 

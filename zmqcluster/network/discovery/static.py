@@ -1,7 +1,5 @@
 """``Static``: a topology for a fixed list of node names."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Unpack
 
@@ -9,8 +7,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.network.discovery.address import Host
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
-
-__all__ = ["Static"]
 
 
 class Static(Discovery):

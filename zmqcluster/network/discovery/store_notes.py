@@ -5,8 +5,6 @@
 Rule: a note has no address of a database, which may contain a password.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time
@@ -16,8 +14,6 @@ from typing import NamedTuple
 
 from zmqcluster.core import hash64
 from zmqcluster.support.private_files import write_private
-
-__all__ = ["StoreNote", "note_store", "read_stores"]
 
 NOTES_MAX = 100
 

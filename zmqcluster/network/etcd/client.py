@@ -12,8 +12,6 @@ counts these cases. The client needs a real asyncio Task, not a process.
 Source: https://etcd.io/docs/v3.4/dev-guide/api_grpc_gateway
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -36,8 +34,6 @@ from zmqcluster.network.etcd.transactions import (
     encode_bytes,
 )
 from zmqcluster.support.host_lookup import look_up
-
-__all__ = ["EtcdClient"]
 
 TRANSACTIONS_MAX = 16  # concurrent transactions; more would only queue in etcd until they time out
 LINE_BYTES_MAX = 1 << 22  # longest line of a watch; etcd accepts values of up to 1.5 MB

@@ -1,14 +1,10 @@
 """``Etcd``: where an etcd cluster is, and how to log in."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ssl import SSLContext
 from urllib.parse import urlsplit
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["Etcd"]
 
 
 class Etcd:

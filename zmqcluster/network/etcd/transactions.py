@@ -6,31 +6,11 @@
 This module needs no connection, and works without the extra ``zmqcluster[etcd]``.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.errors import ClusterError
-
-__all__ = [
-    "EtcdRefusal",
-    "EtcdUnanswered",
-    "KeyValue",
-    "Step",
-    "TransactionResult",
-    "WatchEnded",
-    "WatchEvent",
-    "delete",
-    "encode_bytes",
-    "has_value",
-    "is_absent",
-    "is_unchanged",
-    "put",
-    "read",
-    "read_all",
-]
 
 Step = dict[str, Any]  # a comparison or an operation, as JSON
 NOT_FOUND = 5  # a code of gRPC

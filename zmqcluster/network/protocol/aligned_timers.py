@@ -3,10 +3,6 @@
 Most of an idle node's CPU time is the cost of waking up with cold caches. Timers that fire together share one wakeup.
 """
 
-from __future__ import annotations
-
-__all__ = ["until_multiple"]
-
 SHORTEST = 0.25  # part of the interval; a timer that fires early, or very late, skips the next multiple
 
 

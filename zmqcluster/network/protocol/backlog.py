@@ -9,17 +9,12 @@ A core has no clock, so a step is bounded by its number of items. Work is done f
 busy core requests few steps, so a core that keeps adding work must also take steps itself.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import repeat
 from typing import Any
 
 from zmqcluster.network.protocol.effects import Effect
-
-__all__ = ["STEP_ITEMS_MAX", "WorkBacklog"]
-
 
 STEP_ITEMS_MAX = 200  # an item takes 1 to 15 microseconds, and several steps may run before the next timer does
 

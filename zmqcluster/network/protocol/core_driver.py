@@ -8,8 +8,6 @@ A connection accepts the messages of a core however full it is. So a core bounds
 sends a ``Transfer``, whose parts wait for room.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Any, ClassVar
@@ -20,8 +18,6 @@ from zmqcluster.network.protocol.effects import Broadcast, Effect, Emit, Respond
 from zmqcluster.network.protocol.transfer import Transfer
 from zmqcluster.network.protocol.transfer_pacer import start_transfer
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["CoreDriver", "Tick"]
 
 
 @message(tag="replica.tick")

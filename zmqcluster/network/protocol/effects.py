@@ -15,8 +15,6 @@ Rules: effects are performed in sequence. A core never iterates a set, so equal 
 node.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from zmqcluster.ids import Pid

@@ -4,14 +4,10 @@ The NodeUp of a peer comes before the first message of its session, the NodeDown
 Source: net_kernel:monitor_nodes/2, where the type of the node and the reason are optional.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from zmqcluster.core import LocalMessage, message
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["BlockedHeartbeat", "Gossip", "NodeDown", "NodeType", "NodeUp"]
 
 NodeType = Literal["visible", "hidden"]
 

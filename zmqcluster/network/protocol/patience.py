@@ -13,11 +13,7 @@ Broadcasts and replicated maps follow this rule. Each has its own limits, and it
 "progress": see runtime/broadcasts/protocol/pacing.py and replication/reader_window.py.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
-
-__all__ = ["Patience", "PatienceLimits"]
 
 
 class PatienceLimits(NamedTuple):

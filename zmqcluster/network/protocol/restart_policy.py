@@ -14,24 +14,8 @@ node: a class that is not imported there, a disk, a database. Each node tries on
 pauses grow after ``max_restarts`` of them.
 """
 
-from __future__ import annotations
-
 from zmqcluster.exits import Crashed, Shutdown, Superseded, is_expected
 from zmqcluster.native.timer_failed import TimerFailed
-
-__all__ = [
-    "GAVE_UP",
-    "IGNORED",
-    "PERMANENT",
-    "RESTARTS",
-    "TEMPORARY",
-    "TRANSIENT",
-    "counts_towards_limit",
-    "is_crash_by_message",
-    "pause_ms",
-    "restarts",
-    "with_restart",
-]
 
 GAVE_UP = Shutdown("reached_max_restart_intensity")  # the exit reason of a supervisor after too many restarts
 

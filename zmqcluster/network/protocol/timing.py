@@ -10,15 +10,11 @@ Rules: all are whole milliseconds, and all nodes of a cluster use the same. ``Ti
 each other.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.protocol.failure_detector.detector_events import DetectorLimits
 from zmqcluster.support.constants import SETUP_MS_MAX
-
-__all__ = ["Timing"]
 
 UNACKED_MS_MIN = 20_000
 ROUND_TRIP_MS_MIN = 250

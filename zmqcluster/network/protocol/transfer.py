@@ -3,13 +3,8 @@
 A core returns ``Send(peer, transfer)``. The parts arrive in their order, but later messages of the core overtake them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
-
-__all__ = ["PART_BYTES_MAX", "Transfer", "count_for_part"]
-
 
 PART_BYTES_MAX = 96 * 1024  # unless a single item is larger; other messages on the connection wait for a part
 

@@ -8,8 +8,6 @@ more than one part. If users keep the connection full, a round waits behind thei
 transfers then get about a tenth of the link.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -20,8 +18,6 @@ from zmqcluster.exits import Kill
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.transfer import Transfer
 from zmqcluster.support.constants import INTERNAL_BYTES_MAX
-
-__all__ = ["TransferPacer", "is_transferring", "start_transfer"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

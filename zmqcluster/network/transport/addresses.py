@@ -6,8 +6,6 @@ Rule: libzmq gets IP addresses only. It resolves names in its I/O thread, where 
 every connection (libzmq #2961). Names are resolved here first, and an endpoint with a host name is refused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import ipaddress
@@ -22,20 +20,6 @@ from zmqcluster.ids import NodeName
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.host_lookup import look_up
 from zmqcluster.support.system.sockets import SOCKET_PATH_BYTES_MAX
-
-__all__ = [
-    "check_endpoint",
-    "free_ports",
-    "gossip_ports",
-    "is_loopback",
-    "own_address",
-    "parse_listen_address",
-    "published_ports_advice",
-    "resolve",
-    "source_address",
-    "tcp_address",
-    "tcp_endpoint",
-]
 
 DISCARD_PORT = 9  # any port will do: no datagram is sent
 # Ports that the transport chooses itself. They are below the ephemeral range, where a DEALER that retries a port

@@ -4,8 +4,6 @@ If the child kept them and outlived the node, the node's port would stay in use,
 connections close. libzmq does not expose its descriptors, so they are found by their addresses.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -14,8 +12,6 @@ from typing import Any
 from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.network.transport.zeromq.connection_fds import borrowed_socket
 from zmqcluster.support.system.descriptors import open_fds, replace_by_null
-
-__all__ = ["InheritedSockets"]
 
 
 class InheritedSockets:

@@ -11,18 +11,13 @@ while the loop is blocked.
 Implementations: ``zeromq`` (sockets) and ``memory`` (the simulator's network). One contract test runs on both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Set
 from enum import Enum
 from typing import Protocol
 
 from zmqcluster.native.frame_io import FrameReceiver, FrameSender
 from zmqcluster.native.lease_table import LeaseTable
-from zmqcluster.support.constants import ACCEPTED
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["ACCEPTED", "GOSSIP_BYTES_MAX", "Dial", "DialEvent", "Endpoints", "Transport", "TransportHandler"]
 
 GOSSIP_BYTES_MAX = 1024 * 1024  # maximum size of a published frame
 

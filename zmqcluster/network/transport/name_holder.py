@@ -1,7 +1,5 @@
 """Evidence that the OS process of a node on this host has exited, from its name lock."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -11,8 +9,6 @@ from pathlib import Path
 from zmqcluster.network.transport.name_lock import read_holder
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, socket_path
 from zmqcluster.support.system.processes import process_status
-
-__all__ = ["NameHolder", "has_process_ended"]
 
 
 class NameHolder:

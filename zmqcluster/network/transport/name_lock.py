@@ -8,8 +8,6 @@ without the lock a second node of the same name would silently take over the soc
 A blocked loop cannot answer, so other processes read its lag from the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl
@@ -29,17 +27,6 @@ from zmqcluster.network.transport.run_directory import (
     socket_path,
 )
 from zmqcluster.support.forks import fork_lock, on_fork
-
-__all__ = [
-    "NameLock",
-    "acquire_name",
-    "is_name_held",
-    "read_holder",
-    "read_loop_lag_ms",
-    "remove_stale_sockets",
-    "requires_cookie",
-    "tcp_endpoint_of",
-]
 
 LOCK_TRIES_MAX = 10
 LOCK_PAUSE_S = 0.02

@@ -3,8 +3,6 @@
 A cleanup job may remove a lock file, and a login may add a directory. ``keep`` acquires the name there again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
@@ -14,8 +12,6 @@ from pathlib import Path
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.network.transport.name_lock import NameLock
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, socket_path
-
-__all__ = ["KEEP_S", "NameLocks"]
 
 KEEP_S = 3.0  # interval between checks that the files still exist
 TOUCH_S = 3_600.0  # interval between touches of the files; cleanup jobs remove those that are a day old or more

@@ -1,7 +1,5 @@
 """Reading the entries of the nodes of one host and user. discovery/node_entries.py writes and describes them."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -14,10 +12,6 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.name_lock import is_name_held
 from zmqcluster.network.transport.run_directory import RunDirectories, run_directory
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "SUFFIX", "NodeEntry", "entry_directories", "entry_names", "list_entries", "live_entry", "read_entry", "scan",
-]
 
 ENTRY_BYTES_MAX = 64 * 1024
 SUFFIX = ".json"

@@ -17,8 +17,6 @@ Rule: a node has its files in every directory, and searches every one. Two nodes
 have one directory in common.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib
@@ -36,22 +34,6 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.addresses import IPC_PATH_BYTES_MAX
 from zmqcluster.support.system.files import LOGIN_DIRECTORY, SHARED_MEMORY
 from zmqcluster.support.system.processes import PID_NAMESPACE
-
-__all__ = [
-    "BLOCKED_SUFFIX",
-    "FRAMES_SUFFIX",
-    "GOSSIP_SUFFIX",
-    "LOCK_SUFFIX",
-    "OTHER_USERS",
-    "TEMPORARY_DIRECTORY",
-    "RunDirectories",
-    "is_in_run_directory",
-    "is_of_this_host",
-    "local_endpoint",
-    "run_directory",
-    "socket_path",
-    "usable_endpoint",
-]
 
 FRAMES_SUFFIX, GOSSIP_SUFFIX, LOCK_SUFFIX = ".ipc", "-gossip.ipc", ".lock"
 BLOCKED_SUFFIX = ".blocked"

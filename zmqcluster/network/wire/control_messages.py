@@ -12,8 +12,6 @@ Rules: a field that is missing, of another type or beyond its limit raises a ``D
 field is ignored, so a later version may add some. A decoded message needs no further checks.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
@@ -47,8 +45,6 @@ from zmqcluster.network.protocol.session.handshake import (
 from zmqcluster.network.wire.frames import Kind
 from zmqcluster.network.wire.msgpack_codec import pack, unpack
 from zmqcluster.support.constants import CONTROL_BYTES_MAX, NODE_NAME_BYTES_MAX
-
-__all__ = ["decode_control", "encode_control"]
 
 Check = Callable[[Any], Any]  # converts a field, or raises a ValueError that says what was expected
 

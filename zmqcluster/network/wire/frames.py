@@ -11,8 +11,6 @@ DATA and control frames are sent on connections. The others are gossip: publishe
 Rule: a frame is parsed completely and once. If it is malformed, ``DecodeError`` has the offset.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from hashlib import blake2b
@@ -23,20 +21,6 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import Pid
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
 from zmqcluster.support.constants import NODE_NAME_BYTES_MAX
-
-__all__ = [
-    "HEARTBEAT_TRAILER",
-    "DeltaFrame",
-    "HeartbeatFrame",
-    "Kind",
-    "LostFrame",
-    "decode_gossip",
-    "delta_frame",
-    "heartbeat_ack",
-    "heartbeat_ack_prefix",
-    "heartbeat_prefix",
-    "lost_frame",
-]
 
 
 class Kind(IntEnum):

@@ -5,8 +5,6 @@ is encoded as a list. It may come from an unauthenticated peer. The decoder ther
 too large, too deep or has other types, and lengths are checked before memory is allocated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
@@ -14,8 +12,6 @@ import msgpack  # type: ignore[import-untyped]  # it ships no types
 
 from zmqcluster.errors import DecodeError, EncodeError, FrameTooLarge
 from zmqcluster.support.constants import CONTROL_BYTES_MAX
-
-__all__ = ["pack", "pack_plain", "unpack", "unpack_plain", "unpack_trusted"]
 
 DEPTH_MAX = 8
 SCALARS = (type(None), bool, int, float, str, bytes)

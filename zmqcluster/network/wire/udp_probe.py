@@ -7,8 +7,6 @@ the epoch, so nobody else can answer. An ACK has the number of the PING. A numbe
 be replayed. Source: RFC 7693, keyed hashing.
 """
 
-from __future__ import annotations
-
 import struct
 from hashlib import blake2b
 from hmac import compare_digest
@@ -16,8 +14,6 @@ from typing import NamedTuple
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.network.wire.frames import Kind
-
-__all__ = ["UdpProbe", "decode_udp_probe", "encode_udp_probe", "is_authentic"]
 
 HEADER = struct.Struct(">BQB")  # kind, incarnation, length of the name
 NUMBER = struct.Struct(">Q")

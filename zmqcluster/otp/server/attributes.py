@@ -1,13 +1,9 @@
 """State of a server as a dict: the attributes of its object, also those in ``__slots__``."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import lru_cache
 from inspect import ismemberdescriptor
 from typing import Any
-
-__all__ = ["attributes_of", "set_attributes"]
 
 CLASSES_MAX = 256
 # Slots of GenServer and StateMachine, which are not part of the state. Python mangles names that begin with ``__``.

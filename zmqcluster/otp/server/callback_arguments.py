@@ -4,15 +4,11 @@ They are plain data. They are defined here because ``GenServer`` and ``StateMach
 code of durable servers. The argument of ``handle_job_ended`` is in job_info.py.
 """
 
-from __future__ import annotations
-
 from dataclasses import field
 from typing import Any
 
 from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Alarm", "Undelivered"]
 
 
 @message(tag="durable.alarm")

@@ -11,8 +11,6 @@ Each path is a coroutine that the core steps as the server itself. Meanwhile the
 Source: gen_server:loop/7.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
@@ -50,8 +48,6 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM, limit_drain
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.constants import CLEANUP_S_MAX
-
-__all__ = ["apply_action", "bad_return", "behaviour_of", "end_with_error", "handle_exception"]
 
 CALLBACKS = ("init", "handle_call", "handle_cast", "handle_info", "handle_continue", "terminate", "code_change")
 

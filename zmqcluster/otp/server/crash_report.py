@@ -5,8 +5,6 @@ cannot be shown. The log has values only with ``inspect_values``; the telemetry 
 Source: gen_server terminate report, proc_lib crash report.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 
@@ -23,8 +21,6 @@ from zmqcluster.otp.server.message_crashes import USE_RAISES, may_log_crash
 from zmqcluster.otp.server.reported_values import message_text, shows_values, state_outline, value_text
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["formatted_status", "report_crash"]
 
 _log = logging.getLogger("zmqcluster.gen_server")
 

@@ -7,8 +7,6 @@ Invariant: an id is installed once. A function that returns DONE or raises is re
 A server without debug functions pays nothing. Source: sys:install, sys:trace, sys:log, sys:statistics.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -18,17 +16,6 @@ from zmqcluster.core import Call, Cast, Continue, Reply, ServerAction, Stop, mes
 from zmqcluster.core import self as current_pid
 from zmqcluster.otp.server.reported_values import request_text
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "DONE",
-    "DebugFunction",
-    "DebugFunctions",
-    "Event",
-    "Statistics",
-    "count_event",
-    "log_event",
-    "trace_event",
-]
 
 _log = logging.getLogger("zmqcluster.sys")
 _trace = logging.getLogger("zmqcluster.trace")

@@ -8,32 +8,16 @@ is finished.
 it. So a program that has no durable class, and never uses its store, never imports that code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
-
-if TYPE_CHECKING:
-    from zmqcluster.core import Call
-    from zmqcluster.errors import UsageError
-    from zmqcluster.ids import Pid
-    from zmqcluster.otp.server.callback_arguments import Alarm
-    from zmqcluster.otp.state_machine_events import Event, StateTimers
-
-__all__ = [
-    "OF_HANDLES",
-    "Durability",
-    "DurableHandlers",
-    "EventStore",
-    "LoadedState",
-    "StateReceiver",
-    "StreamState",
-    "durability_of",
-    "start_state_writer",
-]
+lazy from zmqcluster.core import Call
+lazy from zmqcluster.errors import UsageError
+lazy from zmqcluster.ids import Pid
+lazy from zmqcluster.otp.server.callback_arguments import Alarm
+lazy from zmqcluster.otp.state_machine_events import Event, StateTimers
 
 # Only handles use these attributes of GenServer, so a durable state may have attributes of the same names.
 OF_HANDLES = ("dest", "pid", "whereis")

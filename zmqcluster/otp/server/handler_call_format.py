@@ -4,24 +4,11 @@ Neither a ``Message`` nor a ``Lagged`` can be encoded, so each travels as a tupl
 knows the positions in these tuples. handler_calls.py describes the calls themselves.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from zmqcluster.bus.message import HANDLED_MESSAGE, Message
 from zmqcluster.core import HANDLER_PREFIX, Call, Gap
 from zmqcluster.runtime.subscribers import Lagged, lagged_of
-
-__all__ = [
-    "HandlerCall",
-    "Ticket",
-    "handler_call_of",
-    "note_handled",
-    "packed_gap",
-    "packed_message",
-    "packed_stored_message",
-    "unpacked",
-]
 
 type Ticket = tuple[float, str, int, int]  # the timeout in seconds; the holder, token and number of the lease
 

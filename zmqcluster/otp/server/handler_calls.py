@@ -9,8 +9,6 @@ hidden call fails with NoProcessError if the server exits before the method has 
   handler_call_format.py. It replies None, so that the Bus knows when to send the next message.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from types import CoroutineType
@@ -22,20 +20,6 @@ from zmqcluster.errors import ProcessExit, Refusal, ServerExited
 from zmqcluster.exits import Shutdown
 from zmqcluster.otp.server.handler_call_format import Ticket, note_handled, unpacked
 from zmqcluster.otp.server.timed_calls import begin_timed_call
-
-__all__ = [
-    "OWNS_HANDLERS",
-    "STORED_KEY",
-    "TRACE_ATTRIBUTE",
-    "CallNotSent",
-    "MethodTarget",
-    "TimedCall",
-    "attach_traceback",
-    "hidden_calls",
-    "report_own_exit",
-    "unpacked_arguments",
-    "with_reply",
-]
 
 OWNS_HANDLERS = "bus.owned_handlers"  # a server has this ``at_end`` key while it owns a registration
 STORED_KEY = "@stored "  # begins the idempotency key of a stored message

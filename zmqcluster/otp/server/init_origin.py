@@ -4,8 +4,6 @@ A context variable carries the origin. Setting one slows down the start of every
 it has a Bus, which ends the registrations of such a task with its server: see bus/handlers/ownership.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable
@@ -16,8 +14,6 @@ from zmqcluster.core import current_scheduler, is_in_init
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["InitOrigin", "current_origin", "end_origin", "is_init_running", "record_origins"]
 
 CALL_INIT: NodeKey[Callable[..., Any]] = NodeKey("otp.call_init")  # the core's ``run_init`` reads it
 

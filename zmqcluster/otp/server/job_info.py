@@ -6,16 +6,12 @@ A program may return one from a call, or keep it in its state. Stores and nodes 
 fields, and the later ones as JSON in the name of a further step.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, fields
 from typing import Any, Literal
 
 from zmqcluster.core import message
 from zmqcluster.native.message_types import register_stand_in
-
-__all__ = ["LATER", "JobInfo", "StepInfo"]
 
 DETAILS = "details"  # the status of that step
 

@@ -8,8 +8,6 @@ A durable server still crashes, because that undoes the method's change, and its
 still crashes on a stored message, because a reply would acknowledge that message.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any
@@ -21,8 +19,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["LATE_SUBSCRIPTIONS", "survives_late_failure"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -1,11 +1,7 @@
 """The result of a callback that may be async."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
-
-__all__ = ["maybe_await"]
 
 
 async def maybe_await(value: Any) -> Any:

@@ -4,8 +4,6 @@ Such a crash is the fault of one message, and any publisher can send any number 
 no limit, and the log of these crashes is bounded.
 """
 
-from __future__ import annotations
-
 import traceback
 from typing import Any
 
@@ -15,8 +13,6 @@ from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["USE_RAISES", "blamed_on_message", "may_log_crash"]
 
 USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
 

@@ -4,8 +4,6 @@ An attribute is the program's own if it is saved, if its value does not suit the
 setting, or if the code of the class reads it.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from datetime import timedelta
@@ -13,8 +11,6 @@ from difflib import SequenceMatcher
 from typing import Any
 
 from zmqcluster.native.reachable_code import names_in
-
-__all__ = ["warn_of_near_misses"]
 
 log = logging.getLogger("zmqcluster.gen_server")
 

@@ -1,11 +1,7 @@
 """Declarations of a base class that leave its subclasses free to choose their names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
-
-__all__ = ["callback", "untyped"]
 
 
 def callback[*Ts](method: Callable[[*Ts], Any]) -> Callable[[*Ts], Any]:

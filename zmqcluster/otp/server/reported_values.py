@@ -1,15 +1,11 @@
 """The text of a server's state and messages in the log: names and types, and values only with ``inspect_values``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.core import TIMEOUT, Call, Cast, Down, Exit, current_scheduler
 from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.server.attributes import attributes_of
-
-__all__ = ["message_text", "request_text", "shows_values", "state_outline", "value_text"]
 
 TEXT_CHARS_MAX = 4_000  # of a state or a message
 

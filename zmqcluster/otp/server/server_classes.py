@@ -4,8 +4,6 @@ A class that is defined again under the same name replaces the first. A mistake 
 or first used, so that it cannot crash a server later.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable
 from difflib import get_close_matches
@@ -18,16 +16,6 @@ from zmqcluster.native.annotations import Scope, inner_classes
 from zmqcluster.native.declarations import declare
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.runtime.process import Policy, is_duration
-
-__all__ = [
-    "alike",
-    "check_methods",
-    "check_settings",
-    "declare_methods",
-    "misspelt",
-    "register_server_class",
-    "resolve_server",
-]
 
 ALIKE_MIN = 0.71  # difflib's similarity ratio: "childs" resembles "children"
 

@@ -10,8 +10,6 @@ Invariant: after a failed start nothing of the server is left: no process, name,
 Source: proc_lib:start_link, gen:init_it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from asyncio import CancelledError
 from collections.abc import Awaitable
@@ -50,7 +48,7 @@ from zmqcluster.errors import (
     UsageError,
 )
 from zmqcluster.exits import Kill, Normal, TimedOut
-from zmqcluster.ids import Pid, check_registrable, is_name
+from zmqcluster.ids import Pid, Via, check_registrable, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.callbacks import apply_action, bad_return
@@ -60,13 +58,11 @@ from zmqcluster.otp.server.init_origin import end_origin
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.forked_child import end_child_of_loop
-from zmqcluster.runtime.process import Via, unlink
+from zmqcluster.runtime.process import unlink
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["VIA", "ServerStart", "start_server", "start_server_on"]
 
 VIA = "otp.via"  # the key of ``_release_name`` for ``at_end``
 

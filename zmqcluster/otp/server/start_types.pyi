@@ -14,7 +14,7 @@ has overloads of its own, one with ``name`` and one with ``timeout_s``. There is
 from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, Protocol, TypedDict, Unpack, overload
 
-from zmqcluster.runtime.process import Via
+from zmqcluster.ids import Via
 
 __all__ = ["Init", "Starter"]
 

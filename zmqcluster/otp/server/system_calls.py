@@ -6,8 +6,6 @@ Invariant: a function or ``code_change`` that raises leaves the attributes and t
 inside the values remain.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -34,8 +32,6 @@ from zmqcluster.otp.server.debug_functions import (
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.process import now_s
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["SYSTEM_CALLS", "Status"]
 
 
 @message(tag="zmqcluster.otp.system_calls:Status")

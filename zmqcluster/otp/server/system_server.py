@@ -5,8 +5,6 @@ method goes to its caller, who passed a wrong argument. A user's server crashes 
 because there it is a bug that may have corrupted the state.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 
@@ -16,8 +14,6 @@ from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.callbacks import end_with_error
 from zmqcluster.otp.server.reported_values import message_text
-
-__all__ = ["SystemServer"]
 
 _log = logging.getLogger("zmqcluster.gen_server")
 

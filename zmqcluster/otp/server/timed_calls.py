@@ -10,8 +10,6 @@ message has no timeout, and carries a *ticket* instead. When the time is over, t
 A withdrawn call stays in the mailbox, and keeps its place in the consumer, so a hung server gets no further calls.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import NamedTuple
 
@@ -23,8 +21,6 @@ from zmqcluster.native.error_copies import CallWithdrawn
 from zmqcluster.otp.server.handler_call_format import Ticket, handler_call_of
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["StartedCall", "begin_timed_call", "time_left_s", "withdraw_call"]
 
 END_KEY = f"{STATE_WRITER}.timed_calls"  # unlike other ``at_end`` keys, this one does not keep a worker from expiring
 

@@ -1,7 +1,5 @@
 """``@stream``: the decorator, its descriptor, and the hidden call with which a reader opens a stream."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
@@ -20,8 +18,6 @@ from zmqcluster.otp.streams.server_view import is_view, view_of
 from zmqcluster.otp.streams.source import Source
 from zmqcluster.otp.streams.stream import Stream
 from zmqcluster.runtime.process import is_duration, spawn_link
-
-__all__ = ["BoundStream", "StreamMethod", "stream"]
 
 Raises = type[Exception] | tuple[type[Exception], ...]
 

@@ -1,14 +1,10 @@
 """The open streams of each server of a node. A server that moves waits for them."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["count_stream", "has_open_streams"]
 
 OPEN: NodeKey[Counter[Pid]] = NodeKey("streams.open")
 

@@ -3,8 +3,6 @@
 Invariant: the iteration ends without an error only after the generator has returned, or after ``aclose``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
@@ -26,8 +24,6 @@ from zmqcluster.otp.streams.source import CLOSE, NEXT
 from zmqcluster.runtime.introspection import has_exception
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn
 from zmqcluster.support.constants import CLEANUP_S_MAX
-
-__all__ = ["Reading"]
 
 CLOSED = Shutdown("the stream was closed")
 

@@ -4,13 +4,9 @@ Such a source yields pairs of a position and a value. A response of server-sent 
 its event, so a browser that reconnects continues after it. The sources themselves belong to durable workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Protocol, runtime_checkable
-
-__all__ = ["ON_FOLLOW", "ResumableReader", "ResumePosition"]
 
 
 class ResumePosition(int):

@@ -3,16 +3,12 @@
 Durable attributes are the exception. They are read from the settled state, and cannot be assigned.
 """
 
-from __future__ import annotations
-
 from inspect import ismemberdescriptor
 from typing import Any, NoReturn
 
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer, Handle
 from zmqcluster.otp.server.durability import StreamState
-
-__all__ = ["is_view", "view_of"]
 
 VIEW_CLASS = "_view_class"  # attribute of a server class, from its first stream on
 

@@ -7,13 +7,11 @@ An item of a durable server is ready when the store has confirmed the state that
 The link to the server keeps a worker awake, and is removed before this process exits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.core import Call, Down, Exit, copy_value, current_scheduler, has_used_turn, is_exiting, message_bytes
 from zmqcluster.errors import Refusal, ServerExited
@@ -21,11 +19,7 @@ from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
 from zmqcluster.support.constants import CLEANUP_S_MAX
-
-if TYPE_CHECKING:
-    from zmqcluster.otp.server.durability import StreamState
-
-__all__ = ["BUFFERED_BYTES_MAX", "BUFFERED_ITEMS_MAX", "CLOSE", "NEXT", "Source"]
+lazy from zmqcluster.otp.server.durability import StreamState
 
 BUFFERED_ITEMS_MAX = 100
 BUFFERED_BYTES_MAX = 256 * 1024  # exceeded by at most one item

@@ -1,14 +1,10 @@
 """``Stream``: what a reader iterates over. It is no generator, which ``break`` would leave to a finalizer task."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from zmqcluster.errors import UsageError
 from zmqcluster.otp.streams.reading import Reading
-
-__all__ = ["Stream"]
 
 
 class Stream[T](AsyncIterator[T]):

@@ -3,8 +3,6 @@
 Invariant: ``find_pid`` finds exactly the entries that have a pid.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator
@@ -21,17 +19,6 @@ from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.runtime.process import cancel_timer, start_timer
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "ChildEntry",
-    "ChildInfo",
-    "ChildTable",
-    "Strategy",
-    "list_in_steps",
-    "report_error",
-    "report_progress",
-    "report_stop",
-]
 
 STEP_CHILDREN_MAX = 500  # listed in one step, which takes some milliseconds
 

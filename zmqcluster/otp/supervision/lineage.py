@@ -1,14 +1,10 @@
 """``Lineage``: the place of a server in its supervision tree, by which its next instance is recognised."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any, NamedTuple
 
 from zmqcluster.core import current_scheduler, monitor, receive
 from zmqcluster.ids import Pid
-
-__all__ = ["ChildProcess", "Lineage", "child_of", "lineage_of"]
 
 
 class Lineage(NamedTuple):

@@ -3,8 +3,6 @@
 Source: supervisor:add_restart/1.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from typing import Any
@@ -15,8 +13,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.network.protocol.restart_policy import counts_towards_limit
 from zmqcluster.runtime.process import is_duration, now_s
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["RESTARTS", "RestartIntensity"]
 
 # For metrics: the restarts by the class of the supervisor.
 RESTARTS: NodeKey[Counter[str]] = NodeKey("zmqcluster.restarts")

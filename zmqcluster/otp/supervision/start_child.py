@@ -9,8 +9,6 @@
 ``start_child`` waits for that message. It gives up when another message tells the supervisor to stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate, iscoroutine
@@ -28,7 +26,7 @@ from zmqcluster.errors import (
     StartFailed,
 )
 from zmqcluster.exits import Kill, Normal, Shutdown, TimedOut
-from zmqcluster.ids import Pid
+from zmqcluster.ids import Pid, Via
 from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.gen_server import GenServer
@@ -36,11 +34,9 @@ from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.otp.supervision.stop_child import stop_child
 from zmqcluster.runtime.fairness import end_long_turn
-from zmqcluster.runtime.process import Via, receive
+from zmqcluster.runtime.process import receive
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["NotStarted", "Started", "is_stop_request", "start_child", "start_child_nowait"]
 
 
 @frozen

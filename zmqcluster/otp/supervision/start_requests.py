@@ -6,8 +6,6 @@
 Invariant: a request is replied to exactly once, when ``finished_count`` has reached the number of its children.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 
@@ -18,8 +16,6 @@ from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.supervision.child_table import ChildEntry
 from zmqcluster.runtime.remote.remote_errors import portable_reason
-
-__all__ = ["StartChildren", "StartRequest", "StartResult", "StartResults", "StartingChild"]
 
 StartResult = Pid | None | SupervisionError  # None: init returned Ignore
 

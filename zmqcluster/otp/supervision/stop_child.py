@@ -8,8 +8,6 @@ In a graceful shutdown of the node, the child's own handlers on a Bus are draine
 Source: supervisor:shutdown/1; for many children at once, Elixir DynamicSupervisor, terminate_children.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any
@@ -20,8 +18,6 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.runtime.lifecycle.graceful_stop import leave_time_to_terminate
 from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.process import exit, monitor, receive, unlink
-
-__all__ = ["STEP_CHILDREN_MAX", "stop_child", "stop_children"]
 
 STEP_CHILDREN_MAX = 300  # children signalled in one step, which takes about a millisecond
 KILL, SHUTDOWN = Kill(), Shutdown()  # shared by all children

@@ -1,7 +1,5 @@
 """Response bodies of server-sent events. There are two classes, because Django tells WSGI from ASGI by ``iter``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent import futures
@@ -12,8 +10,6 @@ from zmqcluster.errors import UsageError
 from zmqcluster.program.event_stream.encoding import HEADERS
 from zmqcluster.program.event_stream.response import Response
 from zmqcluster.program.web_server import CHECK_S, WaitingClient
-
-__all__ = ["AsyncEvents", "Events"]
 
 
 class _Body:

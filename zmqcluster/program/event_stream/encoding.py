@@ -1,7 +1,5 @@
 """The format of server-sent events. All data is JSON in ASCII, so no text of a user can end a line or add a field."""
 
-from __future__ import annotations
-
 import json
 from datetime import date, time, timedelta
 from decimal import Decimal
@@ -12,8 +10,6 @@ from uuid import UUID
 from zmqcluster.errors import UsageError
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.otp.streams.resumable import ResumePosition
-
-__all__ = ["END", "HEADERS", "HEARTBEAT", "RESET", "failed", "message", "position_of", "resume"]
 
 HEADERS = {
     "Content-Type": "text/event-stream",

@@ -11,8 +11,6 @@ A web server that shuts down waits for its responses, so an endless one must end
     any other source                ``failed`` after the grace period   at the server's graceful timeout
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -25,8 +23,6 @@ from zmqcluster.program.event_stream.encoding import END, HEARTBEAT, RESET, fail
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.web_server import ServerShutdown, is_hypercorn_wsgi
 from zmqcluster.runtime.current_test import current_test
-
-__all__ = ["Response"]
 
 log = logging.getLogger("zmqcluster.node")
 

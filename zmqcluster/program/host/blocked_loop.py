@@ -1,7 +1,5 @@
 """The wait of another thread for a node's stop. A loop that responds keeps its own deadline; a blocked one cannot."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -11,8 +9,6 @@ from contextlib import suppress
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
 from zmqcluster.runtime.node_loop import thread_of
 from zmqcluster.runtime.thread_stack import calls_of
-
-__all__ = ["waits_for_stop"]
 
 log = logging.getLogger("zmqcluster.node")
 

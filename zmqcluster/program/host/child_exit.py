@@ -19,8 +19,6 @@ A second SIGTERM would do harm if the first was for a handler of the program, or
 Source: Go, which interrupts its threads with SIGURG because programs ignore that.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal
@@ -35,8 +33,6 @@ from typing import Any, NoReturn
 from zmqcluster.integrations.django.private_names import is_live_server
 from zmqcluster.support.forks import is_forked, reset_in_child
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["call_at_child_exit", "deferred_sigterm", "is_handler_of_child"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -1,16 +1,11 @@
 """The future that a caller shares with the node's loop. Ctrl-C in the caller never leaves it locked."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any
 
 from zmqcluster.support.private_names import PYTHON, private_attribute
-
-__all__ = ["SharedFuture", "settle"]
-
 
 private_attribute(PYTHON, Future(), "_condition")  # SharedFuture replaces it
 

@@ -1,7 +1,5 @@
 """``HostThread``: the daemon thread whose event loop runs the nodes of a program that has no loop for them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging
@@ -26,8 +24,6 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_th
 from zmqcluster.runtime.node_loop import release_thread
 from zmqcluster.runtime.thread_pool import use_daemon_threads
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["HostThread", "LoopWatcher", "check_not_finalizing", "check_threads", "warn_of_frozen_greenlets"]
 
 log = logging.getLogger("zmqcluster.node")
 

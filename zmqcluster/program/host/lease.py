@@ -1,7 +1,5 @@
 """``Lease``: one node on an event loop, from its start until it is released and has stopped."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -10,8 +8,6 @@ from contextvars import Context
 
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, checked_shutdown_s
-
-__all__ = ["Lease"]
 
 
 class Lease:

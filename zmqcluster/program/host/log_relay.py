@@ -12,8 +12,6 @@ A handler may cast, send or broadcast, which only the node's thread can do. Thes
 and the handler does not wait for them: the node may itself be waiting for that handler's lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging
@@ -31,8 +29,6 @@ from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.log_escaping import LOGGERS
 from zmqcluster.support.forks import reset_in_child
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["LOG_RELAY"]
 
 WAIT_S = 0.2  # for one record, which delays the node
 FLUSH_S = 5.0  # for all queued records, when the node or the program ends

@@ -17,8 +17,6 @@ first lets the handlers and services of the Buses finish, which may call these. 
 Rule: under ``lock`` nobody logs or waits for the loop. A handler of logging may want it while it holds its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import concurrent.futures
@@ -39,8 +37,6 @@ from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.node_loop import loop_of_nodes
 from zmqcluster.support.forks import notice_bypass, on_fork, reset_in_child
-
-__all__ = ["HOST", "SECOND_NODE", "NodeHost"]
 
 SECOND_NODE = (
     "this process has a node already, and cannot start one in another thread. Give all Workers to the first one, in "

@@ -11,14 +11,12 @@ Invariant: a broadcast that no member finishes is a gap for a member that had jo
 see protocol/queue_losses.py.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from zmqcluster.core import BaseAddressing, Delivery, Scheduler, running_sender
 from zmqcluster.errors import LinkBusy
@@ -63,12 +61,8 @@ from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 from zmqcluster.support.node_local import NodeKey
-
-if TYPE_CHECKING:
-    from zmqcluster.runtime.broadcasts.attendance import Inquiries
-    from zmqcluster.runtime.broadcasts.returns import Returns
-
-__all__ = ["ADDRESSING", "AddressedScope", "Addressing", "Stall", "addressing_of"]
+lazy from zmqcluster.runtime.broadcasts.attendance import Inquiries
+lazy from zmqcluster.runtime.broadcasts.returns import Returns
 
 log = logging.getLogger("zmqcluster.bus")
 

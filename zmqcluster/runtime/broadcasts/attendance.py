@@ -9,8 +9,6 @@ A node imports this module when it first asks, or is asked.
 Invariant: an answer names only subscriptions that are in effect, so a broadcast that follows it reaches them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import field
@@ -23,8 +21,6 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import ATTENDEES_MAX, Attendance, Inquiry
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["INQUIRIES_MAX", "Inquiries", "Question"]
 
 INQUIRIES_MAX = 1_000  # that one node has open at a time
 

@@ -4,13 +4,9 @@ The text "STOP" is also Base64, so only its sender tells what it means for a cla
 remembered after its session, because its messages may still wait for their readers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from zmqcluster.network.protocol.session.handshake import TEXTS
-
-__all__ = ["Base64Senders"]
 
 DEPARTED_MAX = 10_000
 

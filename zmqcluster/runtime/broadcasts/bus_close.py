@@ -13,8 +13,6 @@ except on a connected peer whose subscriptions make their publishers wait. Once 
 it admits no further peer, or new subscriptions could prolong it without end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -28,8 +26,6 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
 from zmqcluster.runtime.broadcasts.protocol.verdicts import Contact, PeerFacts, Verdict, judge
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER, STALL_S
 from zmqcluster.runtime.fairness import wait_until
-
-__all__ = ["BusClose"]
 
 PATIENCE_S = RETURN_S  # a subscriber waits as long for a lost publisher
 STEP_S_MAX = 0.1  # twice the time between two reviews. Beyond it, this program was paused or its host is overloaded

@@ -7,15 +7,11 @@ native/bus/conflation.pxi holds the broadcasts. It calls ``mark_quota`` and ``se
 why this part of ``Link`` is a base class.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
 from zmqcluster.core import BroadcastLink, Conflation, PeerConnection
 from zmqcluster.runtime.broadcasts.marks import Marks
-
-__all__ = ["ConflatingLink"]
 
 
 class ConflatingLink(BroadcastLink):

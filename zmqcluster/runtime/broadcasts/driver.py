@@ -5,8 +5,6 @@ a notice arrives ──────────┼──> Ledger ───┤
 a deadline passes ─────────┘              └──> Lagged, to the subscribers of this node
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
@@ -63,8 +61,6 @@ from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit, log_fields
-
-__all__ = ["BROADCAST_DRIVER", "BroadcastDriver", "on_subscribed"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -6,8 +6,6 @@ Until the peer has said what it wants, it gets everything. The hold spares it th
 The *first broadcasts* are those that this node has kept since its start: see protocol/first_broadcasts.py.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from zmqcluster.core import encode
@@ -15,8 +13,6 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import KeptBroadcast
 from zmqcluster.runtime.broadcasts.protocol.notices import Dropped, Greeting
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
-
-__all__ = ["end_kept", "greet", "release_held", "release_if_heard", "send_kept"]
 
 
 def greet(link: Link, greeting: Greeting) -> None:

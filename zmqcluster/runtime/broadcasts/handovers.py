@@ -15,8 +15,6 @@ The next instance may begin on a node that has started after the end of the last
 of the subscriptions that nobody holds. Such a *relayed* notice may be outdated, and never replaces one from a holder.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import NamedTuple
@@ -25,8 +23,6 @@ from zmqcluster.core import Scheduler
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import DROPPED, ENDED, HELD, RELAYED, WANTED, ServerHandover
 from zmqcluster.runtime.fairness import wait_until
-
-__all__ = ["UNKNOWN", "Handovers", "ReadProgress"]
 
 KEYS_MAX = 100_000
 ANSWER_S_MAX = 2.0

@@ -7,8 +7,6 @@
 protocol/own_interest.py defines the terms.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from math import inf
@@ -32,8 +30,6 @@ from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.recoveries import Recoveries
 from zmqcluster.support.shown_text import encodable
-
-__all__ = ["CONFIRMATION_S_MAX", "InterestDriver"]
 
 CONFIRMATION_S_MAX = 1.0
 TICK_S = 0.5  # while filters linger

@@ -8,8 +8,6 @@ A listening node, or *hub*, is named with its endpoints. A client cannot be dial
 the peers whose greetings have named the client, and which send ``ClientEnded`` when the client ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import NamedTuple
@@ -26,8 +24,6 @@ from zmqcluster.runtime.broadcasts.protocol.verdicts import CloseFacts
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["KnownPeer", "KnownPeers", "LostSession"]
 
 
 class LostSession(NamedTuple):

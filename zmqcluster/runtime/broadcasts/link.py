@@ -16,8 +16,6 @@ its session, each part of which has its own file:
     conflation    holds broadcasts if it wants only the latest     conflating_link.py, the base class
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -35,8 +33,6 @@ from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerIn
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
 from zmqcluster.runtime.broadcasts.retained_questions import RetainedQuestions
 from zmqcluster.support.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
-
-__all__ = ["PUBLISHER_BYTES_MAX", "Link"]
 
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none

@@ -6,8 +6,6 @@ Each publisher has its own queue in a connection, so a mark follows the broadcas
 Invariant: each ``on_reached`` is called once, at the latest when the session ends.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections import Counter
@@ -16,8 +14,6 @@ from functools import partial
 
 from zmqcluster.core import PeerConnection, encode
 from zmqcluster.runtime.broadcasts.protocol.notices import Mark, MarkReached
-
-__all__ = ["Marks"]
 
 
 class Marks:

@@ -3,14 +3,10 @@
 It skips each link that is far behind, and is a gap there. So most of a link's buffer stays free for promised messages.
 """
 
-from __future__ import annotations
-
 from zmqcluster.core import Delivery, Route
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
-
-__all__ = ["Offer"]
 
 
 class Offer:

@@ -5,8 +5,6 @@ history and the gaps of any other, and shares their acknowledgements. So a link 
 a peer lacks anything else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 from math import inf
@@ -16,8 +14,6 @@ from zmqcluster.runtime.broadcasts.marks import Marks
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTableMember
-
-__all__ = ["LinkPromises", "Owed", "PeerTopics", "TopicTimes"]
 
 TopicTimes = Mapping[str | None, float]  # by topic, the time of its latest broadcast. None stands for any topic
 

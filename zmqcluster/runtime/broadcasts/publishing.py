@@ -9,8 +9,6 @@ node that is behind. Whoever passes a ``LinkBusy`` on to the program reports it 
 None of this applies to a plain ``publish`` for a subscription that makes its publishers wait: see back_pressure/.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -34,8 +32,6 @@ from zmqcluster.runtime.broadcasts.replay.sender import ReplaySender
 from zmqcluster.support.constants import BUSY_BYTES
 from zmqcluster.support.node_log import RateLimit, log_fields
 from zmqcluster.support.system.clocks import host_suspended_s
-
-__all__ = ["RECENT_S", "Publishing", "new_histories"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -5,8 +5,6 @@
 Invariant: one question is open at a time, because its answer may exceed the peer's bound: see ``Link.send_retained``.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
@@ -15,8 +13,6 @@ from typing import NamedTuple
 from zmqcluster.core import PeerConnection, encode
 from zmqcluster.runtime.broadcasts.marks import Marks
 from zmqcluster.runtime.broadcasts.protocol.notices import ValuesWanted
-
-__all__ = ["RetainedQuestions"]
 
 
 class WaitingQuestion(NamedTuple):

@@ -10,8 +10,6 @@ those: see bus/lifecycle/unfinished_tasks.py.
 Bound: what is kept was within the windows of the consumers, and callers wait while a group has no consumer.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable
@@ -21,8 +19,6 @@ from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.broadcasts.protocol.notices import GivenBack
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 from zmqcluster.support.up_channel import report_abandoned
-
-__all__ = ["Returns"]
 
 log = logging.getLogger("zmqcluster.bus")
 

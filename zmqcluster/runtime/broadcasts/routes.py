@@ -6,8 +6,6 @@ whatever their number.
 Invariant: each receiver sees the same order as if the sender had sent to it directly, because no process relays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import Any
 
@@ -17,8 +15,6 @@ from zmqcluster.runtime.broadcasts.promises import TopicTimes
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.subscribers import Subscribers
-
-__all__ = ["ScopeRoutes"]
 
 CACHED_ROUTES_MAX = 65_536  # then the cache is emptied
 CACHED_KEY_LENGTH_MAX = 256

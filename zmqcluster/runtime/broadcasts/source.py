@@ -1,7 +1,5 @@
 """The receiving side of one session: the cases that the core leaves to Python. See broadcast_links.pxi."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import ceil, inf
 from typing import Any
@@ -11,8 +9,6 @@ from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import Discarding, Greeting, Listening
 from zmqcluster.runtime.broadcasts.publishing import RECENT_S
-
-__all__ = ["SessionSource"]
 
 LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
 

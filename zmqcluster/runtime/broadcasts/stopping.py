@@ -18,8 +18,6 @@ subscription is *overfull*, or a series of scripts would make the subscription o
 A node that has sent only the best-effort copies of ``bus.enqueue`` waits at most ``OFFERS_S``, and reports nobody.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Container, Iterable
 from math import inf
@@ -38,8 +36,6 @@ from zmqcluster.runtime.broadcasts.protocol.verdicts import Contact, PeerFacts, 
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.node_log import log_fields
-
-__all__ = ["ANY_NODE", "OFFERS_S", "BusRules", "Stopping"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -5,8 +5,6 @@ a@box1 listens at 0.0.0.0:7100, and box1 is 127.0.1.1 here
   HELLO to a peer dialled at 10.0.0.6    tcp://10.0.0.5:7100      the address from which this host reaches the peer
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import lru_cache
 
@@ -21,8 +19,6 @@ from zmqcluster.network.protocol.session.handshake import (
     Welcome,
 )
 from zmqcluster.network.transport.addresses import is_loopback, source_address, tcp_address, tcp_endpoint
-
-__all__ = ["as_dialled", "as_seen_from", "moved_to"]
 
 
 def as_seen_from(peer_endpoint: str, message: Control, *, is_everywhere: bool) -> Control:

@@ -17,8 +17,6 @@ Invariant: only messages of the session that is up count. The epoch in a LOST id
 authenticated with the epoch.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
@@ -46,8 +44,6 @@ from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.wire.frames import Kind, LostFrame, lost_frame
 from zmqcluster.network.wire.udp_probe import UdpProbe, decode_udp_probe, encode_udp_probe, is_authentic
 from zmqcluster.support.node_log import RateLimit, log_fields
-
-__all__ = ["DetectorDriver", "PeerSessions"]
 
 TRANSMITS_MULT = 2  # how often a LOST is published. Source: RetransmitMult of memberlist's local preset
 TRANSMITS_PER_TICK_MAX = 32

@@ -23,8 +23,6 @@ Invariant: only frames of an incarnation with a session are accepted; others are
 therefore arrives after the NodeUp of its node and before its NodeDown.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -49,8 +47,6 @@ from zmqcluster.network.wire.frames import (
     heartbeat_prefix,
 )
 from zmqcluster.runtime.connections.detector_driver import DetectorDriver
-
-__all__ = ["GossipChannel", "paces_digests"]
 
 ALL_HEARTBEATS, ALL_LOST = bytes((Kind.BEAT,)), bytes((Kind.LOST_GOSSIP,))  # a frame begins with its kind
 

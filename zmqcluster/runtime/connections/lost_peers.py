@@ -17,8 +17,6 @@ topology from dialling the peer's new address.
 Invariant: a death is reported at most once, after the end of the session, and before the next one of that name begins.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, NamedTuple
@@ -36,8 +34,6 @@ from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.support.constants import ACCEPTED
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["LostPeers"]
 
 PROBING_S_MAX = 600.0  # a host that is switched off never answers
 SILENCES = (nodedown_reasons.SILENCE, nodedown_reasons.CUT_OFF)

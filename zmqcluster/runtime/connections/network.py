@@ -12,8 +12,6 @@ Order: a new session is up in the core, then in ``Node.nodes``, then NodeUp is i
 read. The end of a session has the same order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -63,8 +61,6 @@ from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.loop_watchdog import Watchdog
 from zmqcluster.support.constants import ACCEPTED, DEFAULT_PORT
 from zmqcluster.support.node_log import RateLimit, log_fields
-
-__all__ = ["Network", "dial_endpoints"]
 
 LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 NEIGHBOUR_DIALS_MAX = 512  # neighbours that are dialled or wait for it; each dial needs three sockets

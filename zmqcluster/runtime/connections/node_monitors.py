@@ -3,8 +3,6 @@
 Rule: processes that have exited are removed whenever the list of a node reaches a power of two.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 
@@ -13,8 +11,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeType
 from zmqcluster.runtime.subscribers import publish_locally
-
-__all__ = ["SWEPT_MIN", "NodeMonitors", "check_own", "deliver"]
 
 SWEPT_MIN = 64  # a shorter list is not searched for processes that have exited
 

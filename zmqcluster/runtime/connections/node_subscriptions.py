@@ -3,8 +3,6 @@
 Rule: a process that has exited is removed at the next event, or when the list has doubled since the last removal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable
@@ -16,8 +14,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.runtime.connections.node_monitors import SWEPT_MIN, check_own
 from zmqcluster.runtime.subscribers import publish_locally
-
-__all__ = ["NodeEvent", "NodeSelection", "NodeSubscriptions"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -11,8 +11,6 @@ messages are dropped, and so are later ones until it is back. All are dropped to
 gap.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter
@@ -62,8 +60,6 @@ from zmqcluster.runtime.connections.session_driver import (
 from zmqcluster.support.constants import BUSY_BYTES, CONTROL_BYTES_MAX
 from zmqcluster.support.node_log import RateLimit
 from zmqcluster.support.system import processes
-
-__all__ = ["PeerConnections", "Resolve", "split_neighbours"]
 
 log = logging.getLogger("zmqcluster.node")
 

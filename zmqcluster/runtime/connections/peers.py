@@ -10,8 +10,6 @@ that ended more than a minute ago, because its name is never used again. The new
 such a peer does not seem to be an unreached one. If it only dialled, a message to it also still fails at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Container
@@ -25,8 +23,6 @@ from zmqcluster.network.protocol.session.session import Session, State
 from zmqcluster.network.transport.interface import Dial
 from zmqcluster.runtime.connections.relay.outbox import RelayOutbox
 from zmqcluster.support.constants import ACCEPTED
-
-__all__ = ["PeerRecord", "PeerRecords"]
 
 PEERS_MAX = 10_000  # records; beyond this, the oldest without a session is evicted
 REMOVED_MAX = 1_000  # names of removed records that are kept, besides those of peers that only dialled

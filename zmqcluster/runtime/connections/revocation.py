@@ -5,8 +5,6 @@ lose messages, so the node asks each peer for the ids of its cookies. The answer
 the cluster, and could also read the new cookie.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 
@@ -17,8 +15,6 @@ from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.remote.service import CALL, node_pid
-
-__all__ = ["KEYRING_STEP", "watch_for_removals"]
 
 log = logging.getLogger("zmqcluster.node")
 

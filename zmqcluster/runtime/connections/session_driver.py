@@ -9,8 +9,6 @@ Invariants: all actions of one input are performed before those of the next, als
 has exactly the peers between SessionUp and SessionDown, and changes before the observer is called.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -51,8 +49,6 @@ from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.support.constants import ACCEPTED
 from zmqcluster.support.node_log import RateLimit, log_fields
-
-__all__ = ["DIAL_SOURCE", "NEEDS_COOKIE", "PROBLEMS", "SessionDriver", "SessionObserver"]
 
 # Begins the source of the frames that come back on a dial of this node. It is secret because such frames count as
 # authenticated, and whoever connects to the ROUTER may choose its own source.

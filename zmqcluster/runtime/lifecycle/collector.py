@@ -16,8 +16,6 @@ The thread alone would not do: a loop with short turns releases the GIL so brief
 Source: Go's GOGC, which also starts a collection when the heap has grown by a share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -30,8 +28,6 @@ from zmqcluster.core import release_freed_memory
 from zmqcluster.support.forks import on_fork
 from zmqcluster.support.system.memory import ResidentMemory, resident_bytes
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["YOUNG_OBJECTS_MAX", "frozen_objects", "paced_collections"]
 
 DEFAULT_THRESHOLD = 2_000  # of Python's garbage collector
 YOUNG_OBJECTS_MAX = 75_000  # more than a thousand jobs and their commit hold at once: collecting those frees nothing

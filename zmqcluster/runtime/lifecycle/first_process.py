@@ -4,8 +4,6 @@ start_first_process ──> main(*arguments), or a supervision tree ──> the 
 stop_remaining ───────> the servers that it had started with ``start_link``, and steps 3 to 5 of phase.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable
@@ -39,20 +37,6 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job
-
-__all__ = [
-    "FAILURE",
-    "ON_OWN_END",
-    "STARTED_BY_MAIN",
-    "Main",
-    "fail_program",
-    "first_pid",
-    "is_stopping",
-    "run_tree",
-    "start_first_process",
-    "stop_remaining",
-    "wait_for_children",
-]
 
 Main = Callable[..., Any]  # an async function, or a Supervisor or Application class
 IGNORED_CLOSE = "coroutine ignored GeneratorExit"  # Python's text for a function that catches everything and continues

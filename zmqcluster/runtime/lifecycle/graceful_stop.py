@@ -3,15 +3,11 @@
 Such a server is durable, or overrides ``terminate``: see draining.pxi and terminate.pxi in native/process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zmqcluster.core import current_scheduler, end_drain, hurry_drain, owes_terminate
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
-
-__all__ = ["DRAIN_SHARES", "DUPLICATE", "NO_QUORUM", "leave_time_to_terminate", "limit_drain"]
 
 # How the shutdown time of a busy durable server is divided: draining its mailbox, the handler then running, and
 # cleanup. Any other server has the first share for its messages, and the rest for ``terminate``.

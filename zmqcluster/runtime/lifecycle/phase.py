@@ -16,8 +16,6 @@ first_process.py runs steps 1 to 5, and run_node.py the others. shutdown.py has 
 own handlers on a Bus are drained only at its turn to stop: see server_drains.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import field
@@ -27,8 +25,6 @@ from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["PROCESSES", "Phase", "ShutdownPlan", "is_ending_processes", "phase_of", "set_phase", "shutdown_plan"]
 
 Phase = Literal["starting", "running", "stopping"]
 

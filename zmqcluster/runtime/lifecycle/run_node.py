@@ -9,8 +9,6 @@ their parent has exited. Then it stops the other processes, the tasks of the loo
 second signal exits without waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -36,8 +34,6 @@ from zmqcluster.runtime.lifecycle.stop_signals import StopSignals, restored_hand
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.thread_pool import use_daemon_threads
-
-__all__ = ["LoopFactory", "fastest_loop", "run_in_new_loop", "run_node", "stop_node"]
 
 STDERR = 2
 

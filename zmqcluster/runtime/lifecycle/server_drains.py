@@ -12,8 +12,6 @@ supervisor stops one child at a time, so the drains of many busy children would 
 remaining ones therefore run together, except for those of a cluster supervisor's own children.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -21,8 +19,6 @@ from typing import Any
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["ServerDrains", "drain_children", "needs_drain", "server_drains"]
 
 LATE_SHARE = 0.04  # of the time of step 1. It is added to the deadline, in case that step takes all of its time
 IN_TURN_S_MAX = 2.0

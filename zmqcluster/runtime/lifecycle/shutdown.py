@@ -9,8 +9,6 @@ and threads that remain when all processes have exited get at most ``REST_S_MAX`
 abandoned: a thread cannot be stopped, but it does not keep the program alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
@@ -32,23 +30,6 @@ from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.end_of_loop import outlasts_loop
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import log_fields
-
-__all__ = [
-    "DRAINING",
-    "DRAIN_SHARE",
-    "REPORT_S",
-    "SHUTDOWN_S",
-    "ShutdownTime",
-    "begin_to_stop",
-    "checked_shutdown_s",
-    "drain",
-    "end_processes",
-    "end_tasks_and_threads",
-    "has_drained",
-    "log_waiting",
-    "send_broadcasts",
-    "stop_program",
-]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -11,8 +11,6 @@ A forked child gets Python's default handlers back, and no wake-up descriptor: t
 process pool ends its worker would reach the loop of the parent. Until then the child has both signals blocked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -28,8 +26,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.loop_watchdog import is_idle
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks
-
-__all__ = ["StopSignals", "restored_handlers"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -8,8 +8,6 @@ nothing. It only explains: no call fails sooner because of it.
 Source: Chandy, Misra and Haas, "Distributed Deadlock Detection", 1983.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,8 +17,6 @@ from zmqcluster.native.brief_text import brief_call
 from zmqcluster.runtime.introspection import awaited_by, children_of
 from zmqcluster.runtime.remote.service import NodeMessage, node_pid
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["CycleSearch"]
 
 PATH_MAX = 16  # servers
 BRANCHES_MAX = 8  # calls of one ``gather`` that are followed

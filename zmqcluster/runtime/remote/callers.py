@@ -9,8 +9,6 @@ Rule: finished calls are removed when the table has doubled since the last time.
 Source: the From of gen_server, which is a pid and an alias, and so can be sent in a message.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 
@@ -23,8 +21,6 @@ from zmqcluster.runtime.remote.process_contents import may_have
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.remote.service import NodeMessage, node_pid
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Caller", "Callers", "is_lost"]
 
 SWEPT_MIN = 64  # a smaller table is not searched for finished calls
 

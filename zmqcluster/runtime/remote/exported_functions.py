@@ -9,8 +9,6 @@ Rule: no received name leads to a function that was not exported on purpose. Fun
 imports are not exported.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 from collections.abc import Callable, Sequence
@@ -21,8 +19,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
 from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
-
-__all__ = ["Function", "exported_function", "function_name", "remote"]
 
 Function = Callable[..., Any] | str  # the function, or the name under which it is exported
 

@@ -10,8 +10,6 @@ A call fails only if nobody else can reply: neither the server, nor the process 
 that is notified of the exit and may take over. If finding that out takes too long, the caller waits until its timeout.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 
@@ -20,8 +18,6 @@ from zmqcluster.errors import ServerExited
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.remote.callers import Caller, is_lost
 from zmqcluster.runtime.remote.process_contents import may_have, values_within, variables_of_error
-
-__all__ = ["tell_lost_callers"]
 
 
 def tell_lost_callers(process: Process, reason: Any) -> None:

@@ -4,8 +4,6 @@ For the rare case in which somebody must know whether a process has a certain va
 after ``VALUES_MAX`` values, which takes some hundred microseconds.
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -16,8 +14,6 @@ from typing import Any
 from zmqcluster.core import Cast, Scheduler
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.runtime.introspection import variables_of
-
-__all__ = ["TooManyValues", "may_have", "values_within", "variables_of_error"]
 
 VALUES_MAX = 2_000
 DEPTH_MAX = 4  # self.jobs[7].caller

@@ -6,8 +6,6 @@
 other exception the caller gets the name of its type, its message, and the text of its traceback.
 """
 
-from __future__ import annotations
-
 import traceback
 from typing import Any
 
@@ -15,8 +13,6 @@ from zmqcluster import errors
 from zmqcluster.core import encode
 from zmqcluster.errors import CallRefused, ClusterError, RemoteError
 from zmqcluster.native.error_copies import RefusedCopy
-
-__all__ = ["portable_reason", "remote_error", "restored"]
 
 TRACE_CHARS_MAX = 10_000  # the end of a traceback, which is its most useful part
 TEXT_CHARS_MAX = 10_000

@@ -8,8 +8,6 @@ to it and a monitor of it end with ``NoConnection``; the function may still have
 Source: erlang:spawn/4, spawn_link/4, spawn_monitor/4.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, Final
 
@@ -23,8 +21,6 @@ from zmqcluster.runtime.process import Policy, link, monitor
 from zmqcluster.runtime.remote.exported_functions import Function, function_name
 from zmqcluster.runtime.remote.remote_errors import restored
 from zmqcluster.runtime.remote.service import SPAWN, Proceed, node_pid
-
-__all__ = ["Spawning", "call_node", "spawn_link_on", "spawn_monitor_on", "spawn_on"]
 
 NO_PROCESS_ID: Final = 2**64 - 1  # no process has it
 

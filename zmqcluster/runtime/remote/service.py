@@ -18,8 +18,6 @@ The function never runs if the owner exits first, if its node goes down, or if n
 Source: erpc, spawn_request/5.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Sequence
@@ -49,8 +47,6 @@ from zmqcluster.runtime.remote.exported_functions import exported_function
 from zmqcluster.runtime.remote.remote_errors import portable_reason, remote_error
 from zmqcluster.support.constants import REMOTE_CALLS_MAX
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["CALL", "SPAWN", "NodeMessage", "Proceed", "RemoteService", "node_pid"]
 
 CALL: Final = "$call"  # request: name, arguments; keywords are the function's
 SPAWN: Final = "$spawn"  # request: name, arguments, owner or None; keywords are the process's

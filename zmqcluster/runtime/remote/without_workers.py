@@ -7,12 +7,8 @@ loop for about half a second.
 Rule: each answer is what the real function of that name returns on a node without workers. A test compares them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
-
-__all__ = ["WITHOUT_WORKERS"]
 
 NOT_HOSTED = 0  # the presence of a worker whose kind this node does not run
 

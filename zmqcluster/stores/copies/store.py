@@ -7,8 +7,6 @@ The process runs from the start of the node, so that nodes without durable serve
 writer has closed the store and the other nodes hold what this one had.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -32,8 +30,6 @@ from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.support.node_log import RateLimit
-
-__all__ = ["CopiesStore"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -1,7 +1,5 @@
 """Backup and restore of a PostgreSQL store. These functions block: they are for commands, not for nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -45,8 +43,6 @@ from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sql_store import Schema
 from zmqcluster.stores.sqlite.schema import check_format
 from zmqcluster.stores.store import Key
-
-__all__ = ["read_rows", "restore_rows"]
 
 PAGE_ROWS = 100  # rows held in memory at once
 PAGE_BYTES = 8 * 2**20  # of the values of messages, apart from the last one

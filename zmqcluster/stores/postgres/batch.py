@@ -18,8 +18,6 @@ the statement then fails with LETTER_IS_GONE, and is run again with a new snapsh
 writes too, see entry_writes.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 from itertools import count
@@ -47,8 +45,6 @@ from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Array, Row, V
 from zmqcluster.stores.row_store import IndexedChange, RowChange
 from zmqcluster.stores.sql_rows import FORGET_STEP, rows_of
 from zmqcluster.stores.store import Change
-
-__all__ = ["LETTER_IS_GONE", "is_committed", "limited", "statements_for", "writer_in"]
 
 LETTER_IS_GONE = "22012"  # division by zero: plain SQL has no other way to raise an error
 WORK_S, WORK_BYTES_PER_S, ROW_BYTES = 10.0, 256 * 1024, 64  # the time for a batch: a tenth of a slow server's speed

@@ -1,7 +1,5 @@
 """``BlockingRequests``: sends a simple query or a pipeline on a ``Connection``, and waits for it in this thread."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 from collections.abc import Callable, Coroutine, Sequence
@@ -15,9 +13,6 @@ from zmqcluster.stores.postgres.client import ANSWER_S_MAX, LATE_S, close_after_
 from zmqcluster.stores.postgres.connection import DRAIN_S, Connection, error_of, first_error, transfer_s
 from zmqcluster.stores.postgres.failures import Unfinished
 from zmqcluster.stores.postgres.url import PostgresUrl
-
-__all__ = ["ONE_WRITE_BYTES_MAX", "BlockingRequests", "PipelinedStatement", "run_on_new_loop", "size_of"]
-
 
 ONE_WRITE_BYTES_MAX = 8_000  # libpq writes to the socket whenever it has 8 KiB
 STATEMENT_BYTES = 64  # of the messages around the text of a statement

@@ -9,8 +9,6 @@ statement* comes first. It takes no lock, and only copies each of its parameters
 Numbers, and the texts in PLAIN, may be literals. Most transactions of a consumer have no other parameters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -19,8 +17,6 @@ from psycopg import pq
 from zmqcluster.stores.postgres.blocking_requests import PipelinedStatement
 from zmqcluster.stores.postgres.literals import text_form, type_name
 from zmqcluster.stores.queues.database import TextList
-
-__all__ = ["BoundValues", "has_user_data", "may_be_literal", "with_parameters"]
 
 # The parameters that name a program, a scope or one of our own states.
 PLAIN = frozenset({"holder", "publisher", "scope", "tombstone_scope", "state", "kept_state", "status"})

@@ -5,8 +5,6 @@ answer is late, the client therefore searches for the primary again, and abandon
 server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re
@@ -20,16 +18,6 @@ from zmqcluster.stores.postgres.schema import HAS_ROWS, prepare_tables
 from zmqcluster.stores.postgres.shared_reads import SharedReads
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import Row
-
-__all__ = [
-    "ANSWER_S_MAX",
-    "LATE_S",
-    "LOCKED_TABLE",
-    "PostgresClient",
-    "close_after_failover",
-    "connect_to_primary",
-    "prepare_session",
-]
 
 LATE_S = 1.0
 ANSWER_S_MAX = 10.0  # without a byte sent or received, for a small request

@@ -7,8 +7,6 @@ waits for a host which may be gone, and makes a commit visible that still waits 
 transaction is abandoned by closing the socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import select
@@ -26,18 +24,6 @@ from zmqcluster.stores.postgres import row_security
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished, error_for
 from zmqcluster.stores.postgres.values import Row, Value, bytes_in, encode, rows_in, type_of
 from zmqcluster.support.forks import close_on_fork, fork_lock
-
-__all__ = [
-    "DRAIN_S",
-    "ROWS_PER_TURN",
-    "Connection",
-    "Rejected",
-    "Statement",
-    "error_of",
-    "first_error",
-    "is_about_policies",
-    "transfer_s",
-]
 
 
 class Statement(NamedTuple):

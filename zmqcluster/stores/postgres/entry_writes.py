@@ -6,8 +6,6 @@ A statement has its snapshot from before it got its locks, so it cannot see what
 sequel has a new snapshot. It gets its input in settings of the transaction, so it is small, and travels with COMMIT.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import count
 
@@ -24,8 +22,6 @@ from zmqcluster.stores.postgres.statement_parts import (
 )
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Row, Value, columns_of
 from zmqcluster.stores.row_store import Entries
-
-__all__ = ["ALL_ENTRIES", "DELETE_REPLACED", "ENTRY_TYPES", "NOTE", "entry_rows", "entry_steps", "swap_catalog"]
 
 ENTRY_TYPES = (TEXT, TEXT, BIGINT, TEXT, BYTEA, BYTEA)
 ALL_ENTRIES: Entries = {"": {}}  # the empty name stands for every index

@@ -7,10 +7,6 @@
 A node tells the two causes of ``Unfinished`` apart with a probe, see durable/commit/store_requests.py.
 """
 
-from __future__ import annotations
-
-__all__ = ["LOCK_TIMEOUT", "QUERY_CANCELED", "Rejected", "RolledBack", "Unfinished", "error_for"]
-
 LOCK_TIMEOUT, READ_ONLY = "55P03", "25006"
 QUERY_CANCELED = "57014"  # as by statement_timeout
 # SQLSTATEs and their classes: logins, a full disk, too many connections, I/O, the configuration, a dropped table.

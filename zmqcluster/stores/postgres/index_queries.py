@@ -1,12 +1,8 @@
 """Queries on index entries and catalogs. As in row_queries.py, each names the order of the index that it is to use."""
 
-from __future__ import annotations
-
 from zmqcluster.stores.postgres.row_queries import cut
 from zmqcluster.stores.postgres.statement_parts import CATALOG, FULL_NAME, NO_LIFE, indexed, is_catalog
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX
-
-__all__ = ["ALL_CATALOGS", "CATALOGS", "COUNT", "COUNT_STATES", "HAS_INDEX", "LOAD", "ORPHANS", "READ", "SCAN"]
 
 SAMPLE_BYTES = 16 * 1024 * 1024
 HAS_INDEX = """

@@ -4,8 +4,6 @@ A connection serves one transaction at a time. Finds, counts and the backfill th
 their first use, so that they delay neither commits nor each other. Concurrent reads share one: see shared_reads.py.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 
@@ -22,8 +20,6 @@ from zmqcluster.stores.postgres.statement_parts import BY_INDEX, REPLICATED, REP
 from zmqcluster.stores.postgres.values import TEXT, Array, Row, Value
 from zmqcluster.stores.row_store import Page
 from zmqcluster.stores.store import Saved
-
-__all__ = ["PostgresIndexes"]
 
 PAGE_NAMES = 1_000
 COUNTED_MAX = 100_000  # states; more are estimated

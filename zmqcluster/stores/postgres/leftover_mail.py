@@ -6,12 +6,8 @@ later dump replaces. A store of format 2 therefore gets a mark in that table. At
 is the mail.
 """
 
-from __future__ import annotations
-
 from zmqcluster.stores.migrations import FORMAT
 from zmqcluster.stores.postgres.connection import Statement
-
-__all__ = ["BEFORE_READ", "CHECK", "CHECK_AND_MARK"]
 
 PROBLEM = (
     "its states were restored from a dump from before release 0.2, and zmqcluster_mail has messages that were sent "

@@ -4,8 +4,6 @@ The user's data never becomes a literal: see bound_values.py. A literal means th
 are. The client's encoding is UTF-8.
 """
 
-from __future__ import annotations
-
 from binascii import unhexlify
 from collections.abc import Callable
 from functools import cache
@@ -16,8 +14,6 @@ from psycopg.pq.abc import PGresult
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import BIGINT, BOOLEAN, BYTEA, INTEGER, SMALLINT, Row
 from zmqcluster.stores.queues.database import TextList
-
-__all__ = ["literal", "text_form", "text_rows", "type_name", "typed_literal"]
 
 TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", bytes: b"bytea"}
 DECODERS: dict[int, Callable[[bytes], Any]] = {

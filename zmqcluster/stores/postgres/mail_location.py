@@ -1,7 +1,5 @@
 """Lookup of the schema and the database of a store, for a letter in the user's own transaction."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 
@@ -13,8 +11,6 @@ from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.schema import IDENTITY, NEW_IDENTITY
 from zmqcluster.stores.postgres.statement_parts import LETTER, NAME_CHARS_MAX, indexed
 from zmqcluster.stores.postgres.url import PostgresUrl
-
-__all__ = ["find_mail_table"]
 
 LOCATION = Statement(f"""
 SELECT nspname::text, current_database()::text, {SERVER_START_US}

@@ -6,29 +6,12 @@ A block checks the count under a lock, so it may run at any time, and again. Whi
 commits of nodes wait behind it. It therefore gives up after LOCK_MS_MAX, and is retried.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from textwrap import indent
 
 from zmqcluster.stores.migrations import BASE, COUNTED, FORMAT, MIGRATIONS, POSTGRES_FORMAT_2, SqlIndex
 from zmqcluster.stores.postgres.own_schema import CREATE_GUARD, CREATE_SCHEMA
 from zmqcluster.stores.row_store import Stage
-
-__all__ = [
-    "APPLIED_COUNT",
-    "LOCK",
-    "MAY_SET_ROLE",
-    "STAGE",
-    "build_index",
-    "change_stage",
-    "create_base",
-    "create_store",
-    "drop_invalid",
-    "is_valid",
-    "migrate_to",
-    "script",
-]
 
 LOCK_MS_MAX = 200
 VACUUM_MS_MAX = 1_500  # PostgreSQL cancels an autovacuum that has been in the way for deadlock_timeout, which is 1 s

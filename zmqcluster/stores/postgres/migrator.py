@@ -5,8 +5,6 @@ Two builds of an index would deadlock, and a pooler allows no lock that outlasts
 server finishes a build whose node was killed. The claim also spaces the attempts of all nodes to lock the states.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from zmqcluster.errors import ConfigError
@@ -18,8 +16,6 @@ from zmqcluster.stores.postgres.primary import PrimarySearch
 from zmqcluster.stores.postgres.schema import applied_count, locate_store
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.sql_store import MayNotMigrate, NotMigrated
-
-__all__ = ["Migrator"]
 
 CLAIM_S = 3
 BUILDS_MAX = 3  # each reads the whole table

@@ -11,12 +11,8 @@ Releases up to 0.9 look only along their ``search_path``, and would create a sec
 them: it is a view ``public.zmqcluster_store``, which shows a format that no release accepts.
 """
 
-from __future__ import annotations
-
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import Row
-
-__all__ = ["CREATE_GUARD", "CREATE_SCHEMA", "LOCATE", "search_path_for"]
 
 OWN_SCHEMA = "zmqcluster"
 GUARD = "public.zmqcluster_store"

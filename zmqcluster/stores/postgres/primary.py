@@ -7,8 +7,6 @@ While any attempt is unanswered, all hosts are retried. A promotion is therefore
 pooler or a DNS name that has changed, and a slow server still gets the full timeout for its first attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any
@@ -16,8 +14,6 @@ from typing import Any
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.url import PostgresUrl, ServerAddress
 from zmqcluster.support.host_lookup import look_up
-
-__all__ = ["PrimarySearch"]
 
 STAGGER_S, ROUND_S = 0.25, 0.75
 HAS_STANDBYS = Statement("SELECT current_setting('synchronous_standby_names') <> ''")

@@ -18,8 +18,6 @@ the connection. So ``in_one_trip`` is only for appends, which share their lock, 
     behind a pooler      the settings and the whole statements, so that nothing stays in the session
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import cache
@@ -43,8 +41,6 @@ from zmqcluster.stores.postgres.literals import literal, text_rows, type_name, t
 from zmqcluster.stores.postgres.row_security import ALLOW_OPEN_POLICIES
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.queues.database import Query, Rows
-
-__all__ = ["QueueConnection"]
 
 TextAndValues = tuple[str, dict[str, Any]]
 

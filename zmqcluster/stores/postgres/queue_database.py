@@ -3,8 +3,6 @@
 So a handler that blocks the loop cannot stop a transaction halfway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable
@@ -16,8 +14,6 @@ from zmqcluster.stores.postgres.queue_connection import QueueConnection
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows, StatementTimeout, Transact
 from zmqcluster.support.daemon_threads import DaemonThreads
-
-__all__ = ["PostgresQueueDatabase"]
 
 
 class PostgresQueueDatabase:

@@ -4,8 +4,6 @@ The messages draw new numbers from the table's sequence, in their old order. Kee
 which the usual grants do not allow, and which a failed restore could not undo.
 """
 
-from __future__ import annotations
-
 import secrets
 from array import array
 from bisect import bisect_right
@@ -15,8 +13,6 @@ from typing import Any, Final
 import psycopg
 
 from zmqcluster.stores.backup_queues import BackupMessage, BackupQueue, BackupTask
-
-__all__ = ["LOCK_QUEUES", "QueueRestore"]
 
 # Each append, turn and backfill waits for the table of tasks. A lock on the messages as well would deadlock, because
 # an append and the turn of a member lock these two tables in opposite orders.

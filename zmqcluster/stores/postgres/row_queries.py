@@ -3,31 +3,11 @@
 A lookup for many keys is a LATERAL subquery that cannot be turned into a join, so it never scans a table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zmqcluster.stores.postgres.statement_parts import FULL_NAME, LETTER, indexed, insert_letters
 from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX
-
-__all__ = [
-    "ANSWER_BYTES_MAX",
-    "COUNT_PARKED",
-    "COUNT_ROWS",
-    "INBOXES",
-    "IN_INBOX",
-    "LETTERS",
-    "LIVES",
-    "READ_MAIL",
-    "READ_ROWS",
-    "REMOVE_LIFE",
-    "REPLACE_LETTER",
-    "ROWS_OF",
-    "cut",
-    "is_full",
-    "size_of",
-]
 
 ANSWER_BYTES_MAX = 16 * PAGE_BYTES_MAX  # of all pages of one query, so that it fits the timeout
 FEW_LETTERS = 200

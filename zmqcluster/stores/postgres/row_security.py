@@ -4,10 +4,6 @@ Each transaction sets ``row_security = off``, as pg_dump does, so that a query f
 then set it ``on`` with ``ALLOW_OPEN_POLICIES``, which does so only if the policies show this role every row.
 """
 
-from __future__ import annotations
-
-__all__ = ["ALLOW_OPEN_POLICIES", "HIDDEN_ROWS", "SOURCE"]
-
 SOURCE = "check_enable_rls"  # the function of the server that raises the error; its text depends on the locale
 HIDDEN_ROWS = (
     "Rows may be hidden from this role. Use the owner of the tables, a role with BYPASSRLS, or a policy USING (true): "

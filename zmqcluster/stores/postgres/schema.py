@@ -1,7 +1,5 @@
 """Schema of a PostgreSQL store: what a connection finds, and the tables that it creates. See stores/migrations.py."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 
@@ -11,18 +9,6 @@ from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.sql_store import DROPPED, NO_TABLES
-
-__all__ = [
-    "ADVICE",
-    "HAS_ROWS",
-    "IDENTITY",
-    "LOCK",
-    "NEW_IDENTITY",
-    "STAGE",
-    "applied_count",
-    "locate_store",
-    "prepare_tables",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -15,8 +15,6 @@ The size of an answer is unknown until it comes. Those beyond ANSWERS_BYTES_MAX 
 reads are sent again, in parts of as many as have fitted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
@@ -27,8 +25,6 @@ from typing import NamedTuple
 from zmqcluster.stores.postgres.connection import ROWS_PER_TURN, Statement
 from zmqcluster.stores.postgres.failures import Rejected, Unfinished
 from zmqcluster.stores.postgres.values import Row
-
-__all__ = ["SharedReads"]
 
 READS_MAX = 500  # in one transaction; so many small ones delay a commit by some tens of milliseconds
 ANSWERS_BYTES_MAX = 16 * 1024 * 1024  # of one transaction; they are all in memory until it has committed

@@ -4,8 +4,6 @@ It takes the server less than half as long as READ_MAIL, because it neither sort
 has no answer for an inbox with more or larger letters, which is then read with READ_MAIL.
 """
 
-from __future__ import annotations
-
 from itertools import count
 
 from zmqcluster.core import new_pair, new_tuple
@@ -15,8 +13,6 @@ from zmqcluster.stores.postgres.statement_parts import unnested
 from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Row, columns_of
 from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page
 from zmqcluster.stores.store import Key
-
-__all__ = ["INBOXES_MIN", "pages_in", "query_for"]
 
 INBOXES_MIN = 50  # fewer would not make up for a second request
 LONG_COUNT = 12  # letters, also delayed and parked ones

@@ -4,8 +4,6 @@ An entry of an index has at most 2,704 bytes, and a long name would leave no roo
 ``name`` therefore has the start and a hash of a long name, and ``long_name`` all of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -15,26 +13,6 @@ from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.sql_rows import CATALOG_NAME
 from zmqcluster.stores.store import Key
-
-__all__ = [
-    "BY_INDEX",
-    "CATALOG",
-    "CATALOG_ROW",
-    "FULL_NAME",
-    "LETTER",
-    "LETTER_TYPES",
-    "NO_LIFE",
-    "REPLICATED",
-    "REPLICATED_READ",
-    "ROW_TYPES",
-    "indexed",
-    "insert_letters",
-    "insert_rows",
-    "is_catalog",
-    "letter_of",
-    "row_of_letter",
-    "unnested",
-]
 
 NAME_CHARS_MAX = 256  # in an index; part of the format
 IS_LONG = f"octet_length({{0}}) > {NAME_CHARS_MAX} AND length({{0}}) > {NAME_CHARS_MAX}"  # the first decodes nothing

@@ -9,13 +9,10 @@ failover can undo.
 Needs the extra ``zmqcluster[postgres]``. See docs/operation/postgresql.md.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
@@ -56,12 +53,7 @@ from zmqcluster.stores.sql_store import RowLocked, Schema, SqlStore
 from zmqcluster.stores.store import Change, Key, RevisionsWentBack, Saved
 from zmqcluster.support.constants import STATE_BYTES_MAX
 from zmqcluster.support.forks import fork_lock
-
-if TYPE_CHECKING:
-    from zmqcluster.stores.queues.database import QueueDatabase
-
-__all__ = ["PostgresStore"]
-
+lazy from zmqcluster.stores.queues.database import QueueDatabase
 
 PAGE_ROWS = 500  # rows per page of a listing
 BATCH_COUNT_MIN, BATCH_COUNT_MAX = 250, 1_000

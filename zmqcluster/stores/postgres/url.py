@@ -1,7 +1,5 @@
 """Connection string of a PostgreSQL store: its hosts, the parameters for libpq, and a form without secrets."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import NamedTuple
@@ -10,8 +8,6 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["PostgresUrl", "ServerAddress"]
 
 CONNECT_S_MIN, CONNECT_S = 2, 10  # libpq's minimum for connect_timeout, and our default
 # The kernel closes a connection whose host has acknowledged nothing for 3 s. A slow server still acknowledges.

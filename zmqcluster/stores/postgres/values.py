@@ -1,7 +1,5 @@
 """Values in the binary format of PostgreSQL, as far as the store has them: text, integers, bytes, and their arrays."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from itertools import repeat
@@ -10,8 +8,6 @@ from typing import Any, NamedTuple
 from psycopg.pq.abc import PGresult
 
 from zmqcluster.core import new_pair
-
-__all__ = ["BIGINT", "BYTEA", "TEXT", "Array", "Row", "Value", "bytes_in", "columns_of", "encode", "rows_in", "type_of"]
 
 BOOLEAN, BYTEA, BIGINT, SMALLINT, INTEGER, TEXT, TIMESTAMPTZ = 16, 17, 20, 21, 23, 25, 1184  # object ids of types
 ARRAY_OF = {BYTEA: 1001, TEXT: 1009, BIGINT: 1016}

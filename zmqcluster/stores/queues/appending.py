@@ -9,23 +9,17 @@ version when one of them changes, and the transaction stores nothing if the copy
 A message whose id is in use is dropped. The result then has the earlier message, so that the producer can compare them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Container
 from itertools import accumulate
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+lazy import sqlite3
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.queues.database import NOW_MS, NotCommitted, Query, Sql, TextList, Transact, scope_lock_key
 from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
 from zmqcluster.stores.sqlite.statements import write
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
-
-if TYPE_CHECKING:
-    import sqlite3
-
-__all__ = ["Appended", "EarlierMessage", "MessageBatch", "append_probe"]
 
 # No number is used again while a backfill may still read it. AUTOINCREMENT would write a further page in each commit.
 SQLITE_HEAD = """

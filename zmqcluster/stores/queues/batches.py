@@ -4,8 +4,6 @@ The ids are examined a page at a time, so that the other users of the connection
 its answer by state and topic, and names each id by its position in the page, which keeps the answer small.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable
@@ -13,8 +11,6 @@ from typing import NamedTuple
 
 from zmqcluster.stores.queues.database import NOW_MS, QueueDatabase, Sql, TextList
 from zmqcluster.stores.queues.records import QueueDefinition
-
-__all__ = ["PageProgress", "examine_page"]
 
 STATUS = """
 CASE WHEN status = 'unmatched' THEN 'unmatched' WHEN state IS NULL THEN 'done'

@@ -7,8 +7,6 @@ A cancel and a fetch lock the same task, so exactly one of them gets it. On Post
 examined again, because waiting for the lock would delay everything else on this connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.stores.queues.database import (
@@ -25,8 +23,6 @@ from zmqcluster.stores.queues.database import (
 from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition, cancelled_scope
 from zmqcluster.stores.queues.repairs import ADD_TOMBSTONES, EXAMINE_AGAIN
 from zmqcluster.stores.queues.summary import NUMBERS_OF_ID
-
-__all__ = ["cancel", "purge"]
 
 STEP_ROWS = 500
 LOCKED_S_MAX = 30.0

@@ -12,34 +12,10 @@ The statistics of a queue often say that it is empty. PostgreSQL then takes any 
 even as its last, and reads all of it. So each statement must fit only the index that is meant.
 """
 
-from __future__ import annotations
-
 from sqlite3 import Connection as SqliteConnection
 from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.stores.queues.records import queue_id
-
-__all__ = [
-    "FROM_CURSOR",
-    "JOIN_MESSAGE",
-    "LAST_NUMBER",
-    "LOCK",
-    "MAINTENANCE",
-    "NOW_MS",
-    "SHORT_LOCK_S",
-    "NotCommitted",
-    "Query",
-    "QueueDatabase",
-    "QueueTransaction",
-    "Rows",
-    "Sql",
-    "SqliteConnection",
-    "StatementTimeout",
-    "TextList",
-    "Transact",
-    "scope_lock_key",
-    "within_step",
-]
 
 
 class Sql(NamedTuple):

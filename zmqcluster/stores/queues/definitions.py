@@ -8,8 +8,6 @@ The queues of a scope share a random *version*, which changes with each change o
 that its copy of the definitions is stale.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Callable
@@ -26,8 +24,6 @@ from zmqcluster.stores.queues.database import (
     within_step,
 )
 from zmqcluster.stores.queues.records import QueueDefinition
-
-__all__ = ["backfill_step", "change_scope", "create_queue", "read_scope", "waiting_count"]
 
 PAGE_ROWS = 2_000
 

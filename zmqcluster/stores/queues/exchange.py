@@ -10,8 +10,6 @@ lease has gone to another consumer. That change names the message's id, topic an
 exchange_records.py has the request and the answer. exchange_sqlite.py and exchange_postgres.py have the statements.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import NamedTuple
 
@@ -20,8 +18,6 @@ from zmqcluster.stores.queues.exchange_postgres import exchange_on_postgres
 from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult
 from zmqcluster.stores.queues.exchange_sqlite import exchange_on_sqlite
 from zmqcluster.stores.queues.records import TaskLease
-
-__all__ = ["ExchangeTransaction", "leases_of"]
 
 LEASES = Sql(
     sqlite="""

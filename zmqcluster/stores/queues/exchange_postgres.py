@@ -7,8 +7,6 @@ Rule: the answer is small. The server holds the transaction's locks while it sen
 So large values are read in a second transaction, after the commit.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -27,8 +25,6 @@ from zmqcluster.stores.queues.exchange_records import (
 )
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, FetchedMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import HAS_DUE
-
-__all__ = ["exchange_on_postgres"]
 
 Statement = tuple[str, dict[str, Any]]
 

@@ -1,7 +1,5 @@
 """The records of an exchange: a consumer's request to its store, and the answer. See exchange.py."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Literal, NamedTuple
 
@@ -14,20 +12,6 @@ from zmqcluster.stores.queues.records import (
     TaskLease,
     TaskOutcome,
 )
-
-__all__ = [
-    "BACKOFF_MS_MAX",
-    "FETCH_BYTES_MAX",
-    "Exchange",
-    "ExchangeResult",
-    "Fetch",
-    "Heartbeat",
-    "HeartbeatResult",
-    "Outlook",
-    "QueueLookahead",
-    "Source",
-    "outcome_values",
-]
 
 # Tasks that never had a delay or an attempt; tasks whose ``delay_s`` has passed; tasks whose backoff has passed.
 Source = Literal["new", "delayed", "retry"]

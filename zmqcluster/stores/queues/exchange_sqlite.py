@@ -4,8 +4,6 @@ The statements that run for every message have positional parameters, which are 
 batch, whose message numbers replace ``{rows}``, because all other consumers wait for the lock meanwhile.
 """
 
-from __future__ import annotations
-
 import json
 from sqlite3 import Connection
 
@@ -23,8 +21,6 @@ from zmqcluster.stores.queues.exchange_records import (
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, PAUSED, FetchedMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import HAS_DUE
 from zmqcluster.stores.sqlite.statements import filled_up, prepared
-
-__all__ = ["exchange_on_sqlite"]
 
 # --- outcomes
 

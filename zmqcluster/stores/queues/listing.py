@@ -4,15 +4,11 @@ The statuses are those of ``QueueCounts``. A listing leaves out the messages tha
 not from one snapshot, so a message whose state changes meanwhile may be missed, or may appear twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from zmqcluster.stores.queues.database import FROM_CURSOR, JOIN_MESSAGE, LAST_NUMBER, NOW_MS, QueueDatabase, Sql
 from zmqcluster.stores.queues.records import PAUSED, WAITING, QueueDefinition
 from zmqcluster.stores.queues.summary import NEVER_MS, TASK_FIELDS, QueuedTask, read_clock_ms
-
-__all__ = ["pages_with_status"]
 
 PAGE_ROWS = 500
 

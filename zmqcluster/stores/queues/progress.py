@@ -5,16 +5,12 @@ A task (one message in one queue) that is stored as "waiting" or "paused" counts
 is neither missed nor counted twice.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from zmqcluster.stores.queues.database import NOW_MS, QueueDatabase, Sql
 from zmqcluster.stores.queues.records import FAILED, RUNNING, QueueDefinition
 from zmqcluster.stores.queues.summary import WITH_ID, QueuedTask, count_groups
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
-
-__all__ = ["MessageStatus", "QueueCounts", "capped_counts", "exact_counts", "final_counts", "is_stopped", "status_of"]
 
 MessageStatus = Literal["delayed", "waiting", "running", "failed", "done"]
 LEAST_FINISHED_FIRST: tuple[MessageStatus, ...] = ("delayed", "waiting", "running", "failed")

@@ -10,27 +10,8 @@ so an ordered queue knows which task nothing may pass. ``due_ms`` is the earlies
 a task is running, that column holds the token of its lease.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import NamedTuple
-
-__all__ = [
-    "ACKNOWLEDGED",
-    "FAILED",
-    "ORIGIN_HEADER",
-    "PAUSED",
-    "RELEASED",
-    "RUNNING",
-    "WAITING",
-    "FetchedMessage",
-    "NewMessage",
-    "QueueDefinition",
-    "TaskLease",
-    "TaskOutcome",
-    "cancelled_scope",
-    "queue_id",
-]
 
 # The states of a task.
 FAILED = "failed"

@@ -4,8 +4,6 @@ Rule: bulk work goes in short transactions, and may be interrupted and repeated.
 existed at its start, so it ends even while messages keep failing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Iterable
 
@@ -24,22 +22,6 @@ from zmqcluster.stores.queues.definitions import change_scope
 from zmqcluster.stores.queues.listing import pages_with_status
 from zmqcluster.stores.queues.records import PAUSED, QueueDefinition, cancelled_scope
 from zmqcluster.stores.queues.summary import POSTGRES_TASKS, SQLITE_TASKS, QueuedTask, tasks_with_id
-
-__all__ = [
-    "ADD_TOMBSTONES",
-    "EXAMINE_AGAIN",
-    "change_queue",
-    "delete_queue",
-    "drop_failed",
-    "drop_unmatched",
-    "end_backoffs",
-    "failed_pages",
-    "matched_topics",
-    "release_name",
-    "repeated_times",
-    "retry",
-    "retry_failed",
-]
 
 STEP_ROWS = 500
 NUMBER_MAX = 2**63 - 1

@@ -11,12 +11,8 @@ A deleted message leaves no trace, so each queue of its scope notes that the sto
 is a ``backfilled`` that exceeds ``backfill_end``. A queue whose backfill has not ended has handled no message yet.
 """
 
-from __future__ import annotations
-
 from zmqcluster.stores.queues.database import MAINTENANCE, NOW_MS, QueueDatabase, Sql, TextList, within_step
 from zmqcluster.stores.queues.records import QueueDefinition
-
-__all__ = ["HAS_DUE", "delete_step", "knows_all_ids"]
 
 STEP_ROWS = 500
 

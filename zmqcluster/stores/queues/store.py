@@ -1,7 +1,5 @@
 """``QueueStore``: the two connections with which a node or a command reaches the stored queues of its store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from weakref import WeakSet
@@ -15,8 +13,6 @@ from zmqcluster.stores.sqlite.queue_database import MemoryQueueDatabase
 from zmqcluster.stores.sqlite.store import SqliteStore
 from zmqcluster.stores.store import Store
 from zmqcluster.support.own_command import own_command
-
-__all__ = ["QueueStore", "is_open_in_program"]
 
 log = logging.getLogger("zmqcluster.bus")
 

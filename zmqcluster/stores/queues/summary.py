@@ -4,35 +4,12 @@ The cost does not grow with a backlog: a count reads only an index, and stops at
 transaction of its own, so that the other users of the connection wait only briefly. progress.py has the exact counts.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 
 from zmqcluster.stores.queues.database import JOIN_MESSAGE, NOW_MS, Query, QueueDatabase, Sql
 from zmqcluster.stores.queues.records import FAILED, PAUSED, RUNNING, WAITING, QueueDefinition
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
-
-__all__ = [
-    "NEVER_MS",
-    "NUMBERS_OF_ID",
-    "POSTGRES_TASKS",
-    "SQLITE_TASKS",
-    "TASK_FIELDS",
-    "WITH_ID",
-    "QueueSummary",
-    "QueuedTask",
-    "UnmatchedMessages",
-    "all_queues",
-    "count_groups",
-    "count_queue",
-    "count_unmatched",
-    "read_clock_ms",
-    "read_content",
-    "tasks_in_state",
-    "tasks_with_errors",
-    "tasks_with_id",
-]
 
 SAMPLE_ROWS = 1_000  # the unmatched messages whose topics are read
 TOPICS_MAX = 10

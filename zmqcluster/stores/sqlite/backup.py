@@ -1,7 +1,5 @@
 """Backup and restore of a SQLite store. The backup of any store is such a file too, without a log beside it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import sqlite3
@@ -44,8 +42,6 @@ from zmqcluster.stores.sqlite.schema import (
 )
 from zmqcluster.stores.store import Key
 from zmqcluster.support.system.files import flush_to_disk
-
-__all__ = ["read_rows", "restore_rows", "write_backup"]
 
 TABLES = "SELECT count(*) FROM sqlite_master WHERE name IN ('zmqcluster_store', 'zmqcluster_state')"
 LIFE_ROWS = "SELECT kind, name, life, collection, key, value FROM zmqcluster_rows"

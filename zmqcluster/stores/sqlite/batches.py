@@ -6,8 +6,6 @@ takes up to 5 ms each time. One statement therefore has many rows, and a result 
 The GIL is held while such a text is read, which blocks the event loop, so large states are loaded in several parts.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from binascii import unhexlify
@@ -17,8 +15,6 @@ from zmqcluster.core import new_tuple
 from zmqcluster.stores.sql_rows import PART_BYTES_MAX, SMALL_STATE_BYTES, parts_of_large
 from zmqcluster.stores.sqlite.statements import by_column, filled_up, prepared
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = ["load"]
 
 LEFT_OUT = "-"  # older releases of SQLite omit the separator after an empty first text
 LOAD = f"""

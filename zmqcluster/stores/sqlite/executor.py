@@ -7,8 +7,6 @@ so neither a fork nor a query of another thread waits for a process that is stop
 Once nobody has written for a moment, the executor copies the write-ahead log into the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import time
@@ -27,8 +25,6 @@ from zmqcluster.stores.sqlite.lock import LockIsHeld, lock_pauses
 from zmqcluster.stores.sqlite.lock_holders import lock_is_held, transaction_is_open
 from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.support.daemon_threads import DaemonThreads
-
-__all__ = ["SqliteExecutor"]
 
 
 class SqliteExecutor:

@@ -11,8 +11,6 @@ A node without peers has a *watch* on the index, which shows it the commits of o
 native/process/commit_watch.pxi.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3
@@ -32,17 +30,6 @@ from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, read_ind
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
 from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import file_system
-
-__all__ = [
-    "IDLE_S",
-    "SqliteFile",
-    "check_log",
-    "disconnect_all",
-    "explain_error",
-    "explained_errors",
-    "is_busy",
-    "keep_inherited",
-]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -11,8 +11,6 @@ exactly whether one was in use. An idle connection is as harmless as one of the 
 in use, SQLite's own locks are lost, so the child and its descendants refuse all SQLite stores.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -21,8 +19,6 @@ from weakref import WeakSet
 from zmqcluster.errors import UsageError
 from zmqcluster.stores.sqlite.file import disconnect_all, keep_inherited
 from zmqcluster.support.forks import ForkStage, guard_forks, reset_in_child
-
-__all__ = ["StoreThreadLocks"]
 
 INTERRUPTED = (
     "this process was forked during a request of its parent to a SQLite store, and without Python's hook before the "

@@ -4,8 +4,6 @@ Both are rows with ``life = 0``. That is a literal in each statement, because th
 JSON, as in batches.py, and have the small states. Larger ones are loaded once it is known where the page ends.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from binascii import unhexlify
@@ -17,20 +15,6 @@ from zmqcluster.stores.sql_rows import CATALOG_NAME, SMALL_STATE_BYTES
 from zmqcluster.stores.sqlite import batches
 from zmqcluster.stores.sqlite.statements import read
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = [
-    "CATALOG",
-    "IS_CATALOG",
-    "IS_ENTRY",
-    "catalogs",
-    "count_index",
-    "count_states",
-    "has_indexes",
-    "load_indexed",
-    "orphans",
-    "read_index",
-    "scan_states",
-]
 
 Row = list[Any]  # a name, the columns of SAVED, and one more
 _new = tuple.__new__  # faster than the constructor of a NamedTuple

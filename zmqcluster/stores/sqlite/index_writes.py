@@ -1,7 +1,5 @@
 """Writes of index entries and catalogs, for SQLite. The caller's transaction excludes all other writers."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from itertools import compress
@@ -12,8 +10,6 @@ from zmqcluster.stores.sql_rows import CATALOG_NAME
 from zmqcluster.stores.sqlite.index_reads import CATALOG, IS_CATALOG, IS_ENTRY, catalogs
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change
-
-__all__ = ["write_catalog", "write_entries"]
 
 DELETE = """
 DELETE FROM zmqcluster_rows WHERE rowid IN (

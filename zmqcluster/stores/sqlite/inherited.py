@@ -12,8 +12,6 @@ the new log by the old index.
 Limit: a transaction that was open at the fork is not detected. docs/reference/node-rules.md has its effects.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from pathlib import Path
@@ -22,8 +20,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.sqlite.pin import beside
 from zmqcluster.support.forks import is_forked
 from zmqcluster.support.system.descriptors import is_open_for_writing
-
-__all__ = ["check_index", "may_come_from_index"]
 
 INHERITED = (
     "store={!r}: this process has a SQLite connection to that file whose log has since been deleted, so using the file "

@@ -8,8 +8,6 @@ file. The note says it: the log with this salt continues the file with this modi
 while the lock file has that time too, so it is void in a copy of the folder that has not kept the times.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time
@@ -21,8 +19,6 @@ from typing import NamedTuple
 from zmqcluster.stores.sqlite.lock_holders import lock_is_held
 from zmqcluster.support.forks import close_on_fork, fork_lock
 from zmqcluster.support.system.files import flush_to_disk
-
-__all__ = ["LockFile", "LockIsHeld", "LogBase", "lock_pauses", "wait_for_lock"]
 
 LOCK_S_MAX = 10.0
 PAUSE_S_MIN = 0.0001

@@ -1,14 +1,10 @@
 """The text of an error about a lock of a SQLite store. It names the process that holds the lock, where Linux tells."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 
 from zmqcluster.support.system.files import exclusive_lock_holder
 from zmqcluster.support.system.processes import program_name
-
-__all__ = ["lock_is_held", "transaction_is_open"]
 
 IS_HELD = "{holder} has held the lock of {path} for {waited_s:g} s: is it stopped? {advice}"
 IS_OPEN = "{holder} has kept a write transaction open on {path} for {waited_s:g} s, and SQLite allows only one writer"

@@ -4,8 +4,6 @@ It is closed before the connection that writes: SQLite shares the index of the l
 so one that stayed open would pass the index of a deleted log on to the next.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Callable
@@ -13,8 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX
-
-__all__ = ["LongReader"]
 
 
 class LongReader:

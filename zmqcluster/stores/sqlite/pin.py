@@ -10,8 +10,6 @@ owner takes again before each request and after each commit.
 Rule: a descriptor is closed only when the database has no connection, because the program may have one of its own.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import mmap
@@ -24,8 +22,6 @@ from zmqcluster.stores.sqlite.lock import wait_for_lock
 from zmqcluster.support.forks import fork_lock, reset_in_child
 from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import HAS_LASTING_LOCKS, flush_to_disk, set_lasting_lock
-
-__all__ = ["FileId", "LogIndex", "Pin", "beside", "read_index"]
 
 # Start and length of the locked bytes. Source: https://sqlite.org/walformat.html#locking_matrix, and os_unix.c
 DATABASE_BYTES, INDEX_BYTES = (0x4000_0002, 510), (128, 1)

@@ -1,7 +1,5 @@
 """The ``QueueDatabase`` of a SQLite file, and that of the test kit, which is in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sqlite3
@@ -14,8 +12,6 @@ from typing import Any
 from zmqcluster.stores.queues.database import NotCommitted, Query, QueueTransaction, Rows
 from zmqcluster.stores.sqlite.executor import SqliteExecutor
 from zmqcluster.stores.sqlite.schema import create_tables
-
-__all__ = ["FileQueueDatabase", "MemoryQueueDatabase", "new_memory_connection"]
 
 type Work[T] = Callable[[sqlite3.Connection, int], T]  # it gets the Unix time in ms
 

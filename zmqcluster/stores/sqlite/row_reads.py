@@ -6,8 +6,6 @@ sizes for all ranges, which says where each page ends. The second loads just the
 A limit is ``? + 0``, because recent versions of SQLite prepare a statement again whenever a bare limit is bound.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from binascii import unhexlify
@@ -21,11 +19,6 @@ from zmqcluster.stores.sql_rows import MAIL_KINDS, PART_BYTES_MAX, STATE_KINDS
 from zmqcluster.stores.sqlite.short_inboxes import read_short_inboxes
 from zmqcluster.stores.sqlite.statements import by_column, read
 from zmqcluster.stores.store import Key
-
-__all__ = [
-    "count_letters", "count_parked", "count_rows", "inboxes", "kinds", "letters", "lives", "mail_kinds", "read_mail",
-    "read_rows", "rows_of",
-]
 
 Found = Sequence[Sequence[int]]  # the row id and the size of each result
 

@@ -4,8 +4,6 @@ A batch is written optimistically: the counts of written rows show whether a cha
 a letter. Only then is its transaction rolled back, and repeated without the changes that a query finds.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from itertools import compress
@@ -16,8 +14,6 @@ from zmqcluster.stores.sqlite import state_writes
 from zmqcluster.stores.sqlite.index_writes import write_entries
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change, Key
-
-__all__ = ["PUT_LETTERS", "PUT_ROWS", "RowConflict", "remove_life", "replace_letter", "save"]
 
 MISSING_LETTERS = """
 SELECT json_group_array(column1) FROM (VALUES {rows}) WHERE column1 IS NOT NULL

@@ -1,7 +1,5 @@
 """Schema of a SQLite store: applies the migrations of stores/migrations.py. And the oldest SQLite that we can use."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -10,19 +8,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.stores.migrations import BASE, COUNTED, FORMAT, MIGRATIONS, SQLITE_FORMAT_2
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.sql_store import DROPPED, NO_TABLES, NotMigrated, Schema
-
-__all__ = [
-    "allow_writes",
-    "apply_next",
-    "change_stage",
-    "check_format",
-    "check_library",
-    "check_tables",
-    "create_tables",
-    "read_schema",
-    "read_stage",
-    "read_tables",
-]
 
 OLDEST_VERSION = (3, 24, 0)  # which has INSERT ... ON CONFLICT DO UPDATE
 ROW_TABLES = {"zmqcluster_rows", "zmqcluster_mail", "zmqcluster_numbers", "zmqcluster_stage"}

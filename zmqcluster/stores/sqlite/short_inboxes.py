@@ -3,8 +3,6 @@
 The general query of row_reads.py takes three times as long, because it must bound each page and pass delayed letters.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from binascii import unhexlify
 
@@ -12,8 +10,6 @@ from zmqcluster.core import new_pair, new_tuple
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.sqlite.statements import by_column, read
 from zmqcluster.stores.store import Key
-
-__all__ = ["read_short_inboxes"]
 
 LETTERS_PER_INBOX, LETTERS_MIN, LETTERS_MAX = 4, 32, 3_000  # of a statement, whose bodies thus fit into one page
 BODY_BYTES_MAX = 256

@@ -7,8 +7,6 @@ Release 0.2 had that number in the table ``zmqcluster_numbers``. Nobody reads it
 a change repeats it. The table stays, because release 0.3 deletes from it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 
@@ -16,8 +14,6 @@ from zmqcluster.stores.row_store import RowChange
 from zmqcluster.stores.sql_rows import FORGET_STEP, FORGOTTEN_MS, REVISION_BITS, now_ms
 from zmqcluster.stores.sqlite.statements import read, write
 from zmqcluster.stores.store import Change
-
-__all__ = ["check", "find_repeated", "save", "save_numbered"]
 
 STEM = "substr({0}, 1, length({0}) - 12)"  # of a writer with a number: all up to the "#"
 SAVED_STEM, NEW_STEM = STEM.format("saved.writer"), STEM.format("excluded.writer")

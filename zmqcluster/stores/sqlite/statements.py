@@ -4,8 +4,6 @@ See batches.py for why statements are few. The driver looks for an adapter for b
 saving the row, so callers pass a bytearray.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sqlite3
@@ -13,8 +11,6 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import chain
 from typing import Any
-
-__all__ = ["by_column", "filled_up", "prepared", "read", "write"]
 
 ROWS_MAX = 1_024  # of a statement: the connection keeps a prepared one for each power of two
 NULL = math.nan  # SQLite binds it as NULL, and it needs no adapter

@@ -4,12 +4,10 @@ It refuses a network file system. Do not put it on a volume that several hosts m
 needs shared memory. Source: https://sqlite.org/wal.html
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.core import CommitWatch
 from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
@@ -22,11 +20,7 @@ from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_w
 from zmqcluster.stores.sqlite.executor import SqliteExecutor
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
-
-if TYPE_CHECKING:
-    from zmqcluster.stores.queues.database import QueueDatabase
-
-__all__ = ["SqliteStore"]
+lazy from zmqcluster.stores.queues.database import QueueDatabase
 
 PAGE_ROWS = 500  # rows per page of a listing
 SHORT_COUNT = 5_000  # entries that the thread of the commits counts, in less than a millisecond

@@ -7,13 +7,9 @@
 The CLOCK_MONOTONIC of macOS is neither: it counts during a sleep, and its rate is adjusted.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from time import clock_gettime
-
-__all__ = ["HAS_CPU_CLOCKS", "cpu_clock_of", "host_suspended_s", "lease_clock_ms", "real_monotonic_s"]
 
 HAS_CPU_CLOCKS = hasattr(time, "pthread_getcpuclockid")
 

@@ -1,7 +1,5 @@
 """File descriptors of this process: which are open, how many it may have, and the selectors that a child inherits."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import resource
@@ -11,16 +9,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from glob import glob
 from pathlib import Path
-
-__all__ = [
-    "PEER_HAS_CLOSED",
-    "empty_selectors",
-    "highest_fd_limit",
-    "inheritable_selectors",
-    "is_open_for_writing",
-    "open_fds",
-    "replace_by_null",
-]
 
 OPEN_MAX = 10_240  # the highest soft limit of macOS, whose hard limit is infinite. Source: setrlimit(2) there
 PEER_HAS_CLOSED: int = getattr(select, "POLLRDHUP", select.POLLHUP)  # the event of ``poll``, for a connection

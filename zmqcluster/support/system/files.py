@@ -1,23 +1,11 @@
 """Files: the directories that only some systems have, the types of file systems, lasting locks, and flushes."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
 import struct
 import sys
 from pathlib import Path
-
-__all__ = [
-    "HAS_LASTING_LOCKS",
-    "LOGIN_DIRECTORY",
-    "SHARED_MEMORY",
-    "exclusive_lock_holder",
-    "file_system",
-    "flush_to_disk",
-    "set_lasting_lock",
-]
 
 LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
 SHARED_MEMORY = Path("/dev/shm")  # a service with PrivateTmp= has it too, and so has a read-only container

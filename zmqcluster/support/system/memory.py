@@ -4,8 +4,6 @@ An *anonymous file* has no name in any directory, so it ends with its last user.
 ``/proc``. Its size is sealed, so no access to its mapping raises SIGBUS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -14,15 +12,6 @@ import resource
 import sys
 
 from zmqcluster.support.system.memfd import create_memfd
-
-__all__ = [
-    "HAS_ANONYMOUS_FILES",
-    "ResidentMemory",
-    "create_anonymous_file",
-    "open_anonymous_file",
-    "peak_resident_bytes",
-    "resident_bytes",
-]
 
 HAS_ANONYMOUS_FILES = sys.platform == "linux"
 

@@ -1,7 +1,5 @@
 """OS processes, as ``/proc`` shows them, and the cores that this one may use."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import cache
@@ -9,19 +7,6 @@ from math import inf
 from pathlib import Path
 
 from zmqcluster.support.system.clocks import lease_clock_ms
-
-__all__ = [
-    "BOOT_ID",
-    "PID_NAMESPACE",
-    "ProcessStatus",
-    "has_cpu_quota",
-    "has_ended",
-    "is_host_overloaded",
-    "pid_space",
-    "process_status",
-    "program_name",
-    "usable_cores_count",
-]
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")  # its text differs between hosts
 PID_NAMESPACE = Path("/proc/self/ns/pid")  # its inode differs between containers

@@ -1,23 +1,9 @@
 """Sockets: the options that only some systems have, and what a refused connection proves."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct
 import sys
-
-__all__ = [
-    "CAN_CHOOSE_LISTENER",
-    "SEND_FLAGS",
-    "SOCKET_PATH_BYTES_MAX",
-    "byte_counts",
-    "choose_listener",
-    "has_no_listener",
-    "retransmit_evenly",
-    "set_keepalive_times",
-    "share_udp_port",
-]
 
 IS_LINUX = sys.platform == "linux"
 SOCKET_PATH_BYTES_MAX = 107 if IS_LINUX else 103  # sun_path, without the zero at its end

@@ -8,16 +8,11 @@ the program has not set it. It is never reset: that would take a lock around eac
 interrupts the holder could not wait for any other thread.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-
-__all__ = ["Thread", "ThreadExecutor", "ensure_stack_size", "is_running"]
-
 
 STACK_BYTES = 8 * 1024 * 1024  # glibc's usual default. These are addresses: only the pages in use take memory
 

@@ -1,11 +1,7 @@
 """The Unix sockets at which processes of this host listen. Source: /proc/net/unix in proc_net(5)."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
-
-__all__ = ["listening_paths"]
 
 SOCKETS = Path("/proc/net/unix")
 LISTENING = b" 00010000 "  # in the column of flags

@@ -1,7 +1,5 @@
 """An application on the node of a test: the trees of ``zc.running``, and the parts of its clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
@@ -14,8 +12,6 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.lifecycle.first_process import run_tree
 from zmqcluster.runtime.node import Node
-
-__all__ = ["IsolatedApplication"]
 
 SETTLE_S = 0.05  # virtual time for the trees that the test has just spawned
 

@@ -1,7 +1,5 @@
 """One test with the fixture ``node`` or ``cluster``, or ``NodeMixin``, including its setup and teardown."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys
@@ -21,8 +19,6 @@ from zmqcluster.testing.isolation.application import IsolatedApplication
 from zmqcluster.testing.isolation.own_settings import OwnSettings
 from zmqcluster.testing.isolation.thread_bridge import ThreadBridge
 from zmqcluster.testing.virtual_loop import VirtualLoop
-
-__all__ = ["IsolatedTest"]
 
 SHARED = "the fixture {} outlasts the node of this test, so it cannot start the application: remove its scope="
 OTHER_LOOP = (

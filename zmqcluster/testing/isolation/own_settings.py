@@ -3,8 +3,6 @@
 A variable counts by who wrote it, not by when: an application that a test imports may load its ``.env`` file.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tomllib
@@ -17,8 +15,6 @@ from unittest.mock import patch
 
 from zmqcluster.runtime.current_test import Callers, callers_of
 from zmqcluster.support.private_names import PYTHON, private_attribute
-
-__all__ = ["OwnSettings"]
 
 PREFIX, FILE_VARIABLE, FILE = "ZMQCLUSTER_", "ZMQCLUSTER_CONFIG", "zmqcluster.toml"
 UPDATE = MutableMapping.update.__code__  # of ``os.environ.update``

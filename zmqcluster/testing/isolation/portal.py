@@ -3,8 +3,6 @@
 That is normally a new loop in a new thread, from which routes could not call the workers of the test's node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
@@ -20,8 +18,6 @@ from anyio.from_thread import BlockingPortal
 from zmqcluster.support.private_names import private_attribute
 from zmqcluster.testing.isolation.thread_bridge import real_time
 from zmqcluster.testing.virtual_loop import VirtualLoop
-
-__all__ = ["patch_anyio"]
 
 NO_THREAD = -1
 LOOP_THREAD = "_event_loop_thread_id"  # of a portal, which refuses calls from that thread

@@ -9,8 +9,6 @@ or their timeouts would expire.
 The timeout of a wait is real time, also if the test has frozen the clock or mocked ``time.sleep``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import selectors
@@ -30,8 +28,6 @@ from zmqcluster.core import Scheduler
 from zmqcluster.support.private_names import PYTHON, private_attribute
 from zmqcluster.support.system.clocks import real_monotonic_s
 from zmqcluster.testing.virtual_loop import REAL_IO, VirtualLoop
-
-__all__ = ["ThreadBridge", "real_time"]
 
 STEP_S = 0.001
 

@@ -1,7 +1,5 @@
 """All commands by name, in the groups in which the help lists them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zmqcluster.tools.commands.backups import BACKUP, RESTORE
@@ -34,8 +32,6 @@ from zmqcluster.tools.commands.top import TOP
 from zmqcluster.tools.commands.topics import TOPICS
 from zmqcluster.tools.commands.up import UP
 from zmqcluster.tools.commands.upgrade import UPGRADE
-
-__all__ = ["COMMANDS", "GROUPS"]
 
 GROUPS: Mapping[str, Mapping[str, Command]] = {
     "running programs": {"up": UP, "node": NODE, "config": CONFIG, "cookie": COOKIE, "demo": DEMO},

@@ -1,7 +1,5 @@
 """Arguments of ``call`` and ``spawn``. They are sent as text, and the node converts them by the annotations."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 
@@ -9,8 +7,6 @@ from zmqcluster.errors import ConfigError, NoProcessError, UsageError
 from zmqcluster.native.notes import Undecoded
 from zmqcluster.tools.commands.command import json_or_text, print_remark
 from zmqcluster.tools.monitoring import inspect
-
-__all__ = ["Arguments", "arguments_for", "checked", "split_arguments"]
 
 KEYWORD = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 

@@ -6,8 +6,6 @@ $ python -m zmqcluster restore monday.db --store postgresql://app@db/shop
 A backup of any store is a SQLite store, so a restore can also migrate states to another kind of store.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections import Counter
@@ -30,8 +28,6 @@ from zmqcluster.support.system.threads import ThreadExecutor
 from zmqcluster.tools.commands.chosen_store import store_of_settings
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
 from zmqcluster.tools.monitoring.readable_state import is_internal
-
-__all__ = ["BACKUP", "RESTORE"]
 
 SQLITE_START = b"SQLite format 3\0"
 OTHER_FILES = {  # by their first bytes

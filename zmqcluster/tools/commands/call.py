@@ -12,8 +12,6 @@ The node converts the arguments by the annotations of the method; ``name=value``
 worker is printed as ``states`` prints a value, and that of a server as JSON if possible, else as its ``repr``.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time
@@ -22,7 +20,7 @@ from typing import Any
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, ConfigError, UsageError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.tools.commands.arguments import Arguments, arguments_for, checked, split_arguments
 from zmqcluster.tools.commands.command import (
@@ -37,8 +35,6 @@ from zmqcluster.tools.commands.command import (
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import TIMEOUT_S, connect_to, full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
-
-__all__ = ["CALL"]
 
 RELAY_S = 1.0  # beyond the timeout, so that the error of the node that calls a worker arrives first
 

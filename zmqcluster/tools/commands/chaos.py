@@ -8,8 +8,6 @@
 The seed reproduces the faults, but not the timing of messages. Exit code 1: a guarantee was violated.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import secrets
@@ -29,8 +27,6 @@ from zmqcluster.durable.workers.api import SHARDS_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import check_module, search_current_folder
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, non_negative, print_remark, print_text
-
-__all__ = ["CHAOS"]
 
 COUNTERS = f"{counters.__name__}:{counters.Counters.__name__}"
 COUNTERS_LOAD = f"{counters.__name__}:{counters.load.__name__}"

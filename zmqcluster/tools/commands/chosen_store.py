@@ -1,7 +1,5 @@
 """The store of a command: that of ``--store`` or the settings, or the copies in the cluster of ``--node``."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -19,8 +17,6 @@ from zmqcluster.stores.store import Store
 from zmqcluster.tools.commands.command import FAILED, Options, add_security, print_remark, security_of
 from zmqcluster.tools.monitoring.cluster_nodes import list_members
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
-
-__all__ = ["add_store", "check_kind", "run_with_store", "store_name", "store_of_settings"]
 
 Action = Callable[[Store, Options], Awaitable[int]]  # returns the exit code
 

@@ -7,8 +7,6 @@ before its end; ``doctor`` has more. Results go to stdout, remarks about them to
 ``print_text`` and ``print_remark``, which escape them; only lines of JSON are printed as they are.
 """
 
-from __future__ import annotations
-
 import argparse
 import codecs
 import json
@@ -24,27 +22,6 @@ from zmqcluster.network.transport.security.cookie import find_keyring, read_cook
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.program.settings import find_settings
 from zmqcluster.support.shown_text import printable, printable_lines
-
-__all__ = [
-    "DONE",
-    "EVERY_S",
-    "FAILED",
-    "INTERRUPTED",
-    "WRONG",
-    "Command",
-    "Options",
-    "add_security",
-    "json_or_text",
-    "keyring_of",
-    "non_negative",
-    "non_negative_int",
-    "print_remark",
-    "print_text",
-    "security_of",
-    "to_json",
-    "utf_8_text",
-    "writes_utf_8",
-]
 
 DONE, FAILED, WRONG, INTERRUPTED = 0, 1, 2, 130
 EVERY_S = 1.0  # default interval of commands that repeat

@@ -1,7 +1,5 @@
 """CommandBus: the Bus of ``pub`` and ``request``. Its node is a client, because a hidden node sees no services."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -16,8 +14,8 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.errors import ClusterError, UsageError
 from zmqcluster.network.discovery.local import AnnounceOnly, Local
 from zmqcluster.network.discovery.meetings import meet, need_everybody
-from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.discovery.static import Static
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import OTHER_USERS
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
@@ -29,9 +27,6 @@ from zmqcluster.tools.commands.command import Options, add_security, print_remar
 from zmqcluster.tools.commands.running_scopes import check_scope, nodes_of_this_host
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import TIMEOUT_S, full_name_of
-
-__all__ = ["CommandBus", "add_bus_options"]
-
 
 ANSWER_S_MAX = 1.0  # a blocked node delays the command by this much
 TAPS_S_MAX = 2.0

@@ -7,8 +7,6 @@ cookie      key 1f09ab3c   ~/.zmqcluster.cookie
 cluster     zmqcluster     the default
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import os
@@ -22,8 +20,6 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.stores.store_address import without_password
 from zmqcluster.tools.commands.command import Command, Options, print_text
 from zmqcluster.tools.monitoring.text_table import columns
-
-__all__ = ["CONFIG"]
 
 DEFAULT = "the default"
 

@@ -6,16 +6,12 @@
 The default file is the one that nodes of this user read.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.security.cookie import cookie_path, has_cookie_file, make_cookie_file
 from zmqcluster.tools.commands.command import Command, Options, print_text
-
-__all__ = ["COOKIE"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

@@ -7,8 +7,6 @@ If no program runs yet, it waits for one. While a page is open, it runs a hidden
 Otherwise it sleeps.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Callable
@@ -26,8 +24,6 @@ from zmqcluster.tools.commands.running_scopes import nodes_of_this_host
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to, full_name_of, nodes_called, run_hidden_node
 from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
-
-__all__ = ["DASHBOARD"]
 
 LOOK_AGAIN_S = 0.5
 

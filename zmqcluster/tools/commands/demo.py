@@ -4,16 +4,12 @@ $ python -m zmqcluster demo
 $ python -m zmqcluster demo my.csv --rate 0 --store totals.db
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.tools.commands.command import Command, Options
-
-__all__ = ["DEMO"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

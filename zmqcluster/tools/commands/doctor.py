@@ -11,8 +11,6 @@ Without any, it checks the programs of this host, and their peers: see tools/das
 Rule: with a node as argument, only the connection decides the exit code, because scripts wait for it.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -27,9 +25,8 @@ from zmqcluster.tools.dashboard.checkup import check_up
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.connection_diagnosis import CAUSES, FIREWALL, PORT, Diagnosis
 from zmqcluster.tools.monitoring.hidden_node import PATIENT_TIMING, connect_to, full_name_of, run_hidden_node
-from zmqcluster.tools.monitoring.traffic.findings import Finding, verdict
-
-__all__ = ["DOCTOR", "EXIT_CODES"]
+from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
+from zmqcluster.tools.monitoring.traffic.findings import verdict
 
 EXIT_CODES: Mapping[str, int] = {cause: code for code, cause in enumerate(CAUSES, 10)}
 TRAFFIC_EXIT_CODE = 20

@@ -5,8 +5,6 @@ must be as it was exported, down to its type: 1, 1.0 and true differ. Only the o
 differs between processes, and that of the names in a JSON object.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any
@@ -16,8 +14,6 @@ from zmqcluster.durable.state.state_format import noted_entries, with_entries
 from zmqcluster.otp.server.job_info import LATER
 from zmqcluster.tools.commands.readable_rows import ReadableRows
 from zmqcluster.tools.monitoring.readable_state import KeyText, is_internal, readable_state, shown
-
-__all__ = ["check_unedited", "with_edits"]
 
 STRING = r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\""""
 TOKEN = re.compile(rf"{STRING}|, |\w+|.", re.DOTALL)  # of a ``repr``

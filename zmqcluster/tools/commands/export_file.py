@@ -14,8 +14,6 @@ Encoded fields are the message encoding in base64. The letters of a server witho
 an import would ignore is refused, and so is an edit that it cannot apply: see export_edits.py.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import sqlite3
@@ -40,8 +38,6 @@ from zmqcluster.tools.commands.readable_jobs import jobs_with_rows, readable_job
 from zmqcluster.tools.commands.readable_letter import values_of_letter
 from zmqcluster.tools.commands.readable_rows import ReadableRows
 from zmqcluster.tools.monitoring.readable_state import is_internal, readable_state
-
-__all__ = ["ExportedLetter", "ExportedState", "Row", "read_export"]
 
 VERSION_MAX = 2**31 - 1  # of the column in PostgreSQL
 USE_ALL = "export it with --all, and with this release of zmqcluster"

@@ -6,8 +6,6 @@ $ python -m zmqcluster find orders by_status open --store shop.db
 Each page is read together with the catalog, so the output is complete, or the command fails.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -15,7 +13,7 @@ from contextlib import aclosing
 from zmqcluster.durable.indexes.catalog import Catalog, Definition, read_catalog
 from zmqcluster.durable.indexes.cursors import secret_of
 from zmqcluster.durable.indexes.index import Query
-from zmqcluster.durable.jobs.record import JOBS
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.stores.store import Store
@@ -33,8 +31,6 @@ from zmqcluster.tools.commands.indexes import listed_in, require_indexes
 from zmqcluster.tools.commands.printed_values import PrintedValues
 from zmqcluster.tools.commands.selection import options_after
 from zmqcluster.tools.commands.state_export import state_line
-
-__all__ = ["FIND"]
 
 PAGE_HITS = 250
 

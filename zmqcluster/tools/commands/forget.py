@@ -3,8 +3,6 @@
 $ python -m zmqcluster forget donors aisha --store donors.db
 """
 
-from __future__ import annotations
-
 import argparse
 
 from zmqcluster.durable.cleanup.forgetting import delete_state, remove_rows
@@ -18,8 +16,6 @@ from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.commands.chosen_store import add_store, check_kind, run_with_store
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, print_remark, print_text, utf_8_text
-
-__all__ = ["FORGET"]
 
 MAY_BE_USED = (
     "the limit {!r} may be in use, and would lose its holders, backlog and overrides. Nothing was deleted: if the "

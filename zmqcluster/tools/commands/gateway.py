@@ -3,8 +3,6 @@
 $ python -m zmqcluster gateway factory --out tcp://127.0.0.1:5556 'sensor.>'
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from contextlib import ExitStack
@@ -37,8 +35,6 @@ from zmqcluster.tools.gateway.frames import FRAMINGS
 from zmqcluster.tools.gateway.listening import GatewayListener
 from zmqcluster.tools.gateway.server import Gateway, GatewayEndpoint
 from zmqcluster.tools.monitoring.hidden_node import full_name_of
-
-__all__ = ["GATEWAY"]
 
 PAYLOAD_BYTES = 1024 * 1024
 PAYLOAD_BYTES_MAX = 32 * 1024 * 1024

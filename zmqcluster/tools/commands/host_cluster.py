@@ -1,16 +1,12 @@
 """The cluster's name for a command that only looks, so that it works in any folder. Nodes list theirs on their host."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.node_identity import is_command_name
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.runtime.node_options import OPTIONS
 from zmqcluster.tools.commands.command import Options, security_of
-
-__all__ = ["security_to_watch"]
 
 
 def security_to_watch(options: Options, node: str | None = None) -> dict[str, Any]:

@@ -6,13 +6,11 @@ orders by_status(status): complete
 It uses only the catalogs. Entries are made by the nodes, which have the classes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 
 from zmqcluster.durable.indexes.catalog import Catalog, Listed, change_catalog
-from zmqcluster.durable.jobs.record import JOBS
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import ConfigError, IndexNotReady
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import row_store_of
@@ -29,8 +27,6 @@ from zmqcluster.tools.commands.command import (
     print_text,
     utf_8_text,
 )
-
-__all__ = ["INDEXES", "listed_in", "require_indexes"]
 
 ALL = "*"  # no attribute has this name
 WAIT_S = 600.0

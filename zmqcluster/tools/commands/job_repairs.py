@@ -12,8 +12,6 @@ repair follows. But a worker that has read the letter would restart when it find
 gets the cancellation as a letter, which the job finds before its first step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import Counter
@@ -34,8 +32,6 @@ from zmqcluster.stores.store import Key
 from zmqcluster.tools.commands.command import DONE, FAILED, Options, print_remark, print_text, to_json
 from zmqcluster.tools.commands.job_selection import JobSelection
 from zmqcluster.tools.commands.repair_letters import POLL_S, RepairLetters
-
-__all__ = ["JobRepairs"]
 
 BATCH_MAX = 500
 SOON_MS = 5_000  # a worker may read a start that is due within this time before the command has replaced it

@@ -5,8 +5,6 @@
 Read them in this order, so that a job which moves on meanwhile is not missed.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from dataclasses import replace
@@ -20,8 +18,6 @@ from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 from zmqcluster.tools.commands.command import Options
 from zmqcluster.tools.monitoring.open_work.known_starts import TASKS, known_start, task_result
-
-__all__ = ["ENDED_STATUSES", "JobSelection"]
 
 ENDED_STATUSES = ("done", "cancelled")
 

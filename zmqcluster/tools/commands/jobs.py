@@ -5,8 +5,6 @@ $ python -m zmqcluster jobs orders --status failed --store shop.db
     ConnectionError: the provider is down
 """
 
-from __future__ import annotations
-
 import argparse
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -41,8 +39,6 @@ from zmqcluster.tools.commands.job_selection import ENDED_STATUSES, JobSelection
 from zmqcluster.tools.commands.readable_jobs import ended_fields, ended_lines, job_lines, unstarted_lines
 from zmqcluster.tools.commands.repair_letters import WAIT_S
 from zmqcluster.tools.commands.selection import check_selection
-
-__all__ = ["JOBS"]
 
 REPAIRED_STATUS = {"retry": "failed", "accept": "waiting"}
 ENDED_MAX = 1_000  # in a listing without --status

@@ -7,8 +7,6 @@
 Each run imports the program again, so the next run shows your changes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 
@@ -18,8 +16,6 @@ from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.tools.commands.command import Command, Options, print_text
 from zmqcluster.tools.lab.programs import PROGRAMS, SHARDED, Program
 from zmqcluster.tools.lab.script import NODES_MAX
-
-__all__ = ["LAB"]
 
 NODES = 5
 

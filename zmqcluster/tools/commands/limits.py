@@ -5,8 +5,6 @@ LIMIT   STATUS  HOLDERS  BACKLOG  OLDEST WAIT  SETTINGS
 models  paused  50       1,200    2m 03s       running=0 (code: 50), rate=600/60
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections.abc import Iterator
@@ -39,8 +37,6 @@ from zmqcluster.tools.monitoring.open_work.saved_holder import SavedHolder, read
 from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.tools.monitoring.open_work.unasked_backlog import READ_MAX, UnaskedBacklog
 from zmqcluster.tools.monitoring.text_table import columns, count, duration
-
-__all__ = ["LIMITS"]
 
 Override = tuple[dict[str, Any], list[str]]  # the arguments of LimitServer.override
 HEADER = ("LIMIT", "STATUS", "HOLDERS", "BACKLOG", "OLDEST WAIT", "SETTINGS")

@@ -8,8 +8,6 @@ $ python -m zmqcluster ls orders@10.0.0.7
 NODE             STATE  TYPE     VERSION  PEERS  WORKERS
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time
@@ -34,8 +32,6 @@ from zmqcluster.tools.monitoring.cluster_nodes import MemberRow, list_members, m
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.host_nodes import HostRow, list_nodes, nodes_table
 from zmqcluster.tools.monitoring.unconnected_programs import unconnected_counts
-
-__all__ = ["LS"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

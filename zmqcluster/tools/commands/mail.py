@@ -11,8 +11,6 @@ Each action replaces a letter only if it is stored unchanged, and a worker's com
 consumes exists. So nodes may keep running: a letter is either handled, or returned or dropped, and never both.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from collections.abc import Callable, Mapping
@@ -38,8 +36,6 @@ from zmqcluster.tools.commands.command import (
 )
 from zmqcluster.tools.commands.readable_letter import readable_letter
 from zmqcluster.tools.commands.selection import check_selection
-
-__all__ = ["MAIL"]
 
 ALL = "all"
 STATUSES = ("pending", "delayed", "retrying", "waiting", "parked")

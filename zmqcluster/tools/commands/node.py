@@ -6,8 +6,6 @@
 As with ``zc.run``, it shuts down gracefully on SIGTERM and SIGINT, and when the application ends.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging
@@ -41,8 +39,6 @@ from zmqcluster.tools.commands.node_processes import (
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 from zmqcluster.values.converter import Misfit
-
-__all__ = ["NODE", "perform_node"]
 
 NAMELESS = "the node needs a name: write it after `node`, or set ZMQCLUSTER_NAME"
 REPLACED = "zmqcluster: {0} is not run, because only the last --app counts. To run it with {1}, name a list of both"

@@ -8,8 +8,6 @@
 The parent never imports the program. The children know each other's names, and share the parent's streams.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
@@ -29,8 +27,6 @@ from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
 from zmqcluster.tools.launcher.program_run import ProgramSpec
 from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
-
-__all__ = ["Service", "claim_child_role", "count_of", "names_of", "run_child", "run_parent"]
 
 FINISHED = 113  # a child's exit code if its program has finished; it exits with 0 also after a stray SIGTERM
 CHILD_VARIABLE = "_ZMQCLUSTER_CHILD"

@@ -6,8 +6,6 @@
 The request is a monitor of a name that no process has. Each node answers it with NoProcess, whatever it runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time
@@ -29,8 +27,6 @@ from zmqcluster.tools.commands.command import (
     security_of,
 )
 from zmqcluster.tools.monitoring.hidden_node import TIMEOUT_S, connect_to, full_name_of, run_hidden_node
-
-__all__ = ["PING"]
 
 UNREGISTERED = "zmqcluster.ping"  # no process has this name
 

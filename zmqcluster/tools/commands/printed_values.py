@@ -5,8 +5,6 @@ class. So the states tell: each entry has the value in its key, and the name in 
 one entry of each is read.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 from contextlib import suppress
@@ -23,10 +21,9 @@ from zmqcluster.durable.state.state_format import noted_entries
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.stores.index_store import Hit, IndexRange, IndexStore
 from zmqcluster.tools.commands.command import json_or_text, print_remark
-from zmqcluster.tools.monitoring.readable_state import CLASS, has_member, readable_value, shown
+from zmqcluster.tools.monitoring.readable_state import has_member, readable_value, shown
+from zmqcluster.values.plain import CLASS
 from zmqcluster.values.text_forms import FORMS, from_text
-
-__all__ = ["PrintedValues"]
 
 FIRST_AFTER_NONE = b"\x02"
 NO_VALUE = EncodedValue(b"\xfe")  # no value has this tag

@@ -6,8 +6,6 @@
 A file is checked completely before its first message is published. A pipe is published as it arrives.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time
@@ -21,8 +19,6 @@ from zmqcluster.tools.commands.command import Command, Options, print_remark, ut
 from zmqcluster.tools.commands.command_bus import CommandBus, add_bus_options
 from zmqcluster.tools.commands.recording import RecordedLine, read_lines
 from zmqcluster.tools.commands.shell_values import typed_value
-
-__all__ = ["PUB"]
 
 SLEEP_S_MAX = 3600.0  # ``time.sleep`` refuses centuries
 CHECKED_TOPICS_MAX = 20  # of a recording

@@ -7,8 +7,6 @@ docs   workers  12       3        1       0m 04s  no       documents.*
 It uses only the store, which it neither creates nor migrates. Consumers find a change at their next poll.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
@@ -36,8 +34,6 @@ from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
 from zmqcluster.tools.monitoring.shown_values import sendable, written
 from zmqcluster.tools.monitoring.text_table import capped_count, columns, duration, listed
-
-__all__ = ["QUEUES"]
 
 ALL = "all"
 DELAYED = "delayed"

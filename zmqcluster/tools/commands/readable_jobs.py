@@ -1,7 +1,5 @@
 """Jobs for people to read, without the classes of the program."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -10,17 +8,14 @@ from typing import Any
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
-from zmqcluster.durable.jobs.record import FAILED, JOBS, FailedJob, records_in
+from zmqcluster.durable.jobs.record import FAILED, FailedJob, records_in
 from zmqcluster.durable.jobs.row_format import row_range
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
-
-__all__ = [
-    "ended_fields", "ended_lines", "job_lines", "jobs_with_rows", "jobs_with_steps", "readable_jobs", "unstarted_lines",
-]
 
 RESULT_LENGTH_MAX = 200  # in the text; --json has it whole
 LAST_MS = 253_402_300_799_000  # that a datetime can have

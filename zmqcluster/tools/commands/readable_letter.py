@@ -1,7 +1,5 @@
 """A stored letter for people to read, without the classes of the program."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 
@@ -10,8 +8,6 @@ from zmqcluster.durable.mail.letter import body_of, describe, short_id
 from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
-
-__all__ = ["readable_letter", "values_of_letter"]
 
 
 def readable_letter(letter: Letter, now_ms: int) -> dict[str, Any]:

@@ -1,7 +1,5 @@
 """The Logs and Tables of a saved state for people to read, without the classes of the program."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 
@@ -12,8 +10,6 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
-
-__all__ = ["ReadableRows"]
 
 LAST_COUNT = 3  # items in an overview
 DAMAGED = (DecodeError, AttributeError, TypeError, ValueError)

@@ -4,8 +4,6 @@ Rule: a line that lacks a part of its message is refused. The content tells, so 
 earlier releases, and a person can fill in what was masked.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Iterator
@@ -18,12 +16,9 @@ from zmqcluster.bus.checks import checked_topic
 from zmqcluster.bus.headers import checked_headers
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.native.codec import ENUM_HEADER, encode, split_parts
-from zmqcluster.support.constants import MESSAGE_BYTES_MAX
-from zmqcluster.support.secret_text import MASK
+from zmqcluster.support.constants import MASK, MESSAGE_BYTES_MAX
 from zmqcluster.tools.commands.shell_values import STRICT_JSON
-from zmqcluster.tools.monitoring.readable_state import CLASS
-
-__all__ = ["RecordedLine", "read_lines"]
+from zmqcluster.values.plain import CLASS
 
 LINE_CHARS_MAX = 2 * MESSAGE_BYTES_MAX
 CONTENTS = ("message", "payload", "lost", "unreadable")

@@ -1,19 +1,15 @@
 """RepairLetters: the letters of one command. It commits them as a node's Enqueuer does."""
 
-from __future__ import annotations
-
 import secrets
 from typing import Any
 
 from zmqcluster.core import encode
-from zmqcluster.durable.jobs.commands import REPAIR
+from zmqcluster.durable.jobs.unstarted import REPAIR
 from zmqcluster.durable.mail.enqueuer import EXPIRY_MS, KIND
 from zmqcluster.durable.mail.letter import new_body, new_letter
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites
 from zmqcluster.stores.sql_rows import now_ms
 from zmqcluster.stores.store import Change, Key
-
-__all__ = ["POLL_S", "WAIT_S", "RepairLetters"]
 
 POLL_S = 0.5
 WAIT_S = 20.0  # the nodes look for letters every 5 s

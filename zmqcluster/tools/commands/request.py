@@ -6,8 +6,6 @@
 The server converts the arguments by the annotations of its function, as it does for any program.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from zmqcluster.bus.checks import checked_service_name
@@ -19,8 +17,6 @@ from zmqcluster.tools.commands.command_bus import CommandBus, add_bus_options
 from zmqcluster.tools.commands.shell_values import typed_value
 from zmqcluster.tools.commands.tap_lines import UNREADABLE, readable_message
 from zmqcluster.tools.monitoring.readable_state import shown
-
-__all__ = ["REQUEST"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

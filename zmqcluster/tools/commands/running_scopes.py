@@ -1,16 +1,12 @@
 """The check that some node runs the scope that a command names, which may be mistyped."""
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.cluster.pubsub.topics import KIND
 from zmqcluster.errors import ClusterError, ConfigError, UsageError
-from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import OTHER_USERS, RunDirectories
 from zmqcluster.tools.monitoring import inspect
-
-__all__ = ["check_scope", "nodes_of_this_host", "required_nodes_of_this_host"]
 
 
 def nodes_of_this_host() -> list[str]:

@@ -3,8 +3,6 @@
     jobs orders $KEY --cancel --status failed        with KEY=--json, this would mean all workers
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Sequence
@@ -15,8 +13,6 @@ from typing import Any
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.commands.command import Options
-
-__all__ = ["check_selection", "options_after", "parse_words"]
 
 END_OF_OPTIONS = "--"
 PLAIN = "\0"  # put before a word that argparse would misread. No argument of a process has this character

@@ -3,8 +3,6 @@
 Nothing is evaluated. A word that begins like a list or a dict must be one, so that a slip does not arrive as text.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress
@@ -13,8 +11,6 @@ from typing import Any
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.json_number import sendable_number
 from zmqcluster.values.text_forms import from_repr
-
-__all__ = ["STRICT_JSON", "typed_value"]
 
 # Python would also take 1,5 for a tuple, and +4712345678 or 1_000 for a number.
 LITERAL = re.compile(r"True|False|None|-?\.\d+|b?['\"].*['\"]|[\[{].*[\]}]|\(.*,.*\)|[\w.]+\(.*\)", re.DOTALL)

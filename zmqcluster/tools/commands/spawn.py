@@ -7,8 +7,6 @@ The node must export the function, with ``@zc.remote`` or ``spawn_allow``. The p
 ``--wait`` the command prints its exit reason.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from zmqcluster.core import Down
@@ -28,8 +26,6 @@ from zmqcluster.tools.commands.command import (
     utf_8_text,
 )
 from zmqcluster.tools.monitoring.hidden_node import TIMEOUT_S, connect_to, full_name_of, run_hidden_node
-
-__all__ = ["SPAWN"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

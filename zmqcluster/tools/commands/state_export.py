@@ -6,8 +6,6 @@ that its sender's state counts as sent. The whole export of a kind therefore com
 and after. If they differ, its last line makes an import refuse the file.
 """
 
-from __future__ import annotations
-
 import sys
 from base64 import b64encode
 from collections import Counter
@@ -31,8 +29,6 @@ from zmqcluster.tools.commands.readable_jobs import jobs_with_steps, readable_jo
 from zmqcluster.tools.commands.readable_letter import readable_letter
 from zmqcluster.tools.commands.readable_rows import ReadableRows
 from zmqcluster.tools.monitoring.readable_state import is_internal, may_have_secret, readable_state, shown
-
-__all__ = ["export_states", "state_line"]
 
 ATTEMPTS_MAX = 5  # to read a server between two of its commits
 HELD_BYTES_MAX = 1024 * 1024  # lines of a server are held back up to this size; a larger one has one attempt

@@ -7,8 +7,6 @@
    of the file. If it exists, step 2 was completed, and is not repeated: that would take back what letters have done.
 """
 
-from __future__ import annotations
-
 import hashlib
 import marshal
 import secrets
@@ -26,8 +24,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.durable.cleanup.row_sweep import IMPORT_MS_MAX, names_a_life, remove_ended_lives
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, change_catalog
-from zmqcluster.durable.jobs.record import JOBS
-from zmqcluster.durable.state.state_format import FORMER_LIVES, IMPORTING, entry_of, next_wake_ms, with_entries
+from zmqcluster.durable.state.state_format import FORMER_LIVES, IMPORTING, JOBS, entry_of, next_wake_ms, with_entries
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.index_store import IndexStore
 from zmqcluster.stores.row_store import Letter, RowChange, RowStore, RowWrites, row_store_of
@@ -36,8 +33,6 @@ from zmqcluster.stores.store import Change, Key, Saved, Store
 from zmqcluster.tools.commands.command import DONE, FAILED, print_remark
 from zmqcluster.tools.commands.export_file import ExportedLetter, ExportedState, Row, read_export
 from zmqcluster.tools.monitoring.readable_state import readable_state
-
-__all__ = ["import_states"]
 
 IMPORTS_NOTE = "zc.imports"
 STATES_MAX, ROWS_MAX, BYTES_MAX = 500, 5_000, 4 * 1024 * 1024  # of one transaction

@@ -7,8 +7,6 @@ Each line is JSON, in the format of export_file.py. Lines that were exported can
 another kind. With ``--node`` the states are those in the memory of the cluster of that node.
 """
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 
@@ -19,8 +17,6 @@ from zmqcluster.tools.commands.command import Command, Options, utf_8_text
 from zmqcluster.tools.commands.selection import check_selection
 from zmqcluster.tools.commands.state_export import export_states
 from zmqcluster.tools.commands.state_import import import_states
-
-__all__ = ["STATES"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

@@ -9,8 +9,6 @@
 Rule: the event loop never waits for the reader of the output. So a reader that stops costs the nodes no memory.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os
@@ -35,8 +33,6 @@ from zmqcluster.tools.commands.running_scopes import check_scope, nodes_of_this_
 from zmqcluster.tools.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
 from zmqcluster.tools.commands.tapped_nodes import TappedNodes
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
-
-__all__ = ["TAP"]
 
 LAST_LINES_S = 2.0  # after Ctrl-C, for the broadcasts that still wait
 CLOSED_PIPE_S = 0.25  # between two checks for it, while there is nothing to write

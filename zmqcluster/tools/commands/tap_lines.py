@@ -7,8 +7,6 @@
 Invariant: each broadcast becomes one line, whatever its bytes are.
 """
 
-from __future__ import annotations
-
 import struct
 from base64 import b64encode
 from dataclasses import dataclass
@@ -20,10 +18,9 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.support.shown_text import printable
 from zmqcluster.tools.commands.command import to_json
 from zmqcluster.tools.monitoring.masking import masked
-from zmqcluster.tools.monitoring.readable_state import CLASS, readable_value, shown
+from zmqcluster.tools.monitoring.readable_state import readable_value, shown
 from zmqcluster.tools.monitoring.shown_values import sendable, written
-
-__all__ = ["UNREADABLE", "TappedBroadcast", "TappedGap", "exact_line", "json_line", "readable_message", "text_line"]
+from zmqcluster.values.plain import CLASS
 
 LONG_INTEGER = 10**4300  # from here on, Python refuses to write or read the decimal digits
 TEXT_BYTES_MAX = 4_000  # a terminal gets only the size of longer bytes

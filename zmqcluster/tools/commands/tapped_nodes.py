@@ -4,8 +4,6 @@ Nobody tells a hidden node of the others, and nobody dials it. So each node has 
 for its peers, and starts the same task for these. Each change is a remark, because it decides what the tap can show.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -17,8 +15,6 @@ from zmqcluster.tools.commands.command import print_remark
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to
 from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
-
-__all__ = ["TappedNodes"]
 
 POLL_S = 0.25
 POLLS_PER_S_MAX = 16  # of all nodes together: each answer lists all of them

@@ -1,7 +1,5 @@
 """``top``: show the processes of a running node; see ``monitoring.top``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from importlib.util import find_spec
@@ -11,8 +9,6 @@ from zmqcluster.tools.commands.command import EVERY_S, Command, Options, add_sec
 from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.monitoring.hidden_node import full_name_of
 from zmqcluster.tools.monitoring.top import top
-
-__all__ = ["TOP"]
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

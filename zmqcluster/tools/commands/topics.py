@@ -1,7 +1,5 @@
 """``topics``: list the scopes, topics, queues and services of a cluster, and what is wrong; see monitoring/traffic."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterable, Sequence
@@ -23,12 +21,11 @@ from zmqcluster.tools.commands.running_scopes import required_nodes_of_this_host
 from zmqcluster.tools.dashboard.checkup import check_up
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.text_table import columns, count, listed, short_duration, size
+from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
 from zmqcluster.tools.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S
-from zmqcluster.tools.monitoring.traffic.findings import Finding, verdict
+from zmqcluster.tools.monitoring.traffic.findings import verdict
 from zmqcluster.tools.monitoring.traffic.rows import Flow, LinkRow, ServiceRow, SubscriptionRow, Summary, TopicRow
 from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
-
-__all__ = ["TOPICS"]
 
 ROWS_MAX = 30  # of each table
 NAMES_MAX = 4

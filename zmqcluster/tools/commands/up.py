@@ -5,8 +5,6 @@
     read.1  | 2,000 rows
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import errno
@@ -28,8 +26,6 @@ from zmqcluster.tools.launcher.program_run import ProgramSpec
 from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
 from zmqcluster.tools.launcher.shell import search_path, shell_arguments
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
-
-__all__ = ["UP"]
 
 FAILURES_MAX = 5
 COPIES_MAX = 1000

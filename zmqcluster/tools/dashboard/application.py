@@ -9,8 +9,6 @@
 All endpoints are read-only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time
@@ -33,8 +31,6 @@ from zmqcluster.tools.dashboard.workers import STORE_S_MAX, saved_keys, worker_p
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import Branch, ProcessInfo
 from zmqcluster.tools.web.pages import page_app
-
-__all__ = ["dashboard_app"]
 
 PAGE = Path(__file__).parent / "page"
 CHILDREN_SHOWN, QUEUES_SHOWN, FOUND_MAX = 10, 20, 20

@@ -6,8 +6,6 @@ It has no clock and no I/O. Rates and findings are those of tools/monitoring/tra
 A *flow* is a topic or a service, with the programs that send to it and those that receive from it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
@@ -28,14 +26,13 @@ from zmqcluster.tools.dashboard.view import (
 )
 from zmqcluster.tools.monitoring.recent_events import Level
 from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed, short_duration
-from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
+from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
+from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.rows import Flow, Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow
 from zmqcluster.tools.monitoring.traffic.summary import summarize
-
-__all__ = ["BusHistory"]
 
 SNAPSHOTS_MAX = 5
 ROWS_PER_POLL = 1_000  # a larger snapshot serves for several polls, so that looking stays cheap

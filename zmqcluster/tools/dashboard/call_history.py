@@ -1,7 +1,5 @@
 """Calls of the last minute, computed from cumulative counters."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
@@ -10,8 +8,6 @@ from dataclasses import dataclass, field
 from zmqcluster.core import CALL_DURATIONS_S
 from zmqcluster.tools.dashboard.view import UNTYPED, CallRow
 from zmqcluster.tools.monitoring.inspect import CallInfo
-
-__all__ = ["CallHistory"]
 
 SPAN_MS = 60_000
 FAILURES = ("error", "exited", "noproc", "noconnection")

@@ -4,18 +4,15 @@
     checks of the rest       sentences.py                    ──┴──> ``check_up``, once
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zmqcluster.runtime.current_node import node
 from zmqcluster.tools.dashboard.view import Sentence
 from zmqcluster.tools.dashboard.watch import ClusterWatch
+from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
 from zmqcluster.tools.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S, measure
-from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
+from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-
-__all__ = ["check_up"]
 
 
 async def check_up(

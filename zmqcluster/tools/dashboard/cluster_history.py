@@ -14,8 +14,6 @@ A worker counts once: on a node that does not answer while the others still see 
 lost the old one. A frozen process is ``down`` then too, though its connections are open.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, fields, replace
@@ -39,8 +37,6 @@ from zmqcluster.tools.monitoring.server_faults import WINDOW_S
 from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.web.edge import Edge
-
-__all__ = ["ClusterHistory"]
 
 OWN_NAME, HOST_NAME = "the dashboard", "the run directory"  # as reporters of an event
 ENDS = {KILLED: "went down: its process ended", LEFT: "left"}

@@ -1,14 +1,10 @@
 """Kinds of workers in a cluster, made of the counts of its nodes: see tools/monitoring/worker_counts.py."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
 from zmqcluster.tools.dashboard.view import KindRow
-
-__all__ = ["KindHistory"]
 
 SAMPLES_MAX = 11
 

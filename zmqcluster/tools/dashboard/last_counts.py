@@ -3,16 +3,12 @@
 It has no clock and no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from dataclasses import replace
 from typing import NamedTuple
 
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, StoredQueueRow
-
-__all__ = ["LastCounts", "UncountedQueue"]
 
 STORES_MAX = 100
 

@@ -1,15 +1,11 @@
 """Successors of lost programs. A client has a new node name at each start, but keeps its ``name=``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.tools.dashboard.view import EventRow
 from zmqcluster.tools.monitoring.server_faults import CRASHES_MIN
 from zmqcluster.tools.monitoring.traffic.program_names import label_of
-
-__all__ = ["repeated_losses", "successors"]
 
 
 def successors(losses_ms: Mapping[str, int], starts_ms: Mapping[str, int]) -> dict[str, str | None]:

@@ -1,7 +1,5 @@
 """Events of all nodes in one list: the reports of several nodes about one change are merged."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterable, Sequence
@@ -13,11 +11,6 @@ from zmqcluster.runtime.overload import REASONS, describe_overload
 from zmqcluster.tools.dashboard.view import NAMES_MAX, EventRow
 from zmqcluster.tools.monitoring.recent_events import OVERLOAD, OVERLOAD_GAP_MS, RAISED, Event
 from zmqcluster.tools.monitoring.text_table import listed
-
-__all__ = [
-    "IS_UP", "SAME_MS", "MergedEvents", "crash_class", "has_raised", "join_nodes", "out_of_reach", "overload_count",
-    "overload_text",
-]  # fmt: skip
 
 EVENTS_MAX = 500
 SHOWN = 60

@@ -3,8 +3,6 @@
 That is a host of the kind if there is one. The store also has kinds that nobody hosts, and any node counts those.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Any
@@ -12,8 +10,6 @@ from typing import Any
 from zmqcluster.errors import ClusterError
 from zmqcluster.tools.dashboard.view import WorkRow
 from zmqcluster.tools.monitoring import inspect
-
-__all__ = ["OpenWork"]
 
 Fields = dict[str, Any]
 AGE_S_MAX = 60.0  # an older count does not show that all is well

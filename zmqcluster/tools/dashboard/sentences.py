@@ -1,7 +1,5 @@
 """Sentences about what is wrong in a cluster, the worst first; or that all is well."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
@@ -24,8 +22,6 @@ from zmqcluster.tools.monitoring.server_faults import WINDOW_S
 from zmqcluster.tools.monitoring.text_table import duration, listed
 from zmqcluster.tools.monitoring.worker_counts import shards_setting
 from zmqcluster.tools.web.edge import Edge
-
-__all__ = ["sentences"]
 
 SHOWN = 5
 LONG_QUEUE = 50

@@ -3,8 +3,6 @@
 A tool knows of the store in its own settings, and of those in the notes of its host: see discovery/store_notes.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress
@@ -22,8 +20,6 @@ from zmqcluster.tools.monitoring.traffic.program_names import program_names
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, QueueReport, StoreCounts
 from zmqcluster.tools.monitoring.unconnected_programs import runs_on_this_host
-
-__all__ = ["UnattendedStores"]
 
 
 class UnattendedStores:

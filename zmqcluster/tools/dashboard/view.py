@@ -1,19 +1,11 @@
 """View: all that the page shows at one moment, as plain data."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from zmqcluster.network.discovery.end_notes import KEPT_MS
 from zmqcluster.tools.monitoring.recent_events import Level
 from zmqcluster.tools.web.edge import Edge
-
-__all__ = [
-    "GONE_MS", "NAMES_MAX", "SAMPLES_MAX", "UNTYPED", "BusView", "CallRow", "EventRow", "FlowRow", "KindRow", "NodeRow",
-    "QueueRow", "Sentence", "ServiceLine", "StoreRow", "StoredQueueLine", "SubscriptionLine", "TopicTrend", "View",
-    "WorkRow",
-]
 
 GONE_MS = KEPT_MS  # for how long something that was lost is shown
 NAMES_MAX = 4  # a longer list of names is abbreviated

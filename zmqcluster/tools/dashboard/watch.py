@@ -5,8 +5,6 @@
 All pages share the polling. It continues for ``PAUSE_S`` without a page, because pages reconnect regularly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -17,8 +15,8 @@ from typing import Any
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.end_notes import read_ends
-from zmqcluster.network.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.network.node_identity import is_client_name, is_command_name
+from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.runtime.node import Node
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
@@ -33,8 +31,6 @@ from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
 from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.unconnected_programs import runs_on_this_host, with_unconnected_programs
-
-__all__ = ["ANSWER_S_MAX", "ClusterWatch"]
 
 log = logging.getLogger("zmqcluster.dashboard")
 

@@ -1,7 +1,5 @@
 """One worker as the nodes see it: all say whether it runs there, and one of them reads the store."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence
@@ -10,8 +8,6 @@ from typing import Any
 from zmqcluster.errors import ClusterError
 from zmqcluster.tools.dashboard.watch import ANSWER_S_MAX
 from zmqcluster.tools.monitoring import inspect
-
-__all__ = ["STORE_S_MAX", "saved_keys", "worker_page"]
 
 Fields = dict[str, Any]
 STORE_S_MAX = 4.0  # longer than a node waits for its store

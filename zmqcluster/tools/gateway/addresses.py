@@ -1,14 +1,10 @@
 """The addresses of endpoints, as ZeroMQ writes them. Without CURVE, only loopback and ipc are allowed."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from dataclasses import dataclass
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["CONNECT", "IpcAddress", "TcpAddress", "parse_address"]
 
 CONNECT = "connect:"
 TCP = re.compile(r"tcp://\[?(?P<host>[^\[\]]+)\]?:(?P<port>[0-9]{1,5}|\*)")

@@ -1,12 +1,8 @@
 """A ZeroMQ socket on the event loop, for one reading task. ``zmq.asyncio`` is several times slower."""
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.network.transport.zeromq.sockets import MultipartSocket
-
-__all__ = ["AsyncSocket"]
 
 BATCH_COUNT_MAX = 128
 BATCH_BYTES_MAX = 256 * 1024

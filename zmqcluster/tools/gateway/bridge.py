@@ -1,7 +1,5 @@
 """A *bridge* carries the messages of one endpoint between its ZeroMQ socket and the Bus."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 
@@ -12,8 +10,6 @@ from zmqcluster.tools.gateway.formats import Format
 from zmqcluster.tools.gateway.frames import Framing
 from zmqcluster.tools.gateway.loops import LoopProbes
 from zmqcluster.tools.gateway.relay import Relay
-
-__all__ = ["Bridge", "GatewaySettings"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,6 @@
 """Counts of an endpoint: the messages that have passed, and its *problems*, which it has refused or lost."""
 
-from __future__ import annotations
-
 from collections import Counter
-
-__all__ = ["Counts", "MessageRefused"]
 
 
 class MessageRefused(Exception):

@@ -1,7 +1,5 @@
 """CURVE with pyzmq's certificates. These keys are unrelated to the cookie."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -10,8 +8,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.security.zap_handler import key_refusal, zap_reply
 from zmqcluster.network.transport.zeromq.sockets import read_certificate
 from zmqcluster.tools.gateway.async_socket import AsyncSocket
-
-__all__ = ["Curve", "load_curve"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,8 +3,6 @@
 ZeroMQ's protocol does not depend on who has connected, so the relay treats this connection like an accepted one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -16,8 +14,6 @@ from zmqcluster.support.host_lookup import look_up
 from zmqcluster.support.system.sockets import SOCKET_PATH_BYTES_MAX, set_keepalive_times
 from zmqcluster.tools.gateway.addresses import IpcAddress, parse_address
 from zmqcluster.tools.gateway.relay import Relay
-
-__all__ = ["Dialer"]
 
 RECONNECT_S = 0.1  # ZeroMQ's default
 CONNECT_S_MAX = 3.0

@@ -1,7 +1,5 @@
 """The formats of payloads. Decoding returns only plain values, so a payload never names a class."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import json
@@ -14,10 +12,8 @@ from typing import Any
 
 from zmqcluster.native.json_number import sendable_number
 from zmqcluster.network.wire.msgpack_codec import pack_plain, unpack_plain
-from zmqcluster.support.secret_text import MASK
+from zmqcluster.support.constants import MASK
 from zmqcluster.tools.gateway.counts import MessageRefused
-
-__all__ = ["FORMATS", "Format"]
 
 CODEC_ERRORS = (ValueError, TypeError, OverflowError, RecursionError)
 MODULES_OF_TEXTS = ("decimal", "fractions", "uuid", "pathlib", "ipaddress", "zoneinfo")  # str() keeps their values

@@ -8,8 +8,6 @@
 The parsers raise only MessageRefused, and return nothing outside ``allowed``, the pattern of the endpoint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
@@ -19,8 +17,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 from zmqcluster.tools.gateway.counts import MessageRefused
 from zmqcluster.tools.gateway.formats import Format
-
-__all__ = ["FRAMINGS", "Framing"]
 
 
 class Framing:

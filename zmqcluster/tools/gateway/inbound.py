@@ -1,14 +1,10 @@
 """``--in`` and ``--in-pub``: publishes the messages of peers. While the Bus is full, the peers have to wait."""
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.errors import EncodeError, FrameTooLarge
 from zmqcluster.tools.gateway.bridge import Bridge
 from zmqcluster.tools.gateway.counts import MessageRefused
-
-__all__ = ["Inbound"]
 
 
 class Inbound(Bridge):

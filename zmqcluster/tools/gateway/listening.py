@@ -1,7 +1,5 @@
 """A bound endpoint: it accepts the connections of peers, and gives them to its relay."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import ExitStack
@@ -11,8 +9,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.support.system.sockets import has_no_listener
 from zmqcluster.tools.gateway.addresses import IpcAddress, TcpAddress, parse_address
 from zmqcluster.tools.gateway.relay import Relay
-
-__all__ = ["GatewayListener"]
 
 ACCEPT_RETRY_S = 0.1
 

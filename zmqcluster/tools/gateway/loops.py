@@ -8,11 +8,7 @@ A forwarder passes subscriptions upstream. So each ``--in-pub`` also subscribes 
 Those of other programs pass, because the probe does not prove that they return. Source: split horizon in routing.
 """
 
-from __future__ import annotations
-
 import secrets
-
-__all__ = ["PROBE_PREFIX", "LoopProbes"]
 
 PROBE_PREFIX = b"zmqcluster-loop-probe-"
 

@@ -5,8 +5,6 @@ backlog at its arrival, from the *owner* of its topic: the oldest pattern that m
 messages while the owner is still being replayed. Retained values come from any, because each pattern asks for them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Set
 from functools import lru_cache, partial
@@ -18,8 +16,6 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.core import Delivery, Gap, TaskWaiter
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, PatternIndex
 from zmqcluster.support.constants import REPLAY_S
-
-__all__ = ["MergedSubscription"]
 
 BATCH_COUNT_MAX = 128
 BATCH_BYTES_MAX = 128 * 1024

@@ -4,11 +4,7 @@ libzmq keeps any number of frames of an unfinished message. CURVE hides where a 
 A frame counts as one *unit*, and as one more for each full KiB. Source of the framing: RFC 37 and RFC 26.
 """
 
-from __future__ import annotations
-
 from zmqcluster.tools.gateway.counts import MessageRefused
-
-__all__ = ["UNIT_BYTES", "Meter"]
 
 UNIT_BYTES = 1024
 GREETING_BYTES = 64

@@ -1,7 +1,5 @@
 """``--out``: sends the messages of the Bus to SUB sockets, and subscribes only to what these ask for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Iterable
@@ -17,8 +15,6 @@ from zmqcluster.tools.gateway.counts import MessageRefused
 from zmqcluster.tools.gateway.loops import PROBE_PREFIX
 from zmqcluster.tools.gateway.merged import MergedSubscription
 from zmqcluster.tools.gateway.relay import RelayedConnection
-
-__all__ = ["Outbound"]
 
 SUBSCRIBE = b"\x01"
 UNSUBSCRIBE = b"\x00"

@@ -8,8 +8,6 @@ Peers do not connect to libzmq 4.3.5 directly, for three reasons:
   - libzmq limits neither the frames of a message nor the number of handshakes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os
@@ -22,8 +20,6 @@ from dataclasses import dataclass
 from zmqcluster.tools.gateway.async_socket import AsyncSocket
 from zmqcluster.tools.gateway.counts import Counts, MessageRefused
 from zmqcluster.tools.gateway.meter import UNIT_BYTES, Meter
-
-__all__ = ["Relay", "RelayLimits", "RelayedConnection"]
 
 CHUNK_BYTES = 256 * 1024
 UNSENT_BYTES_MAX = 64 * 1024 * 1024  # for all peers of an endpoint

@@ -3,8 +3,6 @@
 A running request takes a *slot*, and a large one several. One peer can take only a part of the slots.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 
@@ -13,8 +11,6 @@ from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.gateway.bridge import Bridge
 from zmqcluster.tools.gateway.counts import MessageRefused
-
-__all__ = ["GatewayRequests"]
 
 SLOT_BYTES = 16 * 1024
 FRAME_OVERHEAD_BYTES = 64

@@ -1,7 +1,5 @@
 """Runs the endpoints of a gateway until Ctrl-C or SIGTERM, and then stops them gracefully."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import tempfile
@@ -23,8 +21,6 @@ from zmqcluster.tools.gateway.outbound import Outbound
 from zmqcluster.tools.gateway.relay import Relay, RelayLimits
 from zmqcluster.tools.gateway.requests import GatewayRequests
 from zmqcluster.values.plain import IS_EXPORTING
-
-__all__ = ["Gateway", "GatewayEndpoint"]
 
 CONNECTIONS_MAX = 1_024  # of an endpoint
 DESCRIPTORS_PER_CONNECTION = 4  # three, and a reserve for the node

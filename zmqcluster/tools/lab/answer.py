@@ -5,8 +5,6 @@
 A run that was ended early has the frames until then, perhaps none, and a problem.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,8 +13,6 @@ from zmqcluster.tools.lab.pytest_file import pytest_file
 from zmqcluster.tools.lab.sentences import describe, describe_shards, describe_store
 from zmqcluster.tools.lab.simulated_run import SimulatedRun
 from zmqcluster.tools.lab.story import story
-
-__all__ = ["answer"]
 
 
 def answer(run: SimulatedRun, path: str, problem: str = "") -> dict[str, Any]:

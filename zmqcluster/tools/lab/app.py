@@ -1,7 +1,5 @@
 """Web application of the lab: the page, the programs that it can choose from, and ``POST run``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -16,8 +14,6 @@ from zmqcluster.tools.lab.programs import Program
 from zmqcluster.tools.lab.run_process import run_in_process
 from zmqcluster.tools.lab.script import parse_script
 from zmqcluster.tools.web.pages import page_app
-
-__all__ = ["lab_app"]
 
 PAGE = Path(__file__).parent / "page"
 SCRIPT_BYTES_MAX = 20_000

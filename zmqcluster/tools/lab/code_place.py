@@ -6,16 +6,12 @@
 It is the innermost line of a stack that is neither ours nor of an installed package.
 """
 
-from __future__ import annotations
-
 import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 from types import CodeType
 
 from zmqcluster.runtime.thread_stack import calls_of
-
-__all__ = ["described", "place_of_thread", "with_place"]
 
 INSTALLED = (str(Path(__file__).parents[2]), *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")))
 COMPILED = "zmqcluster/"  # a traceback names our compiled files by relative paths

@@ -7,8 +7,6 @@
 A lookup of a name reads the memory of one node, so during a partition two nodes may find two processes, or one none.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
@@ -25,8 +23,6 @@ from zmqcluster.testing.simulation import Simulation
 from zmqcluster.tools.lab.script import DOWN, UP, Faults
 from zmqcluster.tools.monitoring.worker_counts import kind_counts
 from zmqcluster.tools.web.edge import Edge
-
-__all__ = ["LabFrame", "noun_for", "read_frame"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,8 +3,6 @@
 Many modules call ``zc.run`` at their end. While the module is imported, such a call does nothing.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 
@@ -12,8 +10,6 @@ import zmqcluster
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.program.load import load
 from zmqcluster.tools.lab.code_place import described
-
-__all__ = ["load_program"]
 
 
 def load_program(path: str) -> Any:

@@ -1,11 +1,7 @@
 """Programs that the lab can run: the three of the demo, and the one that the user gives on the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
-
-__all__ = ["PROGRAMS", "SHARDED", "Program"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,16 +3,12 @@
 A program of the demo is in it as a whole, so that it can be read and changed; one of the user is imported.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterator
 from importlib import import_module
 
 from zmqcluster.tools.lab.script import DOWN, Action, Faults, Script
 from zmqcluster.tools.lab.simulated_run import START_MS
-
-__all__ = ["pytest_file"]
 
 DEMO = "zmqcluster.demo."
 FACADE = "import zmqcluster as zc"

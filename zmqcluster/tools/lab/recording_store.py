@@ -1,15 +1,11 @@
 """Store of a run of the lab: the one of every simulation, which also records what it refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key, Saved
-
-__all__ = ["RecordingStore", "RefusedRequest"]
 
 
 class RefusedRequest(NamedTuple):

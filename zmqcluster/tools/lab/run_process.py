@@ -5,8 +5,6 @@
 The fork server saves the half second that these imports take.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import multiprocessing
@@ -17,8 +15,6 @@ from multiprocessing.connection import Connection
 
 from zmqcluster.tools.lab import watched_run
 from zmqcluster.tools.lab.script import Script
-
-__all__ = ["run_in_process"]
 
 LATE_S = 5  # the process ends itself at its limits, unless compiled code blocks it
 

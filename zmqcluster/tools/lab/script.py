@@ -5,15 +5,11 @@
     {"at_ms": 2000, "do": "crash", "node": "a"}]}
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["DOWN", "FROZEN", "HANGS", "NODES_MAX", "STEP_MS", "UP", "Action", "Faults", "Script", "parse_script"]
 
 STEP_MS = 50  # between two frames of a run; actions happen at frames
 NODES_MAX = 9

@@ -3,8 +3,6 @@
 They are derived only from what the nodes do, so they also hold for a program of the user.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,8 +11,6 @@ from zmqcluster.tools.lab.frame import LabFrame, noun_for
 from zmqcluster.tools.lab.recording_store import RefusedRequest
 from zmqcluster.tools.lab.script import DOWN, FROZEN, HANGS, UP
 from zmqcluster.tools.monitoring.text_table import listed
-
-__all__ = ["Sentences", "describe", "describe_shards", "describe_store"]
 
 FIRST_STEP = "Draw a line through the picture to cut the network. Click a node to kill or freeze it."
 NO_WORKERS = "The lab shows the children of a ClusterSupervisor, and this program has started none."

@@ -6,8 +6,6 @@
 Equal scripts give equal runs. Another thread may read a run while it is in progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
@@ -17,8 +15,6 @@ from zmqcluster.testing.trace import TraceEntry
 from zmqcluster.tools.lab.frame import LabFrame, read_frame
 from zmqcluster.tools.lab.recording_store import RecordingStore
 from zmqcluster.tools.lab.script import STEP_MS, Faults, Script
-
-__all__ = ["START_MS", "PrintedLine", "SimulatedRun", "run_script"]
 
 START_MS = 3_000  # until the workers run; a StrongRegistry grants no name for the first 1.8 s
 

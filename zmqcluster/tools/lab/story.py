@@ -3,8 +3,6 @@
 Nodes that notice the same share a line, and so do workers that start or end together.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby
@@ -15,8 +13,6 @@ from zmqcluster.tools.lab.frame import LabFrame, noun_for
 from zmqcluster.tools.lab.recording_store import RefusedRequest
 from zmqcluster.tools.lab.simulated_run import PrintedLine, SimulatedRun
 from zmqcluster.tools.monitoring.text_table import listed
-
-__all__ = ["StoryEntry", "story"]
 
 EARLY_LINES = 3
 TOGETHER_MS = 1_000  # nodes notice a silence at different times

@@ -7,8 +7,6 @@ A program that computes or waits without ``await`` blocks the simulation, and th
 sends the answer with what the run has shown until then, and ends the process.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -28,8 +26,6 @@ from zmqcluster.tools.lab.code_place import described, place_of_thread, with_pla
 from zmqcluster.tools.lab.own_program import load_program
 from zmqcluster.tools.lab.script import Script
 from zmqcluster.tools.lab.simulated_run import START_MS, PrintedLine, SimulatedRun, run_script
-
-__all__ = ["CPU_S_MAX", "SECONDS_MAX", "run_watched"]
 
 CPU_S_MAX = 15
 SECONDS_MAX = 60  # for a program that waits in real time; the processor may be busy with others too

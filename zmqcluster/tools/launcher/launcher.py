@@ -1,7 +1,5 @@
 """The launcher's event loop: it tells ``Supervision`` of exits, signals, reports and time, and performs the effects."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time
@@ -25,8 +23,6 @@ from zmqcluster.tools.launcher.protocol.supervision import (
     TerminateProgram,
 )
 from zmqcluster.tools.launcher.source_files import changed_files
-
-__all__ = ["Launcher", "stop_time_ms"]
 
 EXIT_S = 5.0  # for the interpreter to exit, after a program has used all of its ``shutdown_s``
 STOP_S_MAX = 7 * 86_400.0  # in place of an infinite ``shutdown_s``

@@ -8,8 +8,6 @@ The thread reads only as fast as stdout takes the lines. A program that floods i
 while the other programs get their turns, and the launcher never waits. A program keeps its pipe across restarts.
 """
 
-from __future__ import annotations
-
 import codecs
 import itertools
 import os
@@ -25,8 +23,6 @@ from contextlib import suppress
 from zmqcluster.support.shown_text import printable
 from zmqcluster.support.system.threads import Thread
 from zmqcluster.tools.launcher.protocol.supervision import ProgramNote
-
-__all__ = ["LineSplitter", "MergedOutput"]
 
 OWN_NAME = "up"
 TURN_BYTES = 4096

@@ -4,16 +4,12 @@ Blank lines and comments are skipped. Any other line that is not an entry is an 
 line, because a system would then run without one of its programs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.tools.launcher.shell import syntax_error_of
-
-__all__ = ["read_procfile"]
 
 ENTRY = re.compile(r"(?P<name>[A-Za-z0-9_][A-Za-z0-9_-]*)\s*:\s*(?P<command>.*)")
 EXAMPLE = "work: python work.py"

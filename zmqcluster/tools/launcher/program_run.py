@@ -3,8 +3,6 @@
 Each program has its own session, so that the terminal's Ctrl-C and hangup reach only the launcher.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -13,8 +11,6 @@ from dataclasses import dataclass
 
 from zmqcluster.support.system.sessions import SessionMember, SessionStop
 from zmqcluster.tools.launcher.guardian import Guardian
-
-__all__ = ["STOP_SIGNALS", "ProgramRun", "ProgramSpec"]
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 

@@ -1,7 +1,5 @@
 """The file watcher of ``--reload``. It polls the settings file, and the Python files below the working directory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
@@ -11,8 +9,6 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.settings import FILE, FILE_VARIABLE, find_settings
-
-__all__ = ["changed_files", "wait_for_valid_settings"]
 
 POLL_S = 0.25
 SKIPPED = ("__pycache__", "node_modules", "site-packages")  # and hidden folders

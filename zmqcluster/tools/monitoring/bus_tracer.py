@@ -7,8 +7,6 @@ Unlike calls, they have spans inside a node too. A span whose sender does not tr
 Rule: an error of OpenTelemetry, such as that of a sampler, loses a span, but no request or message.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from asyncio import CancelledError
@@ -29,8 +27,6 @@ from zmqcluster.tools.monitoring.opentelemetry import (
     messaging_attributes,
     rpc_attributes,
 )
-
-__all__ = ["BusTracer"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -1,7 +1,5 @@
 """Search for children of the cluster supervisors by a part of their ids, on any node that runs a replica."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from operator import attrgetter
@@ -9,8 +7,6 @@ from operator import attrgetter
 from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["ChildPlace", "find_children"]
 
 CHUNK = 2_000  # children searched in one turn of the event loop: less than a millisecond
 

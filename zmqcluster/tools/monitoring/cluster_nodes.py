@@ -1,7 +1,5 @@
 """Nodes of a cluster, as one of its members sees them: the table of ``ls NODE``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -13,8 +11,6 @@ from zmqcluster.tools.monitoring.hidden_node import connect_to
 from zmqcluster.tools.monitoring.node_overview import Overview
 from zmqcluster.tools.monitoring.text_table import columns, count
 from zmqcluster.tools.monitoring.unconnected_programs import unconnected_counts, with_unconnected_programs
-
-__all__ = ["MemberRow", "list_members", "members_table", "overviews"]
 
 
 @dataclass(frozen=True, slots=True)

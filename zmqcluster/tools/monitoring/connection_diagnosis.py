@@ -9,8 +9,6 @@ Rule: a plain socket is dialled only after a normal connection has failed or has
 because the peer logs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time
@@ -23,18 +21,16 @@ from zmqcluster import telemetry
 from zmqcluster.core import message
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.session import handshake
 from zmqcluster.network.transport.addresses import is_loopback, resolve, tcp_address
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import RunDirectories, is_of_this_host
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.runtime.connections.network import dial_endpoints
 from zmqcluster.runtime.current_node import connect, node
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["CAUSES", "FIREWALL", "PORT", "Diagnosis", "diagnose"]
 
 CONNECT_S_MAX = 9.0  # a node that cannot dial back reports this after its set-up time, 7 s
 ANSWER_S_MAX = 2.0

@@ -10,8 +10,6 @@ may be the first. Metrics need the extra ``zmqcluster[prometheus]``, which is lo
 The address ``[::]:9180`` stands for all addresses of the host, IPv4 and IPv6, whichever it has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import socket
@@ -32,8 +30,6 @@ from zmqcluster.runtime.lifecycle.phase import Phase, phase_of
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.forks import close_on_fork
 from zmqcluster.support.system.threads import Thread, ensure_stack_size
-
-__all__ = ["health_service"]
 
 TURN_S = 0.25
 REQUEST_S_MAX = 5.0

@@ -6,26 +6,21 @@ As in Erlang, its peers do not list a hidden node and do not announce it to othe
 dials, and reaches clients through the nodes. It listens at no port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from zmqcluster.errors import ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.node_entries import list_entries
 from zmqcluster.network.node_identity import is_client_name, unique_name
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport.addresses import own_address
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.own_command import own_command
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
-
-__all__ = ["PATIENT_TIMING", "TIMEOUT_S", "connect_to", "full_name_of", "nodes_called", "run_hidden_node"]
-
 
 # The peer may have any timing, so this sends heartbeats as often as the fastest preset and waits like the slowest.
 PATIENT_TIMING = Timing.of(Timing.local().beat_ms, beats_lost=100, delay_ms=2_000)

@@ -9,21 +9,17 @@
 Rule: values that the system does not provide are left blank; memory, age and ``stopped`` come from /proc.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from zmqcluster.network.discovery.node_entries import NodeEntry, list_entries
 from zmqcluster.network.transport.name_lock import read_loop_lag_ms, requires_cookie
+from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.support.system.memory import resident_bytes
 from zmqcluster.support.system.processes import process_status
 from zmqcluster.tools.monitoring.node_overview import Overview
 from zmqcluster.tools.monitoring.text_table import columns, count, duration, size
-
-__all__ = ["HostRow", "list_nodes", "nodes_table"]
 
 STALLED_MS_MIN = 2_000  # two ticks of the slowest preset, and a margin for a busy machine
 

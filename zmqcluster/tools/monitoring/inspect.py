@@ -8,8 +8,6 @@ snapshot. No inspected process is called or suspended, so a server that hangs ca
 sent, and printed as JSON after ``dataclasses.asdict``. Source: observer_backend, LiveDashboard.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math
@@ -27,6 +25,7 @@ from zmqcluster.core import (
     Down,
     NoReply,
     Scheduler,
+    call,
     current_scheduler,
     message,
 )
@@ -34,7 +33,7 @@ from zmqcluster.errors import ConfigError, Refusal
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.network.transport.addresses import tcp_address
-from zmqcluster.otp.gen_server import call, reply
+from zmqcluster.otp.gen_server import reply
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.server.system_server import SystemServer
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING

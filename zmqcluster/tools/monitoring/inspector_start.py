@@ -4,8 +4,6 @@ Until then, a plain process has the inspector's name, and the node records its e
 inspector in a thread, starts it, and hands over the name and the questions that have arrived.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 
@@ -14,8 +12,6 @@ from zmqcluster.runtime.process import receive, register, send, spawn, unregiste
 from zmqcluster.support.constants import INSPECTOR_NAME
 from zmqcluster.support.late_imports import await_import
 from zmqcluster.tools.monitoring.recent_events import record_events
-
-__all__ = ["serve_on_demand"]
 
 
 async def serve_on_demand() -> None:

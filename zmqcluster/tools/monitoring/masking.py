@@ -4,15 +4,12 @@ A secret is recognised by its type (those of pydantic, see readable_state.py), b
 by its place in a text, such as the password of a URL. Source: SafeExceptionReporterFilter of Django.
 """
 
-from __future__ import annotations
-
 from dataclasses import fields, is_dataclass
 from typing import Any
 
 from zmqcluster.native.shapes.custom_shape import ENCODED
-from zmqcluster.support.secret_text import MASK, is_secret_name, masked_text
-
-__all__ = ["MASK", "is_secret_name", "masked", "masked_text"]
+from zmqcluster.support.constants import MASK
+from zmqcluster.support.secret_text import is_secret_name, masked_text
 
 UNNAMED = ("$fields", ENCODED)
 

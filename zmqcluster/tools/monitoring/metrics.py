@@ -14,8 +14,6 @@ failures.
 The subjects of overload are not known before their first event, so its alerts use a second metric without them.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
@@ -29,7 +27,7 @@ from zmqcluster.core import CALL_DURATIONS_S, CALL_OUTCOMES, REQUEST_DURATIONS_S
 from zmqcluster.durable.cleanup.retention import RETAINED
 from zmqcluster.durable.indexes.catalog import CATALOGS, Catalog
 from zmqcluster.durable.jobs.pool import NODE_JOBS
-from zmqcluster.durable.jobs.record import JOBS
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.durable.workers.waker import WAKERS, Waker
 from zmqcluster.network.node_identity import is_client_name, is_command_name
 from zmqcluster.network.protocol.replication.replicated_map import ReplicatedMap
@@ -52,8 +50,6 @@ from zmqcluster.tools.monitoring.traffic import series
 from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import KindCounts, kind_counts
-
-__all__ = ["METRICS", "Histogram", "Metric", "Sample"]
 
 PEERS_MAX = 100
 OTHER = "other"

@@ -1,7 +1,5 @@
 """Overview of a node and its peers: the answer to ``python -m zmqcluster ls``."""
 
-from __future__ import annotations
-
 import time
 
 from zmqcluster.cluster.replica_keys import SUPERVISORS
@@ -10,8 +8,6 @@ from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.support.frozen import frozen
 from zmqcluster.tools.monitoring.worker_counts import directories
-
-__all__ = ["Overview", "PeerOverview", "children_counts", "overview", "unreached_nodes"]
 
 
 @message(tag="inspect.peer_overview")

@@ -3,20 +3,14 @@
 Both libraries are extras, and are loaded by these functions alone.
 """
 
-from __future__ import annotations
 
-from typing import TYPE_CHECKING
+lazy from opentelemetry.trace import TracerProvider
+lazy from prometheus_client.registry import Collector
 
 from zmqcluster.core import set_tracer
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.runtime.node import Node
-
-if TYPE_CHECKING:
-    from opentelemetry.trace import TracerProvider
-    from prometheus_client.registry import Collector
-
-__all__ = ["metrics_collector", "trace_calls"]
 
 
 def metrics_collector(node: Node | None = None) -> Collector:

@@ -8,8 +8,6 @@ the format of the program's propagator, by default that of the W3C. Names and at
 for RPC and messaging. The core calls the methods of ``CallTracer`` and ``CallSpan``: see native/scheduler/tracing.pxi.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Any
 
@@ -24,8 +22,6 @@ from zmqcluster.errors import ConfigError, Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName
 from zmqcluster.support import constants
-
-__all__ = ["BROKEN", "SYSTEM", "CallSpan", "CallTracer", "address_attributes", "messaging_attributes", "rpc_attributes"]
 
 SYSTEM = "zmqcluster"
 BROKEN = "OpenTelemetry has raised an error, and a span is lost. The work continues. This is logged only once"

@@ -4,8 +4,6 @@ A member of a cluster is told the endpoints of all others. A hidden node is not,
 use the answer for a client to which a node offers a tunnel.
 """
 
-from __future__ import annotations
-
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name
@@ -15,8 +13,6 @@ from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.tools.monitoring import inspect
-
-__all__ = ["endpoints_of"]
 
 
 async def endpoints_of(peer: str, known_to: str | None, timeout_s: float) -> tuple[str, ...]:

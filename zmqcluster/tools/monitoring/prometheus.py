@@ -1,7 +1,5 @@
 """Exporter for Prometheus, the extra ``zmqcluster[prometheus]``. It reads the metrics when it is scraped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 
@@ -13,8 +11,6 @@ from prometheus_client.registry import Collector
 
 from zmqcluster.runtime.node import Node
 from zmqcluster.tools.monitoring.metrics import METRICS, Histogram, Metric
-
-__all__ = ["NodeCollector", "exposition"]
 
 INFINITE = "+Inf"
 

@@ -4,14 +4,12 @@ There is no timer: a reader asks for the next count, so a node that nobody watch
 with a Bus and a SQL store counts, also before its first ``enqueue``, because all members may be down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.core import STATE_WRITER, hash64
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
@@ -22,22 +20,8 @@ from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, brief, scopes_of
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import directories
-
-if TYPE_CHECKING:
-    from zmqcluster.stores.queues.store import QueueStore
-    from zmqcluster.stores.store import Store
-
-__all__ = [
-    "QueueReadings",
-    "consumer_reports",
-    "enqueued_topics",
-    "may_have_queues",
-    "members_of",
-    "queue_readings",
-    "store_file",
-    "store_use",
-    "surveys_any_kind",
-]
+lazy from zmqcluster.stores.queues.store import QueueStore
+lazy from zmqcluster.stores.store import Store
 
 CACHED_S = 10.0
 LATE_S = 10.0  # a count that takes longer is reported as a problem

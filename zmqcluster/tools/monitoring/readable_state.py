@@ -1,7 +1,5 @@
 """A saved state for people to read, without the classes of the program: a value of one is a dict of its fields."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -12,20 +10,8 @@ from zmqcluster.native.codec import split_parts, split_values
 from zmqcluster.native.declarations import find_by_tag
 from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.shapes.library_shape import SECRET
-from zmqcluster.support.constants import DEPTH_MAX
-from zmqcluster.tools.monitoring.masking import MASK
+from zmqcluster.support.constants import DEPTH_MAX, MASK
 from zmqcluster.values.plain import CLASS, HEADER_BYTES, open_extension
-
-__all__ = [
-    "CLASS",
-    "KeyText",
-    "has_member",
-    "is_internal",
-    "may_have_secret",
-    "readable_state",
-    "readable_value",
-    "shown",
-]
 
 
 class KeyText(str):

@@ -7,8 +7,6 @@ So may the exception of a durable server: its text is kept only with the setting
 An overload is one event however long it lasts: each report replaces the last one, with the sum of both.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 import traceback
@@ -29,8 +27,6 @@ from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.server_faults import CRASH_HISTORY, CrashHistory
 from zmqcluster.tools.monitoring.worker_counts import directories
-
-__all__ = ["OVERLOAD", "OVERLOAD_GAP_MS", "RAISED", "RECENT_EVENTS", "Event", "RecentEvents", "record_events"]
 
 EVENTS_MAX = 500
 ABOUT_CHARS_MAX, TEXT_CHARS_MAX, DETAIL_CHARS_MAX = 200, 1_000, 4_000

@@ -4,8 +4,6 @@ The result has only the types of JSON, so that a later release can add to it. It
 and the limits of shown_values.py. The queries go through the state writer, between two commits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import re
@@ -45,8 +43,6 @@ from zmqcluster.tools.monitoring.open_work.known_starts import known_start
 from zmqcluster.tools.monitoring.open_work.repair_commands import job_commands, letter_commands
 from zmqcluster.tools.monitoring.readable_state import is_internal
 from zmqcluster.tools.monitoring.shown_values import ShownValues, sendable
-
-__all__ = ["SavedAlarm", "load_saved", "saved_alarms", "saved_worker", "shown_job", "shown_letter"]
 
 Fields = dict[str, Any]
 

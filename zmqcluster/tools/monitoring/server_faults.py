@@ -7,8 +7,6 @@ Rule: of an exception only the class and the line are kept, because its text may
 Rule: any thread may read.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections import deque
 from collections.abc import Iterator, Mapping
@@ -22,11 +20,6 @@ from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.runtime.thread_stack import line_among
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
-
-__all__ = [
-    "CRASHES_MIN", "CRASH_HISTORY", "REPORTED_MAX", "WINDOW_S", "CrashHistory", "DownChild", "ServerCrashes",
-    "down_children", "fault_fields", "recent_crashes",
-]  # fmt: skip
 
 # So many crashes of one class on one node within the window are a problem, as in the alert ZmqclusterServerCrashes.
 CRASHES_MIN = 3

@@ -3,8 +3,6 @@
 Rule: without the setting ``inspect_values`` no value is decoded, and an error is reduced to the name of its class.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable
@@ -13,11 +11,12 @@ from typing import Any
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.annotations import signature
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.support.constants import MASK
+from zmqcluster.support.secret_text import is_secret_name, masked_text
 from zmqcluster.support.shown_text import encodable
-from zmqcluster.tools.monitoring.masking import MASK, is_secret_name, masked, masked_text
-from zmqcluster.tools.monitoring.readable_state import CLASS, readable_value
-
-__all__ = ["ShownValues", "sendable", "written"]
+from zmqcluster.tools.monitoring.masking import masked
+from zmqcluster.tools.monitoring.readable_state import readable_value
+from zmqcluster.values.plain import CLASS
 
 VALUE_BYTES_MAX = 64 * 1024  # a larger value would block the event loop while it is decoded
 TEXT_CHARS_MAX = 4_000

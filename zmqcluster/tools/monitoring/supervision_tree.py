@@ -6,23 +6,17 @@
 Invariant: a process is in one branch at most; a child that does not run has a branch without a pid.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
-
-if TYPE_CHECKING:
-    from zmqcluster.otp.supervision.child_table import ChildInfo
-
-__all__ = ["Branch", "label_text", "tree", "tree_with_pauses"]
+lazy from zmqcluster.otp.supervision.child_table import ChildInfo
 
 CHUNK = 2_000  # processes read in one turn of the event loop: a millisecond or two
 

@@ -1,12 +1,8 @@
 """Text tables for terminals, and the formats of values in tables and sentences."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zmqcluster.support.shown_text import printable
-
-__all__ = ["capped_count", "columns", "count", "duration", "listed", "short_duration", "size"]
 
 
 def columns(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:

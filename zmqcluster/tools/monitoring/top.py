@@ -6,8 +6,6 @@
 ``top_screen`` shows the same data if textual is installed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from datetime import datetime
@@ -25,18 +23,6 @@ from zmqcluster.tools.monitoring.traffic.collect import traffic_at
 from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
 from zmqcluster.tools.monitoring.worker_counts import KindCounts, shards_setting
-
-__all__ = [
-    "PROCESS_COLUMNS",
-    "NodeSnapshot",
-    "TakeSnapshot",
-    "branch_title",
-    "process_cells",
-    "screen",
-    "summary",
-    "top",
-    "with_snapshots",
-]
 
 PROCESSES_SHOWN = 20
 CHILDREN_SHOWN = 10

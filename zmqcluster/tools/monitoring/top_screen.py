@@ -8,8 +8,6 @@ Rule: the next snapshot is requested ``every_s`` seconds after the last one has 
 time. The content is that of plain ``top``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -39,8 +37,6 @@ from zmqcluster.tools.monitoring.top import (
     summary,
     with_snapshots,
 )
-
-__all__ = ["TopScreen", "top_screen"]
 
 ORDERS: tuple[Order, ...] = ("queued", "memory_bytes", "pid")
 

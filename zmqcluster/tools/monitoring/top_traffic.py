@@ -1,7 +1,5 @@
 """The lines of ``top`` about what a node subscribes to, publishes, serves and requests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 
@@ -9,8 +7,6 @@ from zmqcluster.tools.monitoring.text_table import duration, listed, size
 from zmqcluster.tools.monitoring.traffic.details import Details, Hang, ScopeDetails, SubscriptionDetails
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic, ScopeTraffic, Subscribed
-
-__all__ = ["traffic_lines"]
 
 SCOPES_SHOWN = 5
 LINES_SHOWN = 5  # of each kind, in each scope

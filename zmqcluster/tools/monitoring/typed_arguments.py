@@ -6,8 +6,6 @@ The node converts them, because a command has none of the program's classes. An 
 the text that was typed if that does not fit, and last as a ``repr``. Without an annotation it is JSON if possible.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -25,8 +23,6 @@ from zmqcluster.values.plain import plain_copy
 from zmqcluster.values.reader import HintReader
 from zmqcluster.values.rules import SHELL
 from zmqcluster.values.text_forms import from_repr, parse_json
-
-__all__ = ["encoded_arguments", "refusal", "typed_arguments"]
 
 
 def _readings_of(text: str) -> list[Any]:

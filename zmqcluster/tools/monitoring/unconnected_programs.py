@@ -1,7 +1,5 @@
 """The Buses of one host connect only on need, so a tool that follows the peers of one would miss the others."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from zmqcluster.ids import NodeName
@@ -10,8 +8,6 @@ from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.tools.monitoring.node_overview import Overview
-
-__all__ = ["runs_on_this_host", "unconnected_counts", "with_unconnected_programs"]
 
 
 def runs_on_this_host(nodes: Collection[str]) -> bool:

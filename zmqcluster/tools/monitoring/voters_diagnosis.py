@@ -3,16 +3,12 @@
 It reads what the node knows already, and sends no message.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any
 
 from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES
 from zmqcluster.core import current_scheduler
-
-__all__ = ["voter_problems"]
 
 # The random suffixes of the ReplicaSet and the pod. Source: its SafeEncodeString, without vowels.
 DRAWN = "[bcdfghjklmnpqrstvwxz2456789]"

@@ -9,8 +9,6 @@ So work that causes itself again and again makes no endless trace.
 Rule: a failure of the tracing library never changes the outcome of the work.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Coroutine, Sequence
@@ -38,8 +36,6 @@ from zmqcluster.errors import Refusal, find_process_exit
 from zmqcluster.exits import is_expected
 from zmqcluster.support import constants
 from zmqcluster.tools.monitoring.opentelemetry import BROKEN, SYSTEM, messaging_attributes
-
-__all__ = ["WorkTracer"]
 
 log = logging.getLogger("zmqcluster.durable")
 

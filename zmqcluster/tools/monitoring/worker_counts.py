@@ -1,17 +1,11 @@
 """Counts of the ``Workers`` of a node, by kind. No function here visits a worker, and any thread may call them."""
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid
-
-if TYPE_CHECKING:
-    from zmqcluster.durable.workers.directory import Directory
-
-__all__ = ["KindCounts", "directories", "kind_counts", "listed_pids", "shards_setting"]
+lazy from zmqcluster.durable.workers.directory import Directory
 
 
 class KindCounts(NamedTuple):

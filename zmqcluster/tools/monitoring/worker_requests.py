@@ -11,8 +11,6 @@
 Only a call starts a worker. Each answer is a dict of plain values; one that has failed has a "problem".
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
@@ -33,7 +31,7 @@ from zmqcluster.native.annotations import signature
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.store import Key
-from zmqcluster.tools.monitoring.masking import masked_text
+from zmqcluster.support.secret_text import masked_text
 from zmqcluster.tools.monitoring.open_work.answers import incidents_count, work_counts, work_kinds, work_lists
 from zmqcluster.tools.monitoring.open_work.surveys import hosted_kinds
 from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS
@@ -42,8 +40,6 @@ from zmqcluster.tools.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.tools.monitoring.typed_arguments import refusal, typed_arguments
 from zmqcluster.tools.monitoring.worker_counts import kind_counts
 from zmqcluster.values.converter import Misfit
-
-__all__ = ["answer"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -5,8 +5,6 @@ from collections.abc import Iterator
 from importlib.machinery import all_suffixes
 from pathlib import Path
 
-__all__ = ["datas", "hiddenimports"]
-
 PACKAGE = Path(__file__).parents[2]
 # These would bring large libraries along. PyInstaller finds them if the program imports them.
 OPTIONAL = ("__main__", "chaos", "demo", "django", "pydantic_ai", "testing", "tools")

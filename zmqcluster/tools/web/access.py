@@ -6,8 +6,6 @@
 The other users of this host reach loopback too, and so does every page that is open in the browser.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from urllib.parse import urlsplit
@@ -15,8 +13,6 @@ from urllib.parse import urlsplit
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
-
-__all__ = ["TokenRequired"]
 
 NO_TOKEN = "Open the URL that the command printed: it contains the token.\n"
 NO_ICON = '<link rel="icon" href="data:,">'  # else the browser asks for one

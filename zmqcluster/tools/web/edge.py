@@ -1,11 +1,7 @@
 """Edge of the picture of a cluster, which shared/picture.js draws for the dashboard and the lab."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
-
-__all__ = ["Edge"]
 
 
 @dataclass(frozen=True, slots=True)

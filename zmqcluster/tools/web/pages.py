@@ -6,8 +6,6 @@
 The addresses in the pages are relative, so that the application can be mounted below any path of another one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from importlib import import_module
@@ -19,8 +17,6 @@ from starlette.middleware import Middleware
 from starlette.routing import BaseRoute, Mount
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
-
-__all__ = ["page_app"]
 
 SHARED = Path(__file__).parent / "shared"
 HEADERS = {

@@ -10,8 +10,6 @@ Only requests with our own host name are answered: a page of another server can 
 would be let in as one of ours (DNS rebinding).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -27,8 +25,6 @@ from starlette.types import ASGIApp
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.tools.web.access import TokenRequired
-
-__all__ = ["HOST", "PORT", "listen", "private_app", "serve"]
 
 HOST = "127.0.0.1"
 PORT = 8571

@@ -23,8 +23,6 @@ from zmqcluster.stores.copies.protocol.rows import STATE, Key, Row, keep_latest
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.testing import Conditions, Simulation
 
-__all__ = ["Campaign", "run_seed"]
-
 NODES_COUNTS = (2, 3, 3, 3, 4, 5, 5)
 FAULTS = ["freeze_minority", "freeze_minority", "block_minority", "bounce", "replace"]
 NETWORK_FAULTS = ["cut_minority", "cut_minority", "cut_minority", "cut_link", "reset"]

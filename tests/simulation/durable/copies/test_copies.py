@@ -1,7 +1,5 @@
 """Durable workers with their state in the memory of the nodes: no acknowledged change is lost with one node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

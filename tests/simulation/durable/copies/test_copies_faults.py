@@ -3,8 +3,6 @@
 ``python -m tests.simulation.durable.copies.copies_faults 17`` runs one seed, and prints its trace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Copies when several nodes share a host: the loss of that host loses no state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Copies when nodes are frozen, blocked or cut off: who continues, who waits, and whose changes are kept."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

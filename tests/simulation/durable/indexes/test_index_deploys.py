@@ -1,7 +1,5 @@
 """An index is complete, or ``find`` raises: docs/workers/rows.md#indexes, "Adding, changing and removing an index"."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

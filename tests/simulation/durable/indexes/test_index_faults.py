@@ -1,7 +1,5 @@
 """Under random faults and deploys, an index is right or raises; planted bugs are found. See index_faults.py."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """The backfill and ``find`` apply defaults and ``code_change`` to older states, without any effect."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import gc

@@ -41,8 +41,6 @@ from zmqcluster.durable.jobs.unstarted import REPAIR
 from zmqcluster.stores.store import Change
 from zmqcluster.testing import FaultRun
 
-__all__ = ["BranchingJobs", "Jobs"]
-
 KEYS = [f"builder {number}" for number in range(3)]
 KINDS = [*PAYING, "plain", "stream", "stream", "flaky", "raise", "refused call", "sleep", "sleep", "pair"]
 DECISIONS = {"stamped": "accept", "next payment": "retry"}  # by the kind of the held step

@@ -43,8 +43,6 @@ else:
     from zmqcluster.tools.commands import repair_letters
     from zmqcluster.tools.dashboard import watch
 
-__all__ = ["ACTIONS", "problems_of", "run_seed"]
-
 ACTIONS = ("scale_out", "scale_in", "cancel", "cancel_all", "retry", "rename_limits", "hold_jobs", "crash_loop")
 FURTHER_ACTIONS_COUNT = 2
 # Few timers make virtual hours cheap.

@@ -24,8 +24,6 @@ from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun
 from zmqcluster.testing.simulated_store import Commit
 
-__all__ = ["BUILDERS", "KIND", "PAYING", "SECOND_PAYMENT", "Builder", "Note", "Plan", "Step", "Witness"]
-
 KIND = "test builders"
 RESULT = re.compile(rb"execution (\d+) of job (\d+), step (\d+), attempt (\d+);")
 NOTE = re.compile(rb"note (\w+) of job (\d+), step (\d+), attempt (\d+);")

@@ -23,8 +23,6 @@ if zc.__version__ == "0.4.0":  # a test runs the campaign on that release
 else:
     from zmqcluster.tools.monitoring import inspect
 
-__all__ = ["KIND", "SLOTS", "Job", "Ledger", "build_release"]
-
 KIND = "operated tenants"
 SLOTS = {"export": 6, "convert": 3, "sync": 3, "remind": math.inf}
 WHOLE_JOB_METHODS = ("export", "sync")

@@ -17,8 +17,6 @@ from typing import Any, NamedTuple
 
 import zmqcluster as zc
 
-__all__ = ["Part", "Program", "draw"]
-
 LEAVES = ("step", "step", "step", "failing", "flaky", "bounded", "sleep", "sleep", "wait")
 RACES, TIMEOUTS = ("first", "first_completed"), ("wait_for", "timeout")
 JOINS = ("sequence", "sequence", "gather", "group", "task")

@@ -1,7 +1,5 @@
 """A graceful stop or a move lets the running steps of jobs finish, saves them, and begins no new one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A drain changes the winner of no race, and a timeout that it causes interrupts no other step."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

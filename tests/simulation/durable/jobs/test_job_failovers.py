@@ -1,7 +1,5 @@
 """Jobs in a simulated cluster: a kill, a graceful shutdown and a stale instance."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

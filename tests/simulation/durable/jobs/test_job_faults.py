@@ -1,7 +1,5 @@
 """Jobs under random faults finish each step once, and leave nothing; planted bugs are found. See job_faults.py."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 

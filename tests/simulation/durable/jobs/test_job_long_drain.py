@@ -1,7 +1,5 @@
 """By default a stopping node gives running steps most of its time, and its other workers move meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

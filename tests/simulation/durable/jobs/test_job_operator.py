@@ -1,7 +1,5 @@
 """Jobs stay safe and make progress under an operator. See job_operator.py."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

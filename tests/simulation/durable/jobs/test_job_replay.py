@@ -1,7 +1,5 @@
 """Random jobs take one branch of each race, and have the same effects with a loss at any commit. See random_jobs.py."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress

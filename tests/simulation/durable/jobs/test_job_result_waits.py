@@ -1,7 +1,5 @@
 """A job that waits long for another job's result is suspended, and is woken when that one ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

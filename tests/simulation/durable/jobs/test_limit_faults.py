@@ -1,7 +1,5 @@
 """Under random faults, limits hold and their jobs end; planted bugs are found. See limit_faults.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

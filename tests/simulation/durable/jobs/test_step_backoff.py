@@ -1,7 +1,5 @@
 """The delay before the next try of a step: ``backoff=``, and by default the ``Retry-After`` of its error."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from email.message import Message

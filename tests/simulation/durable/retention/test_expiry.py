@@ -1,7 +1,5 @@
 """Replies and outcomes expire by time: never early, without a start of their worker, and unnoticed by callers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

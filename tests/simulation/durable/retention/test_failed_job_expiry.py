@@ -1,7 +1,5 @@
 """Failed jobs expire with their steps, their count and their index entries: never early, and never once retried."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator
@@ -16,8 +14,8 @@ from tests.support.layouts import both_layouts
 from zmqcluster.durable.cleanup import expiry_rules
 from zmqcluster.durable.indexes.server_entries import job_entries_in
 from zmqcluster.durable.jobs.outcomes import keep_s_of
-from zmqcluster.durable.jobs.record import FAILED, JOBS
-from zmqcluster.durable.state.state_format import entry_of
+from zmqcluster.durable.jobs.record import FAILED
+from zmqcluster.durable.state.state_format import JOBS, entry_of
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore
 

@@ -13,7 +13,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.cleanup.retention import retained_kind
-from zmqcluster.durable.state.agenda import Feature
+from zmqcluster.durable.state.feature import Feature
 from zmqcluster.otp.state_machine import Next, Timeout
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store import Change, Key

@@ -1,7 +1,5 @@
 """``forget_after_s`` on a node that is deployed more often than its period."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import field, replace
 from itertools import count

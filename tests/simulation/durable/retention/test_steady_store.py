@@ -1,7 +1,5 @@
 """Retention over long times, on one node in virtual time: docs/workers/workers.md#retention."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from contextlib import closing

@@ -21,18 +21,6 @@ from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Letter, Page, RowChange
 from zmqcluster.stores.store import Key
 
-__all__ = [
-    "delay_is_ignored",
-    "delete_in_own_transaction",
-    "hint_taken_for_the_message",
-    "lost_answer_is_forgotten_at_a_stop",
-    "lost_hint_is_not_made_up_for",
-    "repeated_batch_applied_twice",
-    "retry_loses_its_place",
-    "rows_of_later_handlers_are_dropped",
-    "self_deletion_is_not_fenced",
-]
-
 
 def repeated_batch_applied_twice(patch: pytest.MonkeyPatch) -> None:
     """The store takes the retry of a change for a new one, as it may for a state without rows."""

@@ -33,8 +33,6 @@ from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import FaultRun, note
 from zmqcluster.testing.simulated_store import Commit
 
-__all__ = ["KEYS", "Bank"]
-
 KEYS = [f"account {number}" for number in range(4)]
 ORDERS_COUNT = (1, 4)  # at a time
 STYLES = ("call", "call", "once", "enqueue", "enqueue once", "enqueue later", "visit")

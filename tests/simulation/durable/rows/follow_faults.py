@@ -22,8 +22,6 @@ from zmqcluster.core import STATE_WRITER
 from zmqcluster.durable.workers.follow.follower import CHECK_S, FOLLOWERS
 from zmqcluster.testing import FaultRun
 
-__all__ = ["Followers"]
-
 STORELESS = "d"
 READERS_COUNT = 8
 DELAYS_S = (0.0, 0.0, 0.01, 0.7)  # that a reader takes for each item

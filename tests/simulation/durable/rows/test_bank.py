@@ -1,7 +1,5 @@
 """A bank under random faults never makes or loses money; planted bugs are found. See bank_faults.py."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """``follow`` on nodes without faults: a and b run the workers, c only has the store, and d has not even that."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

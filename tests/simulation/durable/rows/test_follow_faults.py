@@ -1,7 +1,5 @@
 """Under random faults, a reader of a Log always has a prefix of it; planted bugs are found. See follow_faults.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

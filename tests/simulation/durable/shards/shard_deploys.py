@@ -31,8 +31,6 @@ from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS
 from zmqcluster.testing import Conditions, SimulatedStore, Simulation, checkers
 from zmqcluster.testing.simulation import note
 
-__all__ = ["run_seed"]
-
 KIND = "test shard deploys"
 KEYS = [f"ledger {number}" for number in range(8)]
 COUNTS = (0, 3, 8)

@@ -3,8 +3,6 @@
 ``python -m tests.simulation.durable.shards.shard_deploys 17`` runs one seed of the campaign, and prints its trace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Iterator

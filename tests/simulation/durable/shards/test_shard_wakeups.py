@@ -1,7 +1,5 @@
 """Jobs, alarms and letters of workers in shards resume when their shard starts, and do not wait for the next poll."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

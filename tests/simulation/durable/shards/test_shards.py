@@ -1,7 +1,5 @@
 """Workers in shards: how they are found and started, their crashes, and the moves of their shards."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Iterator

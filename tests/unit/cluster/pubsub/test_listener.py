@@ -1,7 +1,5 @@
 """``PubSub.listen`` in plain asyncio tasks. The leak check of each test shows that its process ends with the block."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Every read of a registry agrees with its lookups about a process that has just exited on this node."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """ClusterRegistry on complete nodes in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,9 +8,8 @@ import pytest
 from tests.support.bus.group_simulation import PUSH_MS, end, nodes
 from zmqcluster.cluster import map_replica
 from zmqcluster.cluster.registry import ClusterRegistry, RegistryServer
-from zmqcluster.cluster.registry.protocol.unique_names import DIGEST_MS
 from zmqcluster.cluster.registry.via import RegistryVia
-from zmqcluster.core import Exit, decode, encode
+from zmqcluster.core import Exit, call, decode, encode
 from zmqcluster.errors import (
     AlreadyRegistered,
     AlreadyStarted,
@@ -26,8 +23,9 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS
 from zmqcluster.network.wire.frames import DeltaFrame
-from zmqcluster.otp.gen_server import GenServer, call, stop
+from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
 from zmqcluster.runtime.process import exit, forever, is_alive, receive, send, spawn, trap_exits, whereis

@@ -1,18 +1,16 @@
 """What a ClusterRegistry offers besides names: values, selection, listeners, metadata, resolve, wait_for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
-from zmqcluster.cluster.registry.protocol.unique_names import DIGEST_MS
 from zmqcluster.core import Exit
 from zmqcluster.errors import ConfigError, EncodeError, NameTimeout, NoMeta, NotHeld
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS
 from zmqcluster.otp.registry import Entry, Registered, Row, Unregistered
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, receive, spawn, trap_exits

@@ -1,7 +1,5 @@
 """LeaseFile: a voter is not silent after its start if everybody that it lent names to has certainly ended."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

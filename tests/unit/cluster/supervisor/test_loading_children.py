@@ -1,7 +1,5 @@
 """Durable children whose states are being loaded."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from tests.support.running import run

@@ -1,7 +1,5 @@
 """ClusterSupervisor on complete nodes in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator
@@ -15,12 +13,13 @@ from zmqcluster.cluster.replica import PeerMessage, Replica, running_replica
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.supervisor.make_spec import make_spec
 from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX, CallerRequests
+from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure
 from zmqcluster.cluster.supervisor.protocol.child_restarts import CONFLICT_MS_MAX, FIRST_CONFLICT_MS_MAX
 from zmqcluster.cluster.supervisor.protocol.placement import ChildId
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate, CompareTables, Members
-from zmqcluster.cluster.supervisor.server import Ensure, SupervisorServer, Terminate
-from zmqcluster.core import Exit, Ignore
+from zmqcluster.cluster.supervisor.server import SupervisorServer, Terminate
+from zmqcluster.core import Exit, Ignore, call
 from zmqcluster.errors import (
     CallTimeout,
     ConfigError,
@@ -34,11 +33,11 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Crashed, Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.backoff import Backoff
-from zmqcluster.otp.gen_server import GenServer, call, stop
+from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, receive, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
-from zmqcluster.testing.simulated_network import Conditions
+from zmqcluster.testing.seeded_faults import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 names = ClusterRegistry("test.names")

@@ -1,7 +1,5 @@
 """The times at which a repeating alarm rings."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta, timezone, tzinfo
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """``forget`` and the sweep remove the rows of lives that have ended, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """An edit of a sleeping server's state keeps the order of entries, the wake time and the index of jobs true."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

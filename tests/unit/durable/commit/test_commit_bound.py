@@ -1,7 +1,5 @@
 """Whatever a handler adds to its commit without end is refused with ``CommitTooLarge``."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker whose row is locked waits and loses nothing, while the others commit."""
 
-from __future__ import annotations
-
 import asyncio
 
 import zmqcluster as zc

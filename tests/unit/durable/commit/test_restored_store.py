@@ -1,7 +1,5 @@
 """Awake servers do not undo the restore of a backup that their store has noticed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

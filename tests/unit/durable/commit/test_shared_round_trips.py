@@ -1,7 +1,5 @@
 """The reads that a node begins at the same moment, for a store in which these share a round trip."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A request that times out in a store that works fails alone. An outage is waited out, however it shows."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -12,7 +12,7 @@ from zmqcluster.durable.indexes import backfill, job_search
 from zmqcluster.durable.indexes.catalog import change_catalog, read_catalog
 from zmqcluster.durable.indexes.job_search import JobIndex
 from zmqcluster.durable.indexes.server_entries import job_entries_in
-from zmqcluster.durable.jobs.record import JOBS
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Change, Key

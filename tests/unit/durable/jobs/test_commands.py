@@ -8,9 +8,9 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.jobs import pool
-from zmqcluster.durable.jobs.commands import REPAIR
 from zmqcluster.durable.jobs.outcomes import TELL_END
 from zmqcluster.durable.jobs.signals import EARLY_MAX
+from zmqcluster.durable.jobs.unstarted import REPAIR
 
 CODE = SimpleNamespace()  # what the worker runs
 

@@ -1,7 +1,5 @@
 """Jobs on one node, in virtual time. Each test gives the worker's job its body."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextvars import ContextVar

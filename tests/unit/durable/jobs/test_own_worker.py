@@ -1,7 +1,5 @@
 """What a job or a handler does to its own worker."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

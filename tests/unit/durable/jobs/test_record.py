@@ -1,7 +1,5 @@
 """The record of a job: its table of transitions, and the lists that earlier and later releases save."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re
@@ -12,7 +10,8 @@ import pytest
 
 from zmqcluster.core import decode
 from zmqcluster.durable.jobs import record
-from zmqcluster.durable.jobs.record import JOBS, FailedJob, Job, JobRecord, Permit, RetryPlan, Status, record_of
+from zmqcluster.durable.jobs.record import FailedJob, Job, JobRecord, Permit, RetryPlan, Status, record_of
+from zmqcluster.durable.state.state_format import JOBS
 
 Entries = dict[str, Any]
 NOW_MS = 5_000

@@ -1,7 +1,5 @@
 """Copies of the exceptions of steps, with the errors of real libraries."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Calls of a job that meet overload, a stored reply or a deferred one, or lack their await."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

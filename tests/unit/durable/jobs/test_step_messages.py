@@ -1,7 +1,5 @@
 """The keys of a step's messages: none is lost or doubled when the step runs again."""
 
-from __future__ import annotations
-
 import asyncio
 
 import numpy as np

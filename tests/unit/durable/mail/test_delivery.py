@@ -1,7 +1,5 @@
 """Letters that fail: retries, Undelivered, waiting and parking."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Delivery of letters: once, in order, in few commits, and fairly beside calls."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

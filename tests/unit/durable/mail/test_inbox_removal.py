@@ -1,7 +1,5 @@
 """``forget(..., mail=True)``: each credit is kept or returned once, and nothing of the key is left."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

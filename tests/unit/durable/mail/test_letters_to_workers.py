@@ -1,7 +1,5 @@
 """Letters between ``Workers``: rows, sleep, restarts and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import inspect

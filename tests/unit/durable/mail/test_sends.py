@@ -1,7 +1,5 @@
 """``on_commit`` and ``enqueue`` on one node: what is sent, what is refused at the send, and when it is handled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any, ClassVar

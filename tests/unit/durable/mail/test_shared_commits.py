@@ -1,7 +1,5 @@
 """Under load, a worker commits the letters that it has handled together with its next calls."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """``enqueue.using`` with SQLAlchemy and psycopg. The scan wakes nobody here, so each letter needs its hint."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Calls with an idempotency key: keys of several methods, replies of the last release, and calls that do not return."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Replies of ``once`` as rows: their window, their expiry, their cost, and the stages of the upgrade from 0.1.0."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable

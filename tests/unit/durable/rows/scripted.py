@@ -11,8 +11,6 @@ import zmqcluster as zc
 from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.stores.memory import MemoryStore
 
-__all__ = ["Chat", "Note", "contents", "row_count", "run", "running", "use"]
-
 Script = Callable[["Chat"], Any]
 
 

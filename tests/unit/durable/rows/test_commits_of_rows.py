@@ -1,7 +1,5 @@
 """Rows commit together with the attributes, whatever callback writes them, and cost the same however many there are."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any

@@ -1,7 +1,5 @@
 """The row reader pages through ranges."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The views of ``zc.states`` read as a Log and a Table do, and notice what happens to their rows meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any

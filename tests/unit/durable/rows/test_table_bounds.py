@@ -1,7 +1,5 @@
 """A prefix or a bound of another type than the keys is an error, in a handler and in ``zc.states``."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime
 from typing import Any, NamedTuple
 from uuid import UUID

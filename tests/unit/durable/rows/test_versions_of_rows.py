@@ -1,7 +1,5 @@
 """Releases of a class that add, fill, rename or drop a Log or a Table lose nothing that they do not delete."""
 
-from __future__ import annotations
-
 import asyncio
 import textwrap
 from typing import Any

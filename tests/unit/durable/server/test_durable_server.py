@@ -1,7 +1,5 @@
 """Durable servers on a node in virtual time, with a store that is slow, unreachable, or loses its answers."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Sequence

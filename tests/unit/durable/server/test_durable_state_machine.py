@@ -1,7 +1,5 @@
 """Durable state machines: after a restart they resume in their state, with what is left of their timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Whatever a handler takes from its mailbox, its worker's alarms, inbox, jobs, timeouts and retention continue."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """A state that one release of a program has saved is loaded by the next, whose classes differ."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker with unsaved attributes restarts when a refused call has changed its state, and nobody else notices."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator

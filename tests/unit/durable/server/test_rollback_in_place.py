@@ -1,7 +1,5 @@
 """In a server that does not restart, a rollback restores the objects that a task or another attribute refers to."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A rollback keeps the references to objects that are nested within a field, so that their later changes are saved."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from enum import Enum

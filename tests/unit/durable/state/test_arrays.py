@@ -1,7 +1,5 @@
 """Arrays of numpy in durable servers: a change in place is noticed, and nothing compares them with ``==``."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

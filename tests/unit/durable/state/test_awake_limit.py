@@ -1,7 +1,5 @@
 """``max_awake``: the servers that have been idle longest fall asleep."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

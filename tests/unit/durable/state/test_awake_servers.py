@@ -1,7 +1,5 @@
 """What idle durable servers cost: visits of the idle round, requests to the store, and bytes."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Callable

@@ -1,15 +1,15 @@
 """The time at which a sleeping server is started, as it follows from the entries of its state."""
 
-from __future__ import annotations
-
 from unittest.mock import MagicMock
 
 import pytest
 
-from zmqcluster.durable.jobs.record import JOBS, NEVER_MS, Job
+from zmqcluster.durable.jobs.record import Job
 from zmqcluster.durable.state.state_format import (
     ALARMS,
     DEADLINE,
+    JOBS,
+    NEVER_MS,
     REPEATS,
     ROLLBACK_ALARM,
     TIMEOUTS,

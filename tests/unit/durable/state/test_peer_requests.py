@@ -1,7 +1,5 @@
 """``ask_any`` asks one peer after another, and only the caller's errors make it ask the next."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A walk visits each item once, in pages whose size and pauses follow its pace."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

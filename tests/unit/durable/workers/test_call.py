@@ -1,7 +1,5 @@
 """The call through ``Workers`` to a worker that runs: it takes the fast path, and is a coroutine like any other."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import inspect

@@ -1,7 +1,5 @@
 """``follow`` on SQLite and PostgreSQL: a position outlasts its node, but not a restore. See also tests/simulation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Agreement on the number of shards: which number the members use, when they change it, and what they send."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import deque

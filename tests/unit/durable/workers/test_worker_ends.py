@@ -1,7 +1,5 @@
 """The end of a worker on one node takes nothing along silently: crash, graceful shutdown, sleep and ``forget``."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Workers: classes that cannot be workers, calls that are repeated, and calls and casts that start a worker."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

@@ -1,7 +1,5 @@
 """A backlog does what a plain list does that counts its messages and their bytes anew at each step."""
 
-from __future__ import annotations
-
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """What is held back for a node that wants only the latest broadcasts, and when it is sent."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.core import Conflation, Delivery, Held

@@ -1,7 +1,5 @@
 """A decoder learns a RecordReader from records that fit. That changes its speed, and none of its results."""
 
-from __future__ import annotations
-
 import gc
 from dataclasses import dataclass, make_dataclass, replace
 from typing import Any, NamedTuple

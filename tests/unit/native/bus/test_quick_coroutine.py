@@ -1,7 +1,5 @@
 """The coroutines of ``publish`` and of a subscription, whose first step is in C, behave as those of Python."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

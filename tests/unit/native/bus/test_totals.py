@@ -1,7 +1,5 @@
 """``Totals`` behaves as a ``defaultdict(int)``, although the core counts a row of broadcasts outside of its dict."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 

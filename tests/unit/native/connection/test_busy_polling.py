@@ -1,7 +1,5 @@
 """Busy polling: which calls keep the event loop awake, and for how long."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable

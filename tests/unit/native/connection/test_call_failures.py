@@ -1,7 +1,5 @@
 """Errors of calls between nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 import zmqcluster as zc

@@ -1,7 +1,5 @@
 """The beginning and the end of a session, and processes of earlier incarnations."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

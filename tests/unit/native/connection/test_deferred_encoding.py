@@ -1,7 +1,5 @@
 """Deferred encoding of long messages: their memory, their order, and that they arrive as they were sent."""
 
-from __future__ import annotations
-
 import sys
 import tracemalloc
 from typing import Any

@@ -1,7 +1,5 @@
 """Flow control: the window, long messages, and senders that are paused."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Frames from peers: invalid ones, and those that take long."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 import time

@@ -1,7 +1,5 @@
 """Calls that wait for replies of a peer: each gets its own, however many there are and in whatever order they come."""
 
-from __future__ import annotations
-
 import random
 
 from tests.support.native.scheduler_network import Echo, SchedulerNetwork, outcome, start_echo

@@ -1,7 +1,5 @@
 """Envelopes between two nodes: messages, signals and calls, and their order."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.native.scheduler_network import Echo, Recorder, SchedulerNetwork, outcome, start_echo

@@ -1,7 +1,5 @@
 """Long envelopes through shared memory: when a slot is reused, and when the socket takes over."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import gc

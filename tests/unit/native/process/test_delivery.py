@@ -1,7 +1,5 @@
 """Delivery into full mailboxes."""
 
-from __future__ import annotations
-
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from zmqcluster import _core as core
 from zmqcluster.errors import MailboxFull

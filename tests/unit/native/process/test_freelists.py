@@ -1,7 +1,5 @@
 """Calls and casts that are used again keep nothing of their last use."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 

@@ -1,7 +1,5 @@
 """Reference cycles through mailboxes, timers and schedulers."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

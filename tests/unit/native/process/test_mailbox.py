@@ -1,7 +1,5 @@
 """Both mailboxes, in the cases that tests/property/test_mailbox_property.py does not generate."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from typing import Any

@@ -1,7 +1,5 @@
 """The estimate of a message's memory, against what the allocator has counted."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from array import array

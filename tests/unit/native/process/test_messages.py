@@ -1,7 +1,5 @@
 """The messages of the package: a program may save them."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from typing import Any

@@ -1,7 +1,5 @@
 """Many callers, links and monitors of what exits: the node's other work continues while they are notified."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

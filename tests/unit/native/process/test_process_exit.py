@@ -1,7 +1,5 @@
 """The end of a process: its cleanup, and errors in it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

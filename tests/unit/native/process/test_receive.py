@@ -1,7 +1,5 @@
 """Selective receives: mailboxes that change meanwhile, timeouts, and awaits that let others run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

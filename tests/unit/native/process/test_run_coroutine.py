@@ -1,7 +1,5 @@
 """Coroutines that await what cannot be awaited."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

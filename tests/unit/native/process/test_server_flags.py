@@ -1,7 +1,5 @@
 """Observers of servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.native.scheduler_network import SchedulerNetwork, outcome, start_echo

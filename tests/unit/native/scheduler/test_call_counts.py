@@ -1,7 +1,5 @@
 """Calls are counted by method and outcome where their callers are, and some are timed."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 
@@ -10,9 +8,10 @@ import pytest
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork, outcome, start_echo
 from tests.support.running import arriving, end_of, run
 from zmqcluster import _core as core
+from zmqcluster.core import call
 from zmqcluster.errors import CallTimeout, NoConnectionError, Refusal, ServerExited
 from zmqcluster.exits import Kill
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.support import constants
 

@@ -1,7 +1,5 @@
 """asyncio.current_task() in processes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.native.scheduler_network import SchedulerNetwork

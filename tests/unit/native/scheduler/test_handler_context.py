@@ -1,7 +1,5 @@
 """Context variables that handlers set: no other handler, process or caller sees them."""
 
-from __future__ import annotations
-
 import contextvars
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Registered names."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork

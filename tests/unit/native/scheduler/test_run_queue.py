@@ -1,7 +1,5 @@
 """Turns of the run queue: they end when their time is over, and a process can start one of another node."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

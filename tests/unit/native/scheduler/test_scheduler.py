@@ -1,7 +1,5 @@
 """The scheduler: hooks that raise, and close() called by its own processes."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.support.native.scheduler_network import Echo, Recorder, SchedulerNetwork, outcome, start_echo

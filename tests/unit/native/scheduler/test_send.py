@@ -1,7 +1,5 @@
 """Destinations that cannot be reached."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from functools import partial

@@ -1,7 +1,5 @@
 """Starting processes."""
 
-from __future__ import annotations
-
 from tests.support.native.scheduler_network import Recorder, SchedulerNetwork
 from zmqcluster.errors import UsageError
 

@@ -1,7 +1,5 @@
 """Timers of processes: none fires early, none more than a tick late, none is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The two forms of ``call`` and ``cast``: functions, and decorators of typed methods."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from typing import Any

@@ -1,7 +1,5 @@
 """Discovery keeps a node connected to the nodes that it finds. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import re

@@ -3,8 +3,6 @@
 Real records are in tests/cluster/nodes/test_discovery.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

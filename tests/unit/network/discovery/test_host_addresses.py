@@ -1,7 +1,5 @@
 """Addresses of this host, and the second names of nodes on dual-stack hosts."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 import pytest

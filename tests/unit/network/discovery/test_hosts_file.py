@@ -1,7 +1,5 @@
 """``HostsFile`` reads node names as people and editors save them, and reads them again."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

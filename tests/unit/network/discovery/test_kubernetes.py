@@ -1,7 +1,5 @@
 """``Kubernetes`` with an API server that fails. A real one is in tests/kubernetes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import subprocess

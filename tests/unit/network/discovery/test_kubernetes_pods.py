@@ -1,7 +1,5 @@
 """Which pods of an endpoint slice count, and which have a name in DNS."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The entries of nodes in the run directory: found, listed, removed after a kill; a name is used once."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl
@@ -22,17 +20,12 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery import node_entries
 from zmqcluster.network.discovery.address import Address
 from zmqcluster.network.discovery.local import Local
-from zmqcluster.network.discovery.node_entries import (
-    PATTERN_LENGTH_MAX,
-    PATTERNS_MAX,
-    NodeEntries,
-    NodeEntry,
-    list_entries,
-)
+from zmqcluster.network.discovery.node_entries import PATTERN_LENGTH_MAX, PATTERNS_MAX, NodeEntries
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.transport import node_entry
 from zmqcluster.network.transport.name_lock import NameLock
 from zmqcluster.network.transport.name_locks import KEEP_S
+from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.network.transport.run_directory import (
     FRAMES_SUFFIX,
     GOSSIP_SUFFIX,

@@ -1,7 +1,5 @@
 """The options and heartbeats of ``Multicast``. Nodes that meet are in tests/cluster/nodes/test_discovery.py."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """``Static`` checks its list of node names."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

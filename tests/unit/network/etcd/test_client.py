@@ -1,7 +1,5 @@
 """EtcdClient with servers on loopback that answer as an etcd should not."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Etcd: what it takes as endpoints, and what bad input gets."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 from typing import Any

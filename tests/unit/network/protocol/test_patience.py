@@ -1,7 +1,5 @@
 """The rule for when a slow node stops slowing down its writers."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.network.protocol.patience import Patience, PatienceLimits

@@ -1,7 +1,5 @@
 """The presets of ``Timing``, and the values that it refuses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

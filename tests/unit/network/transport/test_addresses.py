@@ -1,7 +1,5 @@
 """Addresses: name resolution, endpoints for libzmq, and the ports to try."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

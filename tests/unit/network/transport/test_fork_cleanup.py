@@ -1,7 +1,5 @@
 """Fork cleanup: a forked child closes the sockets of a node, and no other descriptor."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

@@ -1,7 +1,5 @@
 """Name locks: one holder for each name in all run directories, also after a cleaning job."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

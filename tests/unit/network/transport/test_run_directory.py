@@ -1,7 +1,5 @@
 """Run directories: which there are, their permissions, and the endpoints in them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Control frames: fields, limits and malformed ones."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Gossip frames: their bytes, and malformed ones."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import ConfigError, DecodeError

@@ -1,7 +1,5 @@
 """Codec of control messages: allowed types, limits and malformed input."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

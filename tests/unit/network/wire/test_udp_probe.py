@@ -1,7 +1,5 @@
 """UDP probes: their layout, and that only a node of the session can make them."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import DecodeError

@@ -1,7 +1,5 @@
 """Server classes by their wire name."""
 
-from __future__ import annotations
-
 import pytest
 
 import zmqcluster as zc

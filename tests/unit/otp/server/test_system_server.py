@@ -1,7 +1,5 @@
 """SystemServer: no request of a client ends it."""
 
-from __future__ import annotations
-
 import pytest
 
 import zmqcluster as zc

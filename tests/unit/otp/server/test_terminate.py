@@ -1,7 +1,5 @@
 """A graceful stop runs ``terminate`` once, without ``trap_exits``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Streams of workers: what the generator sees, what it may change, and when its items leave."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Streams of plain servers, on one node and across two. The leak check of each test shows that nothing is left."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import AsyncIterator

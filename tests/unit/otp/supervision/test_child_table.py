@@ -1,7 +1,5 @@
 """Table of the children of a supervisor."""
 
-from __future__ import annotations
-
 import zmqcluster as zc
 from zmqcluster.otp.supervision.child_table import ChildTable
 

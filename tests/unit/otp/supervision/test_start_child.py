@@ -1,7 +1,5 @@
 """Start of a child without waiting for its init."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from inspect import CORO_CLOSED, getcoroutinestate
 from typing import Any

@@ -1,7 +1,5 @@
 """Stop of a child."""
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 import pstats

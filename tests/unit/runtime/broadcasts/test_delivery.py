@@ -1,7 +1,5 @@
 """Delivery of broadcasts on one node, also with full mailboxes and without a replica."""
 
-from __future__ import annotations
-
 from tests.support.running import arriving, run
 from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes

@@ -1,7 +1,5 @@
 """What a node tells a peer of the endpoints of its host."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Gossip reaches the subscribers of a topic on other nodes, and only from connected nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.nodes.memory_cluster import A, MemoryCluster

@@ -1,7 +1,5 @@
 """A node connects to the peers of its peers."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.nodes.memory_cluster import A, B, MemoryCluster

@@ -1,7 +1,5 @@
 """Subscriptions to NodeUp and NodeDown."""
 
-from __future__ import annotations
-
 from tests.support.nodes.memory_cluster import A, B, MemoryCluster
 from tests.support.nodes.memory_cluster import cluster as cluster
 from tests.support.nodes.memory_cluster import pair as pair

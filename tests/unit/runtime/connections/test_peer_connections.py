@@ -1,7 +1,5 @@
 """Connections to peers: opened by connect and by the first message, ended, and established again."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

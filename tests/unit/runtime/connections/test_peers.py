@@ -1,7 +1,5 @@
 """Records of other nodes: found by name and connection, limited in number, and removed when they are empty."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.protocols.sessions import FROM_B, A, hello, hello_sent, session

@@ -1,7 +1,5 @@
 """The driver of the sessions logs refusals, and keeps no record of a refused peer."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

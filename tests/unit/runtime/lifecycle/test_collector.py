@@ -1,7 +1,5 @@
 """The collector under ``zc.run``: Python's own, or on request rare on a busy node and in time for large cycles."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

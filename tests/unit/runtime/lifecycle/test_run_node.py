@@ -1,7 +1,5 @@
 """``run_node`` returns the result of its main function, and ends all processes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """SIGTERM and SIGINT stop a program in order, a second SIGINT ends it at once. With real signals to this process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Servers that wait for each other: the timeout of each call that waits for them names the cycle."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

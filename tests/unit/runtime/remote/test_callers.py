@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.support.running import run
-from zmqcluster.core import Call, NoReply
+from zmqcluster.core import Call, NoReply, call
 from zmqcluster.errors import CallTimeout, EncodeError, NotRegistered, Overloaded, Refusal, UsageError
-from zmqcluster.otp.gen_server import GenServer, call, reply
+from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import receive, send, spawn
 from zmqcluster.runtime.process import self as this_process

@@ -1,7 +1,5 @@
 """Names of exported functions, and functions that are not exported."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

@@ -1,7 +1,5 @@
 """Lost callers: whoever was to reply was killed or has crashed. The caller is told, unless somebody else still can."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -9,11 +7,11 @@ from typing import Any
 import pytest
 
 from tests.support.running import run
-from zmqcluster.core import Call, Down, NoReply
+from zmqcluster.core import Call, Down, NoReply, call, cast
 from zmqcluster.errors import CallTimeout, ServerExited
 from zmqcluster.exits import Crashed, Kill, Killed, Shutdown
 from zmqcluster.ids import Pid
-from zmqcluster.otp.gen_server import GenServer, call, cast, reply
+from zmqcluster.otp.gen_server import GenServer, reply
 from zmqcluster.otp.task import Task
 from zmqcluster.otp.task_supervisor import TaskSupervisor
 from zmqcluster.runtime.process import exit, forever, monitor, receive, send, spawn, spawn_monitor

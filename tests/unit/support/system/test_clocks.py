@@ -1,7 +1,5 @@
 """The clocks of Python and of the core agree, and are the right ones on macOS."""
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import time

@@ -1,7 +1,5 @@
 """A flush reaches the disk on macOS too."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """A refused connection to a Unix socket proves that nobody listens only if no socket is bound to the file."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Our threads get a sufficient stack where the default is small, as glibc reports it for the running thread."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """``backup`` and ``restore`` copy all rows as of one commit, and refuse what would lose states."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import sqlite3

@@ -1,7 +1,5 @@
 """The short forms of numpy's values in the output of ``tap``."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """``config`` prints the settings with their sources, and no secret."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Cookies of the commands: their sources, and ``cookie gen``."""
 
-from __future__ import annotations
-
 import stat
 from argparse import Namespace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``dashboard`` without a name takes the first program that answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import ConnectionFailed

@@ -1,7 +1,5 @@
 """The commands ``find`` and ``indexes``; and after each command that writes, ``find`` is complete or fails."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, date, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The commands ``mail`` and ``forget``, with the workers that see their results."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """``backup`` and ``restore`` carry the stored queues, without their leases."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """The command ``queues`` on both databases, while no program runs."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

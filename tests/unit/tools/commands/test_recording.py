@@ -1,7 +1,5 @@
 """The lines that ``tap`` writes and ``pub`` reads, and the values that people type."""
 
-from __future__ import annotations
-
 import io
 import json
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """``find`` takes values as it prints them, and no command selects more than the key that it was given."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from datetime import datetime

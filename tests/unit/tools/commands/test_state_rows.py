@@ -1,7 +1,5 @@
 """``states``, its import, ``backup`` and ``restore`` carry rows, replies and mail, or say that they do not."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

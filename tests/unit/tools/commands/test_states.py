@@ -1,7 +1,5 @@
 """The command ``states``: what it prints can be saved again, exactly."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -1,7 +1,5 @@
 """What the application of the dashboard answers, in virtual time and without a web server."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What the dashboard shows of a bus whose programs are all clients."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

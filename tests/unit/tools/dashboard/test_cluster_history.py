@@ -1,7 +1,5 @@
 """What the dashboard shows, made of the reports of the nodes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -9,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from zmqcluster.native.ids import Pid
-from zmqcluster.tools.dashboard.cluster_history import GONE_MS, ClusterHistory
-from zmqcluster.tools.dashboard.view import Sentence
+from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
+from zmqcluster.tools.dashboard.view import GONE_MS, Sentence
 from zmqcluster.tools.monitoring.inspect import CallInfo, NodeReport, Overview, PeerOverview, ProcessInfo
 from zmqcluster.tools.monitoring.recent_events import Event
 

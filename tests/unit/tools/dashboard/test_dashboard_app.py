@@ -1,7 +1,5 @@
 """Nobody sees a mounted dashboard by mistake."""
 
-from __future__ import annotations
-
 import pytest
 
 import zmqcluster as zc

@@ -1,7 +1,5 @@
 """What several nodes tell of one change is one event."""
 
-from __future__ import annotations
-
 from zmqcluster.tools.dashboard.merged_events import EVENTS_MAX, SAME_MS, MergedEvents, join_nodes
 from zmqcluster.tools.monitoring.recent_events import Event
 

@@ -1,7 +1,5 @@
 """Workers in shards, as the dashboard, ``top``, metrics and errors show them; in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The watch finds the nodes of a cluster, and asks them while a page is open."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.nodes.memory_cluster import A, B, C, MemoryCluster, cluster

@@ -1,7 +1,5 @@
 """The page of a worker and the store, as the application answers in virtual time."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

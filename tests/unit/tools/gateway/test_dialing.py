@@ -1,7 +1,5 @@
 """The addresses of ``connect:`` endpoints, and what is reported when they cannot be reached."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from unittest import mock

@@ -1,7 +1,5 @@
 """The gateway's prefixes, framings, formats and sequence numbers."""
 
-from __future__ import annotations
-
 from datetime import date, timedelta
 from decimal import Decimal
 from itertools import product

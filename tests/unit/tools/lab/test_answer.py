@@ -1,7 +1,5 @@
 """Runs of the lab with its three programs: what a cut does to workers, and the pytest file that repeats the run."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

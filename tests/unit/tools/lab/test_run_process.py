@@ -1,7 +1,5 @@
 """Processes of the lab's runs: each kind of program of a user gets an answer that names its problem."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Scripts of the lab: only known verbs, nodes and times pass."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Sentences of the lab for moments of all kinds."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

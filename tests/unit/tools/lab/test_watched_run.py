@@ -1,7 +1,5 @@
 """Limits of a run in the lab."""
 
-from __future__ import annotations
-
 import json
 import math
 import sys

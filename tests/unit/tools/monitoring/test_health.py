@@ -1,7 +1,5 @@
 """The health endpoint answers the probes of a program that starts, runs, hangs and stops."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import socket

@@ -1,7 +1,5 @@
 """The node of a command, and the names that commands take for other nodes."""
 
-from __future__ import annotations
-
 import shlex
 import time
 

@@ -1,7 +1,5 @@
 """The table of the nodes of this host."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import replace

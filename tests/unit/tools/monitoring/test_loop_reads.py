@@ -1,7 +1,5 @@
 """On a free-threaded Python, a scrape reads the traffic on the node's loop. These tests take that way on any Python."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,10 +1,10 @@
 """What counts as a secret."""
 
-from __future__ import annotations
-
 import pytest
 
-from zmqcluster.tools.monitoring.masking import MASK, is_secret_name, masked, masked_text
+from zmqcluster.support.constants import MASK
+from zmqcluster.support.secret_text import is_secret_name, masked_text
+from zmqcluster.tools.monitoring.masking import masked
 
 
 @pytest.mark.parametrize("name", ["password", "db_password2", "apiKey", "X-API-Key", "secretValue", "access_token"])

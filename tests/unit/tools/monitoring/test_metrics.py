@@ -1,7 +1,5 @@
 """Metrics of a node: what they show, and that the catalogue in the docs, the dashboard and the alerts know them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

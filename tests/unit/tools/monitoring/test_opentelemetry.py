@@ -1,7 +1,5 @@
 """Spans of calls and casts between two nodes, recorded by the SDK of OpenTelemetry."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

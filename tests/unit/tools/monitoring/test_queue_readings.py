@@ -1,7 +1,5 @@
 """Stored queues in ``topics``, the dashboard and Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace

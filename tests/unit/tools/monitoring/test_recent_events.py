@@ -1,7 +1,5 @@
 """Recent events: what happened on a node, as sentences, before somebody looked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The findings, the dashboard and the metrics agree on servers that crash or are down."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

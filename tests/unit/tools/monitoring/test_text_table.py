@@ -1,7 +1,5 @@
 """Text tables and the formats of their values."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.tools.monitoring.text_table import columns, count, duration, listed, size

@@ -1,7 +1,5 @@
 """Text screen of ``top``, from invented data; tests/cluster runs the command."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import zmqcluster as zc

@@ -1,7 +1,5 @@
 """Interactive screen of ``top``, driven by textual's pilot, with invented data."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -3,8 +3,6 @@
 See also tests/cluster/commands/test_topics_command.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Threads, other loops and programs of the last release are in tests/cluster/commands/test_topics_command.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, suppress

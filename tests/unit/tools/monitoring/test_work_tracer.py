@@ -1,7 +1,5 @@
 """Traces through letters, jobs, steps, signals and alarms, recorded by the SDK of OpenTelemetry."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Whoever has no token, comes from another page or under another name sees nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine

@@ -8,8 +8,6 @@ Invariant: the three tables hold the same monitors. A process may have several m
 each event once for each. Source: pg:monitor/2 and pg:monitor_scope/1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Literal
 
@@ -18,9 +16,6 @@ from zmqcluster.ids import Pid, Ref
 from zmqcluster.network.protocol.effects import Effect, Emit
 from zmqcluster.network.protocol.replication.keys import Key, decode_key
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["GroupMonitors", "Joined", "Left", "MembershipChange"]
-
 
 MembershipChange = tuple[Key, Pid, int]  # a group, a process, and by how much its number of joins changed
 

@@ -11,8 +11,6 @@ Rules: a process joins on its own node. When it exits, its memberships are remov
 Source: OTP pg. There a restarted scope process has lost the members of its node; here it recovers them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import itemgetter
 from typing import Any, cast
@@ -29,8 +27,6 @@ from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode
 from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
 from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
 from zmqcluster.network.protocol.replication.undecoded_entries import is_visible
-
-__all__ = ["Memberships", "NodeMembers"]
 
 
 class NodeMembers(dict[Pid, int]):

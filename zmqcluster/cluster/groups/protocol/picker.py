@@ -7,8 +7,6 @@ Rules: candidates are computed at the first pick after a change, so the other pi
 Source: the queue groups of NATS. There the server chooses; here the sender does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from itertools import cycle
 from typing import Any
@@ -18,8 +16,6 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key, encode_key
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["DEFAULT_PROFILE", "LAST_RESORTS", "Candidates", "NodeProfile", "Picker"]
 
 POINTS_PER_JOIN = 128  # shares differ by about 9 %. The same in all releases, or their nodes would disagree about keys
 # The members of this group are picked even while their node stops, if a group has no other member. Each is drained when

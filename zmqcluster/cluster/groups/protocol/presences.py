@@ -13,8 +13,6 @@ Source: Phoenix.Tracker, where all replicas write one map, and remove the entrie
 the presences of a lost node leave with it and come back with it; those of an earlier incarnation never come back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import field
 from typing import Any, cast
@@ -30,8 +28,6 @@ from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, Re
 from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
 from zmqcluster.network.protocol.replication.undecoded_entries import is_visible
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["PresenceDiff", "Presences", "Tracked"]
 
 
 @message(tag="presence.tracked")

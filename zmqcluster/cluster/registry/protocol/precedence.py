@@ -7,13 +7,9 @@
 Invariant: all nodes order two entries in the same way, including nodes of earlier releases.
 """
 
-from __future__ import annotations
-
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.entries import RANK, Entry
 from zmqcluster.network.protocol.replication.hybrid_clock import COUNT_BITS
-
-__all__ = ["are_runs_of_one_child", "is_child", "life_of", "outranks", "precedence", "rank_before"]
 
 SINCE_BITS = 20  # the low bits of a rank
 FIRST_GENERATION = 1  # ``since`` of a child that has never changed its node

@@ -14,8 +14,6 @@ If this node cannot decode the first entry, that is in ``hidden`` instead: no lo
 Source: Syn. Horde (PR #291) deletes the names of a lost node on all nodes, the lost one included, permanently.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -41,8 +39,6 @@ from zmqcluster.network.protocol.replication.shared_values import SharedValues
 from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
 from zmqcluster.network.protocol.replication.undecoded_entries import EntryUndecoded, is_visible
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Conflict", "NameFreed", "UniqueNames", "ViewChange", "precedence"]
 
 ENDED_LIVES_MAX = 4  # per name
 ENDED_NAMES_MAX = 10_000  # the most recent are kept; older ones matter only to a node that was absent for that many

@@ -5,17 +5,10 @@ process has given back meanwhile. Each put of a name therefore compares the revi
 lease, and the guard is put again after a request was lost.
 """
 
-from __future__ import annotations
-
 import asyncio
-from typing import TYPE_CHECKING
 
 from zmqcluster.network.etcd.transactions import EtcdRefusal, Step, is_unchanged, put
-
-if TYPE_CHECKING:
-    from zmqcluster.network.etcd.client import EtcdClient
-
-__all__ = ["EtcdLease"]
+lazy from zmqcluster.network.etcd.client import EtcdClient
 
 
 class EtcdLease:

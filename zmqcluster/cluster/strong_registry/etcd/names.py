@@ -7,8 +7,6 @@
 The fencing token is the revision that created the record.
 """
 
-from __future__ import annotations
-
 import json
 from urllib.parse import quote
 
@@ -17,8 +15,6 @@ from zmqcluster.cluster.strong_registry.protocol.lock_names import is_lock, user
 from zmqcluster.ids import Pid
 from zmqcluster.network.etcd.transactions import EtcdRefusal, KeyValue
 from zmqcluster.network.protocol.replication.keys import Key, key_bytes
-
-__all__ = ["Holder", "etcd_key", "holder_of", "holder_value", "scope_prefix"]
 
 Holder = tuple[ClaimId, Pid, int]  # with the fencing token
 

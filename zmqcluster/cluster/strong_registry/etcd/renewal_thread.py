@@ -6,24 +6,17 @@
 It runs Python code, so it needs the GIL. A computation in Python shares it; a function in C may keep it for too long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from zmqcluster.native.lease_table import LeaseTable
 from zmqcluster.network.etcd.transactions import EtcdRefusal, EtcdUnanswered
 from zmqcluster.network.wire.frames import heartbeat_ack
 from zmqcluster.support.system.threads import Thread
-
-if TYPE_CHECKING:
-    from zmqcluster.network.etcd.client import EtcdClient
-
-__all__ = ["EtcdRenewalThread"]
+lazy from zmqcluster.network.etcd.client import EtcdClient
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -6,15 +6,13 @@
 Claims, leases and their expiry therefore work the same with and without etcd.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zmqcluster.cluster.strong_registry.etcd.lease import EtcdLease
 from zmqcluster.cluster.strong_registry.etcd.names import Holder, etcd_key, holder_of, holder_value, scope_prefix
@@ -53,11 +51,7 @@ from zmqcluster.network.etcd.transactions import (
     put,
     read,
 )
-
-if TYPE_CHECKING:
-    from zmqcluster.network.etcd.client import EtcdClient
-
-__all__ = ["ETCD", "SILENCE_MS_MIN", "EtcdVoter"]
+lazy from zmqcluster.network.etcd.client import EtcdClient
 
 log = logging.getLogger("zmqcluster.cluster")
 

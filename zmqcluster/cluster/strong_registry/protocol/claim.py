@@ -1,7 +1,5 @@
 """Claim of one process to a strong name, and its states."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
@@ -9,8 +7,6 @@ from typing import Any
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import ClaimId, NameRefused
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["Claim", "ClaimState"]
 
 
 class ClaimState(Enum):

@@ -11,8 +11,6 @@ voter is asked: its grant would only keep the name from others. Of the claims th
 the first alone: see ``WaitQueues``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -40,8 +38,6 @@ from zmqcluster.errors import AlreadyRegistered, NotRegistered, Refusal
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["Claims", "LeaseEnding", "NameHeld"]
 
 
 @dataclass(slots=True)

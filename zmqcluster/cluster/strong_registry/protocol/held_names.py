@@ -9,8 +9,6 @@ name the view has the one with the greater fencing token.
 The hello of a replica is the sign that its node runs this registry. No other node gets the messages of strong names.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.cluster.strong_registry.protocol.claim import Claim
@@ -26,8 +24,6 @@ from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, Re
 from zmqcluster.network.protocol.replication.replication_messages import StreamHello
 from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
 from zmqcluster.network.protocol.replication.undecoded_entries import is_visible
-
-__all__ = ["OF_STRONG_NAMES", "HeldNames"]
 
 OF_STRONG_NAMES = TO_VOTER | FROM_VOTER | {LastToken, VoterList}
 

@@ -4,8 +4,6 @@ Voters that disagree, or know no token yet, see a name that is changing hands: t
 and then after twice the time, so that a distant voter can answer too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
@@ -17,8 +15,6 @@ from zmqcluster.errors import Refusal
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Respond, Send
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["HolderQueries"]
 
 DOUBLINGS_MAX = 4  # of ``retry_ms``
 

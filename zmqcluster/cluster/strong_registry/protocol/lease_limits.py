@@ -8,11 +8,7 @@ The holder counts from the sending of the renewal, the voter from its arrival, w
 exited before another may begin, even if the clock of one machine runs 8 % faster than that of the other.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
-
-__all__ = ["LeaseLimits"]
 
 ENDLESS_MS = 10**12  # 30 years
 

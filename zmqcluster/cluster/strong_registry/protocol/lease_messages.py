@@ -11,39 +11,12 @@ ends the session, and the next one begins with ``LeaseStart``. The frequent mess
 the time to construct.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = [
-    "BATCH_MAX",
-    "REQUESTS_MAX",
-    "ClaimId",
-    "GrantConfirmation",
-    "GrantConfirmed",
-    "GrantWanted",
-    "HolderAnswer",
-    "HolderQuery",
-    "LastToken",
-    "LeaseBatch",
-    "LeaseRenewal",
-    "LeaseRenewed",
-    "LeaseStart",
-    "LeaseUnknown",
-    "NameGranted",
-    "NameRefused",
-    "NameRelease",
-    "NameReleased",
-    "NameRequest",
-    "RequestRefused",
-    "VoterIdentity",
-    "VoterList",
-]
 
 REQUESTS_MAX = 200  # per LeaseStart; a voter handles this many in a few milliseconds
 

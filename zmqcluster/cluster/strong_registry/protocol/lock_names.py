@@ -3,13 +3,9 @@
 A lock is held like a name, but no node publishes it, and no lookup finds it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key, key_bytes
-
-__all__ = ["is_lock", "lock_name", "user_key"]
 
 LOCK = b"\xc1"  # no encoded value begins with it
 

@@ -9,8 +9,6 @@ longer than its process, and a voter that forgot is silent until all its grants 
 (Trencséni 2012), but with one lease per node, not per name, and without ballots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -46,8 +44,6 @@ from zmqcluster.errors import NotRegistered, Refusal, VotersDiffer
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["FROM_VOTER", "TO_VOTER", "OtherVoters", "StrongNames"]
 
 TO_VOTER = frozenset((LeaseStart, LeaseRenewal, NameRequest, GrantConfirmation, NameRelease, HolderQuery))
 OF_CLAIM = frozenset((NameGranted, NameRefused, GrantWanted, GrantConfirmed, NameReleased))

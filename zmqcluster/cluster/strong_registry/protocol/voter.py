@@ -14,8 +14,6 @@ the release outvote it, unless the node that asks has a list of voters that diff
 holder's node. Such a node gets the token 0, as for a name that is changing hands, so it retries or waits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
@@ -44,8 +42,6 @@ from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Send
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["TOKEN_BITS", "HeartbeatCounted", "LeaseStarted", "LeaseTooLong", "Voter"]
 
 TOKEN_BITS = 16  # low bits of a token, below the wall clock: they count the tokens within one millisecond
 

@@ -8,8 +8,6 @@ Such a voter is *left behind*: it gets only renewals, and otherwise counts as no
 is needed for a majority. Its lease then starts again, as in a new session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -18,8 +16,6 @@ from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken, LeaseRenewal, LeaseRenewed
 from zmqcluster.errors import EtcdUnavailable, NoQuorum, Refusal
 from zmqcluster.network.protocol.effects import Effect, Send
-
-__all__ = ["LONG_AGO_MS", "NEVER_MS", "OutsideVoter", "VoterLeases", "agreed", "majorities_meet"]
 
 LONG_AGO_MS = -(1 << 60)
 NEVER_MS = 1 << 60

@@ -10,8 +10,6 @@ Invariant: every claim that waits for its name and is not answered is in one que
 Source: cohort locks (Dice, Marathe, Shavit 2012), but the name is not passed on within the node.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import OrderedDict
 from collections.abc import Iterator
@@ -22,8 +20,6 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import ClaimId
 from zmqcluster.cluster.strong_registry.protocol.voter_leases import NEVER_MS
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["WaitQueue", "WaitQueues"]
 
 
 @dataclass(slots=True)

@@ -8,11 +8,7 @@ A child that began within ``SETTLED_MS`` before the cut is exempt: its record ma
 clocks of the two nodes differ.
 """
 
-from __future__ import annotations
-
 from zmqcluster.cluster.supervisor.protocol.replicated_table import TOMBSTONE_MS
-
-__all__ = ["ABSENT_MAX", "SETTLED_MS", "AbsentMembers"]
 
 SETTLED_MS = 10_000
 ABSENT_MAX = 1_000  # members that are remembered, the latest ones

@@ -7,8 +7,6 @@ When a caller gets a reply about a child, at least one other member has its reco
 any one node.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_listing import list_children
@@ -21,6 +19,7 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
     ChildRecord,
     ReplicatedChildSpec,
 )
+from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound
 from zmqcluster.cluster.supervisor.protocol.child_runs import RunPhase, spec_of
 from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostSelection
@@ -28,7 +27,6 @@ from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildre
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
-    ChildFound,
     ChildNotFound,
     ChildTerminated,
     LifeEnded,
@@ -39,8 +37,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond
-
-__all__ = ["HOPS_MAX", "CallerRequests", "follow"]
 
 HOPS_MAX = 3  # redirects among nodes that disagree on the members; after these, the node asked starts the child
 

@@ -6,8 +6,6 @@
 A moving child never runs twice, and is unavailable for about a round trip.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable
 
@@ -21,8 +19,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenG
 from zmqcluster.exits import Shutdown
 from zmqcluster.network.protocol.effects import Effect, Emit
 from zmqcluster.network.protocol.restart_policy import TEMPORARY
-
-__all__ = ["MOVED", "MOVES_MAX", "ChildMoves"]
 
 MOVED = Shutdown("redistributed")  # the exit reason of a voluntary move, whose old node keeps running
 MOVES_MAX = 10  # children that move concurrently

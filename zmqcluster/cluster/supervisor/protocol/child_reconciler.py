@@ -29,8 +29,6 @@ A lost node may leave thousands of children. They are relayed and reconciled in 
 between. Each child is compared with the table as it is when its turn comes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
@@ -70,8 +68,6 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit
 from zmqcluster.network.protocol.restart_policy import TEMPORARY
-
-__all__ = ["LEAVING", "STEP_CHILDREN_MAX", "STEP_ENDS_MAX", "UNREACHABLE_MS_MAX", "ChildReconciler"]
 
 UNREACHABLE_MS_MAX = 3_600_000  # a temporary child is finished once its node has been down this long
 STEP_CHILDREN_MAX = 100  # starting this many children takes a few milliseconds

@@ -8,8 +8,6 @@ messages. Their fields and order are frozen on the wire, because released nodes 
 needs a message of its own: see "Changing it" in docs/internals/wire-format.md.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any, TypeGuard
 

@@ -5,8 +5,6 @@ it does not start here       give it to the next node; after the last one, wait 
 its name is taken            retry after a delay, for a limited time
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, FINISHED, STARTING, WAITING
@@ -28,8 +26,6 @@ from zmqcluster.network.protocol.restart_policy import (
     restarts,
     with_restart,
 )
-
-__all__ = ["CONFLICT_MS_MAX", "CONFLICT_RETRY_MS", "FIRST_CONFLICT_MS_MAX", "ChildRestarts", "RestartBackoff"]
 
 CONFLICT_RETRY_MS = 200  # after a partition heals, a duplicate with the child's name stops within this time
 CONFLICT_MS_MAX = 5_000  # a name that is taken for longer belongs to another process: the child has failed

@@ -1,7 +1,5 @@
 """Messages that carry child records. A large update is split, so that other messages can pass in between."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Any
@@ -11,8 +9,6 @@ from zmqcluster.cluster.supervisor.protocol.replicated_table import TOMBSTONES_M
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate, Members
 from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.network.protocol.transfer import Transfer, count_for_part
-
-__all__ = ["UPDATE_CHILDREN_MAX", "LargeUpdate", "UnsentMessages", "updates_to"]
 
 UPDATE_CHILDREN_MAX = 50  # records in one message
 

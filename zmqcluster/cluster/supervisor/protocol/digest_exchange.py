@@ -9,11 +9,7 @@ table, so in a large cluster a digest of each would cost n² messages for every 
 Source: Trickle (RFC 6206), whose nodes are quiet while they hear what they have themselves.
 """
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
-
-__all__ = ["DigestExchange"]
 
 TURN_INTERVALS = 2  # between two digests in a large cluster
 

@@ -8,8 +8,6 @@ Shards run on the node that ``spread`` returns. Two connected nodes that see dif
 node, but not about ``chosen``. The chosen node therefore hands a new shard over, and takes over one whose node is lost.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 
@@ -27,8 +25,6 @@ from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX,
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.core import message
 from zmqcluster.errors import NoMember
-
-__all__ = ["DEFAULT_PROFILE", "HostProfile", "HostSelection"]
 
 RING = Uniform()
 

@@ -12,22 +12,19 @@ after a takeover; the process must then stop. records.pyx has these rules.
 ChildRestarts, ChildMoves and ChildReconciler decide what else happens to a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRecord, ReplicatedChildSpec, revokes
+from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound, StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, ChildRuns, RunPhase, replies, spec_of
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
-from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildFound, RetryLater, StartProcess, StopProcess
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StopProcess
 from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit
-
-__all__ = ["HostedChildren"]
 
 
 class HostedChildren:

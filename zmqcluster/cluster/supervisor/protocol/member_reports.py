@@ -8,15 +8,11 @@ A peer may not know of a leave if its last report lacks that member. If it is cu
 reports the loss. The first report of a peer after a leave is therefore answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import Members
 from zmqcluster.network.protocol.effects import Effect, Send
-
-__all__ = ["REPORTS_AT_ONCE_MAX", "MemberReports"]
 
 REPORTS_AT_ONCE_MAX = 20  # with more peers, changes of the members are reported in batches
 LOSS_BATCH_MS = 10

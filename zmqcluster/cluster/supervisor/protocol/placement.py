@@ -13,8 +13,6 @@ are strings, with attributes: a strategy that needs only the names ignores them.
 Source: ``choose_node/2`` of Horde, which builds a hash ring for every child; here once for each set of members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Protocol
@@ -22,20 +20,6 @@ from typing import Protocol
 from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
 from zmqcluster.core import HashRing, register_str
 from zmqcluster.errors import ConfigError, NoMember
-
-__all__ = [
-    "Affinity",
-    "ChildId",
-    "LeastLoaded",
-    "Member",
-    "OnLabels",
-    "Placement",
-    "Uniform",
-    "UniformQuorum",
-    "fallbacks_of",
-    "is_steady",
-    "quorum_of",
-]
 
 RINGS_KEPT_MAX = 16  # one per set of members in use; a simulation has a few at a time
 

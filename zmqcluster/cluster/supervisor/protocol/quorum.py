@@ -13,15 +13,11 @@ members counts, and the roster decides between halves alone.
 A node that starts alone has a roster of one. It cannot know whether there are others, unless the size is fixed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 
 from zmqcluster.core import message
 from zmqcluster.network.protocol.effects import Effect, Send
-
-__all__ = ["Quorum", "Roster", "RosterAccepted", "RosterAgreed", "RosterProposed"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,15 +9,11 @@ Digests would repair it too, but later. Source: reliable broadcast, where receiv
 fails (Hadzilacos and Toueg); here only once it has failed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from itertools import chain
 
 from zmqcluster.cluster.supervisor.protocol.records import ChildRecord, ids_owned_by
-
-__all__ = ["RECENT_MS", "RecentUpdates"]
 
 RECENT_MS = 3_000  # the time to detect an unreachable peer in a data centre
 

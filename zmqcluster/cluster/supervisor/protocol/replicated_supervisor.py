@@ -19,8 +19,6 @@ least one other member has its record, so the child survives the loss of any one
 Source: Horde.DynamicSupervisor, whose children have random ids, so that both sides of a split keep theirs (#207).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
@@ -61,8 +59,6 @@ from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
 from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
-
-__all__ = ["DIGEST_MS", "STABLE_DIGESTS", "ReplicatedSupervisor"]
 
 DIGEST_MS = 500  # with no record in flight, tables converge within two intervals; in a large cluster, five
 STABLE_DIGESTS = 4  # intervals after the last membership change until the tables have converged

@@ -5,15 +5,11 @@ goes to the first node on the ring that has less than its share and a margin. Al
 Source: Mirrokni, Thorup and Zadimoghaddam, Consistent Hashing with Bounded Loads.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from functools import lru_cache
 
 from zmqcluster.cluster.supervisor.protocol.placement import Uniform
-
-__all__ = ["SHARD_PREFIX", "count_of", "node_of_shard", "shard_id"]
 
 SHARD_PREFIX = "zmqcluster.shard:"  # of their ids, which are part of the wire format
 BLOCK_SHARDS = 1_024  # that are spread together, in a few milliseconds

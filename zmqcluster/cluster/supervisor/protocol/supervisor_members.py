@@ -11,15 +11,11 @@ A node that was paused for long loses all its peers when it resumes. They are al
 until then they are ``awaited``, and count as alive.
 """
 
-from __future__ import annotations
-
 from typing import TypeGuard
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.restart_policy import TEMPORARY
-
-__all__ = ["SupervisorMembers"]
 
 LEFT_MAX = 1_000  # replicas that are remembered after they have left, for the reports that were in flight then
 

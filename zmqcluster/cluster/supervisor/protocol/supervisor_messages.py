@@ -1,42 +1,13 @@
 """Messages of a cluster supervisor: between replicas, to callers, and events for the driver of a replica."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord, ReplicatedChildSpec
-from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound, StartProcess
+from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
-
-__all__ = [
-    "ChildFailed",
-    "ChildFound",
-    "ChildNotFound",
-    "ChildProblems",
-    "ChildTerminated",
-    "ChildrenGiven",
-    "ChildrenTaken",
-    "ChildrenUpdate",
-    "CompareTables",
-    "ContinueReconciling",
-    "FirstStartFailed",
-    "LifeEnded",
-    "Members",
-    "QuorumChanged",
-    "Redirect",
-    "ReplicaLeaving",
-    "RestartLimitReached",
-    "RetryLater",
-    "StartProcess",
-    "StopProcess",
-    "StopWhenIdle",
-    "SupervisorHello",
-    "TableDigest",
-    "UpdateAcknowledged",
-]
 
 # --- between replicas
 

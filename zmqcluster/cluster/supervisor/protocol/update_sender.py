@@ -7,16 +7,12 @@ A caller gets its reply when another member has the record too, so the child sur
 sends all records together, and only the latest of each child.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord
 from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
 from zmqcluster.network.protocol.effects import Effect, Respond
-
-__all__ = ["UpdateSender"]
 
 
 class UpdateSender:

@@ -5,8 +5,6 @@ process the client starts no node, and uses that of the command. If ``--app`` na
 client's *parts*: the workers, limits and other objects that were passed to ``zc.client``.
 """
 
-from __future__ import annotations
-
 import sys
 from argparse import ArgumentParser, Namespace
 from collections.abc import Sequence
@@ -27,8 +25,6 @@ from zmqcluster.program.client import parts_of
 from zmqcluster.program.settings import find_settings
 from zmqcluster.tools.commands.command import FAILED, WRONG
 from zmqcluster.tools.commands.node import NODE, perform_node
-
-__all__ = ["Command"]
 
 NAME = "django@127.0.0.1"
 SECOND_NODE = "A second node on this host needs a name of its own, as in: manage.py runnode second@127.0.0.1"

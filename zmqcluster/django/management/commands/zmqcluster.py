@@ -1,7 +1,5 @@
 """``manage.py zmqcluster``: the command line, with Django set up, and with the settings of the project's client."""
 
-from __future__ import annotations
-
 import os
 import sys
 from argparse import REMAINDER, ArgumentParser
@@ -15,14 +13,12 @@ from zmqcluster.__main__ import main
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.command_line import split_django_options, suggest_manage_py
 from zmqcluster.network.discovery.local import Local
-from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.program.background import Background
 from zmqcluster.program.settings import PARSERS, Setting, find_settings, overriding_settings
 from zmqcluster.runtime.current_node import node
 from zmqcluster.tools.commands.command import Options, print_remark
-
-__all__ = ["Command"]
 
 SHARED = (PARSERS.keys() | {"cookie"}) - {"name", "listen", "hidden"}  # those three describe a single node
 # These ask the nodes of this host unless one is named.

@@ -18,8 +18,6 @@ AttributeError that says why.
 Nothing is unpickled or imported, and no ``__init__`` of an exception runs.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -38,8 +36,6 @@ from zmqcluster.durable.jobs.saved_errors.writer import DETAILS, LINE_ERRORS, Pa
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode_stored
 from zmqcluster.native.wire_names import present_module, wire_name
-
-__all__ = ["decode_error", "find_class"]
 
 NO_CLASS = "its class is not loaded"
 LOST = (

@@ -5,17 +5,14 @@ what looks like a credential. A message also loses the query values and the toke
 the URL of a request there. Content keeps those, because a job may need them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress
 from typing import Any
 
 from zmqcluster.native.shapes.record_fields import has_fields, record_fields
-from zmqcluster.support.secret_text import MASK, is_secret_name, masked_text
-
-__all__ = ["has_secret", "is_secret", "is_secret_header", "masked_content", "masked_message", "text_of"]
+from zmqcluster.support.constants import MASK
+from zmqcluster.support.secret_text import is_secret_name, masked_text
 
 TEXT_LENGTH_MAX = 1_000
 SCANNED_LENGTH_MAX = 8 * TEXT_LENGTH_MAX  # a secret that is cut in two would not be recognised

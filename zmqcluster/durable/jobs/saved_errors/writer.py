@@ -12,8 +12,6 @@ Rules:
   serves all HTTP clients, and the SDKs that are built on them.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import sys
@@ -38,10 +36,8 @@ from zmqcluster.durable.rows.stored_format import encode_value
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.support.constants import MASK
 from zmqcluster.support.private_names import changed_in
-from zmqcluster.support.secret_text import MASK
-
-__all__ = ["DETAILS", "LINE_ERRORS", "Part", "encode_error"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -7,8 +7,6 @@ Django's ``on_commit`` ignores a savepoint that ``atomic()`` did not make, and i
 our first hook until the end of that transaction, the public methods in ``OBSERVED`` are wrapped on that one connection.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os
@@ -25,8 +23,6 @@ from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.errors import ConfigError
 from zmqcluster.integrations.django.private_names import is_in_atomic, is_manual, move_hooks_first
 from zmqcluster.stores.mail_insert import SERVER_START_US, InsertStatement
-
-__all__ = ["DjangoTransaction", "after_commit", "has_writes", "waiting_callbacks"]
 
 log = logging.getLogger("zmqcluster.durable")
 

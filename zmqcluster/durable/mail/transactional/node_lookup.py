@@ -7,8 +7,6 @@
 5. the latest ``zc.client`` that lists the ``Workers``, or else the only ``Background``. It is started
 """
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 from contextvars import copy_context
 from functools import partial
@@ -19,8 +17,6 @@ from zmqcluster.errors import UsageError
 from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.lazy_nodes import LAZY_NODES, LazyNode
 from zmqcluster.support.forks import reset_in_child
-
-__all__ = ["LAZY_NODES", "SCHEDULERS", "LazyNode", "is_on_node", "lazy_node", "running_loop"]
 
 NO_NODE = (
     "enqueue.using() finds no node for the workers {!r} in this process. Write cluster = zc.client(workers) in a "

@@ -3,8 +3,6 @@
 They ignore the row and cursor factories of the connection. They prepare no statement, because a pooler may refuse that.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
@@ -12,8 +10,6 @@ from psycopg.rows import tuple_row
 
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction
 from zmqcluster.stores.mail_insert import InsertStatement
-
-__all__ = ["AsyncPsycopgTransaction", "PsycopgTransaction"]
 
 
 class PsycopgTransaction(SyncTransaction):

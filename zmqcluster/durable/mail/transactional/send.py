@@ -12,8 +12,6 @@ its worker, whose ``init`` may have effects, so there is none before a letter is
 commit in any order, because a receiver reads its inbox from the first id each time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets
@@ -39,8 +37,6 @@ from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.system.threads import ThreadExecutor
-
-__all__ = ["OtherDatabase", "TransactionalSend", "transaction_of"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -9,8 +9,6 @@ An async send first passes its coroutine to ``expect``, so that a commit fails i
 This is the one module that uses private names of SQLAlchemy.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable, Coroutine
@@ -25,8 +23,6 @@ from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.current_test import current_test
 from zmqcluster.stores.mail_insert import InsertStatement
 from zmqcluster.support.private_names import private_attribute
-
-__all__ = ["AlchemyTransaction", "AsyncAlchemyTransaction"]
 
 log = logging.getLogger("zmqcluster.durable")
 

@@ -4,15 +4,11 @@ An *adapter* wraps the connection that a user passes to ``enqueue.using``. It in
 the transaction of that connection, and calls back after the commit if the library allows that.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from zmqcluster.stores.mail_insert import InsertStatement
-
-__all__ = ["AsyncTransaction", "SyncTransaction", "Transaction"]
 
 
 class Transaction:

@@ -10,8 +10,6 @@ No reader has to say that it has ended: a feed is dropped when nobody has read i
 exits with its last feed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -46,8 +44,6 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import exit, receive, register, send_after, spawn_link, unlink
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.support.node_local import NodeKey, ScopedKeys
-
-__all__ = ["FOLLOWERS", "STOPPED", "UNCHECKED", "UNDECLARED_S_MAX", "Feed", "Place", "Waiter", "follower_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -5,8 +5,6 @@ log is deleted; the *era*, which jumps when a backup is restored; and a checksum
 *page* holds the next items, or the problem for which the reader cannot continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 from itertools import starmap
 from typing import Any, NamedTuple
@@ -19,8 +17,6 @@ from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.sql_rows import FORGET_STEP
 from zmqcluster.stores.store import Key, Saved
-
-__all__ = ["CORRUPT", "REFUSED", "REPLACED", "TRIMMED", "Address", "Cursor", "LogPage", "life_of", "read_pages"]
 
 TRIMMED = "trimmed"
 REPLACED = "replaced"

@@ -13,8 +13,6 @@ and a *cursor* is a reader's position in it. The two processes exchange these me
 A push never waits. If it is large, or the connection is busy, it has only the new end, and the readers ask the store.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 
@@ -33,8 +31,6 @@ from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.process import monitor, send, spawn
 from zmqcluster.stores.store import Key
 from zmqcluster.support.constants import BUSY_BYTES
-
-__all__ = ["FOLLOWER", "PUBLISHER", "READ_S_MAX", "LogPublisher", "Push", "bytes_of", "names_of_logs", "tell"]
 
 PUBLISHER, FOLLOWER = "zmqcluster.publisher:", "zmqcluster.follower:"  # and the kind: the names of the processes
 PUSH_BYTES_MAX = 1024 * 1024  # to one node in one turn of the event loop

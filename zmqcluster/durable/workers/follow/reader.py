@@ -6,8 +6,6 @@ next items. The reader asks for each page from a *feed*, which all readers of th
 The reader is no generator, which ``break`` would leave to a finalizer task, and which a cancelled read would end.
 """
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -21,8 +19,6 @@ from zmqcluster.durable.workers.follow.log_pages import CORRUPT, REPLACED, TRIMM
 from zmqcluster.durable.workers.follow.publisher import names_of_logs
 from zmqcluster.errors import ClusterError, ConfigError, DecodeError, LogReplaced, LogTrimmed, NoMember, UsageError
 from zmqcluster.otp.streams.resumable import ON_FOLLOW
-
-__all__ = ["LogReader", "WorkerLog", "log_properties"]
 
 
 def log_properties(server: type[Any]) -> dict[str, property]:

@@ -23,8 +23,6 @@ finished.
 Invariant: a key has at most one process here, from its start until its last commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -53,6 +51,7 @@ from zmqcluster.core import (
     NoReply,
     Stop,
     at_end,
+    call,
     caller,
     current_scheduler,
     end_drain,
@@ -90,15 +89,13 @@ from zmqcluster.exits import Kill, NameConflict, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.entries import PID
 from zmqcluster.network.protocol.restart_policy import counts_towards_limit, restarts, with_restart
-from zmqcluster.otp.gen_server import GenServer, call
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
 from zmqcluster.runtime.lifecycle.graceful_stop import DRAIN_SHARES, DUPLICATE
 from zmqcluster.runtime.lifecycle.server_drains import drain_children
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import trap_exits
-
-__all__ = ["LocalShards", "Shard", "ShardedLayout", "address_prefix", "shard_of"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

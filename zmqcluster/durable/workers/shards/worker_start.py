@@ -5,8 +5,6 @@ the ticket is *abandoned*, and the start is dropped before ``init``. ``InitPacin
 iterations of the event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from typing import Any, NoReturn, Protocol
@@ -20,8 +18,6 @@ from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
-
-__all__ = ["InitPacing", "ShardsQueue", "WorkerStart"]
 
 
 class ShardsQueue(StartQueue):

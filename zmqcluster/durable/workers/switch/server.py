@@ -14,8 +14,6 @@ Invariant: connected members never start a second instance of a key. After a par
 the store refuses the changes of the stale one, and confirms each reply until the switch is over.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque
@@ -27,17 +25,13 @@ from zmqcluster.cluster.supervisor.child_processes import SpawnFailed
 from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
+from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure, StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase, is_first_start, spec_of
 from zmqcluster.cluster.supervisor.protocol.placement import Placement
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS, ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
-from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
-    RetryLater,
-    StartProcess,
-    StopWhenIdle,
-    SupervisorHello,
-)
-from zmqcluster.cluster.supervisor.server import NO_REPLY, Ensure, HostOptions, SupervisorServer
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StopWhenIdle, SupervisorHello
+from zmqcluster.cluster.supervisor.server import NO_REPLY, HostOptions, SupervisorServer
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.shards.shard import shard_of
@@ -50,8 +44,6 @@ from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.graceful_stop import NO_QUORUM
 from zmqcluster.runtime.process import send, send_after
-
-__all__ = ["LayoutServer"]
 
 log = logging.getLogger("zmqcluster.cluster")
 

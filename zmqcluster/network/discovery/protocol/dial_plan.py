@@ -17,16 +17,12 @@ subscriber, and a subscriber reports a gap if an overdue publisher ends. A crash
 so all their subscribers have a note until the wait ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import NamedTuple
 
 from zmqcluster.network.discovery.protocol.needs import SHARE, TAKE, NeedPath, Needs
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["DialPlan", "Look", "UnmetProgram"]
 
 PATIENCE_MS = 1_000
 NEAREST_COUNT = 2  # on each side of a pool's member, in the order of the names

@@ -10,14 +10,10 @@ Invariant: what a node sends and takes only widens. A share ends with the member
 pool stand in for all others.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import lru_cache
 from zlib import crc32
-
-__all__ = ["ANYTHING", "SEND", "SHARE", "TAKE", "NeedPath", "Needs", "path_of"]
 
 SEND = "send"
 TAKE = "take"

@@ -7,13 +7,9 @@ the chance that all n nodes receive a frame does not fall with n.
 Source: the TransmitLimitedQueue of memberlist.
 """
 
-from __future__ import annotations
-
 from math import ceil, log10
 
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["BroadcastQueue", "transmits_max"]
 
 
 def transmits_max(nodes: int, mult: int) -> int:

@@ -22,8 +22,6 @@ In a large cluster only the peers that ``watch_list`` selects can become suspect
 Source: SWIM and Lifeguard. Here a helper receives the heartbeats of the peer, so it need not ping it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -41,8 +39,6 @@ from zmqcluster.network.protocol.failure_detector.detector_events import (
 from zmqcluster.network.protocol.failure_detector.local_health import LocalHealth
 from zmqcluster.network.protocol.failure_detector.probes import Ack, Alive, Ping, PingRequest, Suspect
 from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion
-
-__all__ = ["FailureDetector"]
 
 
 class PingRequests:

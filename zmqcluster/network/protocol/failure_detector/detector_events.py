@@ -5,22 +5,9 @@ heartbeats ─> FailureDetector ──> PeerStalled, PeerResumed      the peer's
                      └──────────> PeerSilent, PeerHung          down: its session must end
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "DetectorLimits",
-    "NodeState",
-    "PeerHung",
-    "PeerRefuted",
-    "PeerResumed",
-    "PeerSilent",
-    "PeerStalled",
-    "PeerSuspected",
-]
 
 NodeState = Literal["up", "stalled", "suspect", "down"]
 

@@ -10,10 +10,6 @@ Source: Lifeguard, where failed probes count too. Here only pauses count: heartb
 every node slower.
 """
 
-from __future__ import annotations
-
-__all__ = ["LocalHealth"]
-
 SCORE_MAX = 7  # Source: AwarenessMaxMultiplier - 1 of memberlist
 
 

@@ -12,11 +12,7 @@ Invariant: an answer names an incarnation and a heartbeat, so a stale answer has
 Source: ping, ping-req and ack of SWIM. The helper need not ping C, because it receives the heartbeats of C.
 """
 
-from __future__ import annotations
-
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Ack", "Alive", "Lost", "Ping", "PingRequest", "Probe", "Suspect", "Watch"]
 
 
 @frozen

@@ -21,8 +21,6 @@ yet a peer with hundreds of partners is starved.
 Invariant: all of this only begins watches. The failure detector alone decides that a peer is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import takewhile
 
@@ -30,8 +28,6 @@ from zmqcluster.network.protocol.failure_detector.detector import FailureDetecto
 from zmqcluster.network.protocol.failure_detector.detector_events import DetectorLimits
 from zmqcluster.network.protocol.failure_detector.local_health import SCORE_MAX
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["INSPECTION_MS", "QuietPeers"]
 
 INSPECTION_MS = 20_000  # so a suspended peer is down within half a minute
 LOOP_LAG_MS_MAX = 1_500  # a loop that rests still turns every second

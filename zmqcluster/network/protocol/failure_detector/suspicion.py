@@ -12,12 +12,8 @@ Invariant: the timeout lies between min and max. Without a helper (k = 0) it is 
 Source: Lifeguard (arXiv 1707.00788), memberlist suspicion.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import log
-
-__all__ = ["Suspicion", "suspicion_timeout_ms"]
 
 
 def suspicion_timeout_ms(confirmations: int, needed: int, *, min_ms: int, max_ms: int) -> int:

@@ -18,8 +18,6 @@ never presumed silent. With at most ``all_to_all_max`` nodes on the ring, all pe
 Source: the ring of Akka's cluster heartbeats and of Orleans' probes; the round-robin probes of SWIM.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Mapping, Sequence
 from hashlib import blake2b
@@ -29,8 +27,6 @@ from zmqcluster.network.protocol.failure_detector.detector import FailureDetecto
 from zmqcluster.network.protocol.failure_detector.detector_events import DetectorLimits
 from zmqcluster.network.protocol.failure_detector.probes import Ping, Watch
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["SUSPECTS_MANY", "WATCHERS", "WatchList"]
 
 WATCHERS = 5  # of each node. Source: Akka has had 5 and 9, Orleans 3 to 10
 SUSPECTS_MANY = 3  # with this many suspects, some peer may have no reachable watcher

@@ -10,11 +10,7 @@ only reveal a copy that a bug has damaged. Their pause grows with the readers, s
 A cluster supervisor takes only its intervals from here: its replicas publish in turn, see its ``digest_exchange``.
 """
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.aligned_timers import until_multiple
-
-__all__ = ["DigestSchedule"]
 
 PAUSE_INTERVALS = 120
 

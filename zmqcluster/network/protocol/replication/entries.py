@@ -7,14 +7,10 @@ Entries are plain tuples, because the garbage collector stops tracking a tuple t
 pids. With 100,000 NamedTuples each full collection would take 40 ms longer.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
-
-__all__ = ["ENTRY_FIELDS", "KEY", "PID", "RANK", "TIME", "VALUE", "Change", "Entry"]
 
 Entry = tuple[Key, Pid, Any, int, int]
 Change = tuple[Any, ...]

@@ -8,10 +8,6 @@ that it has seen, so that times from both sides of a partition can be compared.
 Invariant: ``last`` never decreases. Source: Kulkarni et al., "Logical Physical Clocks", 2014.
 """
 
-from __future__ import annotations
-
-__all__ = ["COUNT_BITS", "TIME_BITS", "TIME_MAX", "HybridClock"]
-
 COUNT_BITS = 16
 TIME_BITS = 62
 TIME_MAX = 1 << TIME_BITS  # greater times are invalid: an integer on the wire has 64 bits

@@ -3,16 +3,12 @@
 A map holds a str as itself, and any other key as its encoded bytes, which are the same on every node.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.core import decode, encode
 from zmqcluster.errors import EncodeError
 from zmqcluster.native.codec import without_notes
 from zmqcluster.native.notes import ESSENTIAL
-
-__all__ = ["Key", "decode_key", "encode_key", "key_bytes"]
 
 Key = str | bytes
 

@@ -1,7 +1,5 @@
 """A long list of changes, split into messages that are built on demand."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -10,8 +8,6 @@ from zmqcluster.core import message_bytes
 from zmqcluster.network.protocol.replication.entries import Change
 from zmqcluster.network.protocol.replication.replication_messages import StreamDelta
 from zmqcluster.network.protocol.transfer import Transfer, count_for_part
-
-__all__ = ["PART_ENTRIES_MAX", "Parts", "ReaderAnswer"]
 
 PART_ENTRIES_MAX = 100  # changes per delta, and entries per part of a snapshot; the receiver applies a part in one step
 

@@ -17,8 +17,6 @@ Invariant: whatever the writers do, a reader's mailbox holds at most its share o
 Source: the receive window of TCP.
 """
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.patience import Patience, PatienceLimits
 from zmqcluster.network.protocol.replication.replication_messages import (
     ReadMark,
@@ -27,8 +25,6 @@ from zmqcluster.network.protocol.replication.replication_messages import (
     StreamSnapshot,
 )
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["LIMITS", "MARK_BYTES", "PUSHED_BYTES_MAX", "SLOW_BYTES", "ReaderWindow", "share_bytes"]
 
 MARK_BYTES = 256 * 1024  # about 1,000 changes; all sizes here are memory in the reader's mailbox
 SLOW_BYTES = 2 * 1024 * 1024  # a reader applies this much in a tenth of a second

@@ -20,8 +20,6 @@ replica begins a new stream with the entries of the processes that are still ali
 Source: Syn, one authority per node; the scopes of pg.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
@@ -54,8 +52,6 @@ from zmqcluster.network.protocol.replication.undecoded_entries import (
     decode_again,
     decode_problem,
 )
-
-__all__ = ["DIGEST_MS", "SUCCESSOR_MS", "ReplicatedMap"]
 
 DIGEST_MS = 500  # a lost broadcast is repaired within this and one round trip
 KEYS_AT_ONCE_MAX = 1_000  # if a process exits with more keys, they are removed in steps

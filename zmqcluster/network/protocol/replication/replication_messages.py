@@ -1,7 +1,5 @@
 """Messages between the replicas of a replicated map. A stream is named by the pid of the replica that writes it."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from zmqcluster.core import message
@@ -9,18 +7,6 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import with_entries
 from zmqcluster.network.protocol.replication.entries import Change
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "ReadMark",
-    "ReadMarkReached",
-    "SharedValue",
-    "StreamDelta",
-    "StreamDigest",
-    "StreamFetch",
-    "StreamHello",
-    "StreamSnapshot",
-    "ValuesUpdate",
-]
 
 SharedValue = tuple[Any, ...]  # see shared_values.py
 

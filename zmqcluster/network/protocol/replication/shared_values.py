@@ -8,8 +8,6 @@ kept as long as the registry runs, because a node that was partitioned would oth
 A value that this node cannot decode counts as missing here, and is passed on to other nodes as it came.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import islice
 from typing import Any
@@ -22,8 +20,6 @@ from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode
 from zmqcluster.network.protocol.replication.replication_messages import SharedValue, ValuesUpdate
 from zmqcluster.network.protocol.replication.undecoded_entries import decode_problem
 from zmqcluster.network.protocol.transfer import Transfer, count_for_part
-
-__all__ = ["SharedValues", "UnsentValues"]
 
 PART_VALUES_MAX = 1_000
 

@@ -1,15 +1,11 @@
 """A reader's copy of the ``ChangeStream`` of another node: it applies the changes in sequence."""
 
-from __future__ import annotations
-
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.checksummed_entries import ChecksummedEntries
 from zmqcluster.network.protocol.replication.entries import Change, Entry
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.network.protocol.replication.replication_messages import StreamDelta, StreamSnapshot
-
-__all__ = ["StreamCopy"]
 
 AHEAD_CHANGES_MAX = 1_024  # buffered while earlier changes are missing, and then applied in one step
 

@@ -4,8 +4,6 @@ A copy holds such an entry with an ``Undecoded`` as its value, so that its seque
 it out. It is tried again with each digest interval, because the program may import its class later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Any
@@ -18,8 +16,6 @@ from zmqcluster.network.protocol.replication.checksummed_entries import Checksum
 from zmqcluster.network.protocol.replication.entries import VALUE, Change, Entry
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["EntryUndecoded", "as_undecoded", "decode_again", "decode_problem", "is_visible"]
 
 FAILURES_MAX = 5  # per copy and retry: the search for an unknown class is slow
 

@@ -1,12 +1,8 @@
 """One attempt of this node to set up a session with a peer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zmqcluster.network.protocol.session.session_events import OpenDial
-
-__all__ = ["ConnectAttempt"]
 
 
 class ConnectAttempt:

@@ -17,35 +17,10 @@ grows with every attempt of a node's incarnation, so a HELLO that arrives after 
 Source: erl_dist_protocol. There the handshake proves the cookie; here the connection was authenticated before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zmqcluster.ids import other_spelling
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "VERSION_MAX",
-    "VERSION_MIN",
-    "Control",
-    "Goodbye",
-    "GoodbyeAck",
-    "Hello",
-    "Neighbour",
-    "Neighbours",
-    "NodeDescription",
-    "Ready",
-    "Refused",
-    "Terms",
-    "Welcome",
-    "common_version",
-    "has_required",
-    "is_spelled_otherwise",
-    "is_too_old",
-    "local_endpoints",
-    "terms",
-    "wrong_name",
-]
 
 VERSION_MIN = 1
 VERSION_MAX = 1

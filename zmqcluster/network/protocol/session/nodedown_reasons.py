@@ -1,7 +1,5 @@
 """Reasons of ``NodeDown``. Source: the nodedown_reason of net_kernel:monitor_nodes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 CONNECTION_CLOSED: Final = "connection_closed"  # the connection broke, or the peer ended the session

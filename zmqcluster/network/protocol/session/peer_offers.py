@@ -1,7 +1,5 @@
 """Checks of a peer's offers. An offer is a HELLO or WELCOME: each carries one half of an epoch."""
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.session.handshake import (
     EARLIER_INCARNATION,
     NO_COMMON_VERSION,
@@ -16,8 +14,6 @@ from zmqcluster.network.protocol.session.handshake import (
     has_required,
     wrong_name,
 )
-
-__all__ = ["OTHER_CLUSTER", "PeerOffers", "other_address"]
 
 OTHER_CLUSTER = "this is cluster"  # begins the detail of such a refusal
 REPLACED_INCARNATIONS_MAX = 8

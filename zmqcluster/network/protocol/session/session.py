@@ -27,8 +27,6 @@ Rules: ``TABLE`` lists the inputs that each state handles; any other input is ig
 returns the actions. CloseDial comes before SessionDown, and SessionDown before the next OpenDial.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any
@@ -64,8 +62,6 @@ from zmqcluster.network.protocol.session.session_events import (
     SessionUp,
 )
 from zmqcluster.support.constants import ACCEPTED
-
-__all__ = ["Session", "State"]
 
 NO_ANSWER = "no answer in time"
 

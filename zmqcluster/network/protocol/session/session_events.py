@@ -3,29 +3,8 @@
 The driver of the session performs the actions of a list in sequence.
 """
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.session.handshake import Control, Neighbour, NodeDescription, Refused
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "Action",
-    "CloseDial",
-    "ConnectFailed",
-    "ConnectRequested",
-    "DialConnected",
-    "DialLost",
-    "EndRequested",
-    "LeaveRequested",
-    "LogRefusal",
-    "NeighboursReceived",
-    "OpenDial",
-    "SendBack",
-    "SendControl",
-    "SessionDown",
-    "SessionUp",
-]
-
 
 # --- inputs
 

@@ -4,8 +4,6 @@ run directories ──> HandshakeThread ──> StreamConnection, one for each d
                                                  <──reply──
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -24,8 +22,6 @@ from zmqcluster.network.transport.listener.connection_guard import handshakes_ma
 from zmqcluster.network.transport.listener.refusal_reports import RefusalReports
 from zmqcluster.network.transport.listener.unix_socket import listen_privately
 from zmqcluster.network.transport.zeromq.connection_fds import LOCAL_HOST
-
-__all__ = ["DirectAcceptor"]
 
 SOURCE_PREFIX = b"\x01"  # the automatic ids of a ROUTER begin with 0
 SOURCE_NUMBER_BYTES = 8

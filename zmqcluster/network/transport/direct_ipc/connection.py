@@ -1,7 +1,5 @@
 """Connected socket between two nodes of one host: the handshake on it, then its frames on the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -13,8 +11,6 @@ from zmqcluster.network.transport.direct_ipc.zmtp_handshake import Handshake
 from zmqcluster.network.transport.zeromq.router_socket import CATCH_UP_BATCHES_MAX
 from zmqcluster.support.constants import IPC_SEND_BUFFER_BYTES
 from zmqcluster.support.system.sockets import SEND_FLAGS
-
-__all__ = ["StreamConnection", "continue_handshake"]
 
 
 def continue_handshake(connection: socket.socket, handshake: Handshake) -> bool:

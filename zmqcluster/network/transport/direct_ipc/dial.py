@@ -7,8 +7,6 @@
 Invariant: one connection per dial. No event and no reply follows after ``close``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable
@@ -20,8 +18,6 @@ from zmqcluster.network.transport.direct_ipc.zmtp_handshake import Handshake
 from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.support.constants import CONTROL_BYTES_MAX, SETUP_MS_MAX, WINDOW_BYTES_MAX
 from zmqcluster.support.system.sockets import SEND_FLAGS, has_no_listener
-
-__all__ = ["DirectDial"]
 
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 2.0  # as those of a DEALER, see zeromq.sockets
 

@@ -9,8 +9,6 @@ This lets a peer distinguish a busy node from a dead one, as libzmq's thread doe
 Rule: only the thread uses the listeners and the pending connections, from ``listen`` on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import socket
@@ -25,8 +23,6 @@ from zmqcluster.network.transport.zeromq.connection_fds import LOCAL_HOST
 from zmqcluster.support.constants import SETUP_MS_MAX
 from zmqcluster.support.system.sockets import SEND_FLAGS
 from zmqcluster.support.system.threads import Thread
-
-__all__ = ["HandshakeThread"]
 
 PAUSE_S = 0.05  # after an accept that failed for lack of descriptors
 

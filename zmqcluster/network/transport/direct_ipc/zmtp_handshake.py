@@ -14,14 +14,10 @@ parsed beyond the expected command, and no command is longer than ``COMMAND_BYTE
 Source: RFC 23 (ZMTP 3.0), RFC 24 (PLAIN).
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Generator
 
 from zmqcluster.network.transport.security.plain_login import Login
-
-__all__ = ["Handshake", "accept", "dial"]
 
 SIGNATURE = b"\xff" + bytes(8) + b"\x7f"
 VERSION = b"\x03\x00"

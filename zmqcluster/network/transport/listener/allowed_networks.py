@@ -8,14 +8,10 @@ that matches none. The list is for tcp: nodes of one host and user connect over 
 Source: ZMQ_TCP_ACCEPT_FILTER; memberlist's CIDRsAllowed.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 
 from zmqcluster.errors import ConfigError
-
-__all__ = ["IpNetwork", "accept_filters", "parse_networks"]
 
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 NO_PEER = {4: "0.0.0.0/32", 6: "::/128"}  # the address of no peer, by IP version

@@ -12,8 +12,6 @@ only subscribed to with an ``allow`` list. When there are no descriptors left, t
 events a second, so the monitor is then closed for a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import resource
@@ -29,8 +27,6 @@ from zmqcluster.network.transport.listener.refusal_reports import RefusalReports
 from zmqcluster.network.transport.security.auth_mechanisms import Mechanism
 from zmqcluster.network.transport.zeromq.connection_fds import connection_info, set_linear_timeouts, shut_down
 from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent, SocketMonitor
-
-__all__ = ["ACCEPT_EVENTS", "ConnectionGuard"]
 
 HANDSHAKES_MAX = 128  # concurrent handshakes; at most an eighth of the descriptors, because there are two sockets
 CHECK_S = 0.01  # interval between checks of the pending handshakes; a handshake takes a few milliseconds

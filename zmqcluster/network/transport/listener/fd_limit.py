@@ -9,8 +9,6 @@ Under a low limit they are also hidden after a flood of handshakes, which can us
 Source: libzmq, ipc_listener.cpp, accept(): EMFILE is not among the errors it expects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
@@ -18,8 +16,6 @@ import resource
 
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.system.descriptors import highest_fd_limit, open_fds
-
-__all__ = ["OPENED_PER_S_MAX", "has_room_for", "raise_fd_limit", "release_fd_limit", "restore_fd_limit", "spare_fds"]
 
 FDS_PER_PEER = 7
 PEERS_SHARE_MAX = 0.75  # of the limit; the rest is for the program, and for the eighth that must be free

@@ -13,16 +13,12 @@ Invariant: a descriptor stands for the connection that was accepted with it, by 
 belong to another connection by now.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 
 from zmqcluster.network.transport.listener.refusal_reports import UNKNOWN_ADDRESS
 from zmqcluster.network.transport.zeromq.connection_fds import ConnectionInfo
 from zmqcluster.support.frozen import frozen, mutable
-
-__all__ = ["TOO_MANY_HANDSHAKES", "InboundConnection", "InboundConnections", "RejectedConnection"]
 
 CONNECTIONS_PER_ADDRESS_MAX = 512  # limits the nodes of one host, or of a network behind NAT
 TOO_MANY_HANDSHAKES = "too many handshakes at once"

@@ -9,8 +9,6 @@ A client, a command and a node without a cookie have no tcp port.
 ``keep`` binds a path again that a cleanup job removed. libzmq keeps the old descriptor for its open connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -24,8 +22,6 @@ from zmqcluster.network.transport.addresses import published_ports_advice, tcp_e
 from zmqcluster.network.transport.listener.tcp_port import TcpPort
 from zmqcluster.network.transport.run_directory import socket_path
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Bindable", "ListenAddress", "SocketListener"]
 
 HIDDEN_SUFFIX = ".hidden"
 REBOUND_MAX = 100  # paths that are bound again; each costs a descriptor. After that, only a tcp port is left

@@ -10,8 +10,6 @@ node, a warning at its start says why.
 Source: hostname(1) of Debian; 127.0.1.1 stands for a host without a permanent address.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 
@@ -19,8 +17,6 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.addresses import is_loopback
 from zmqcluster.network.transport.listener.tcp_port import TcpPort
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
-
-__all__ = ["ALL_ADDRESSES", "listen_address"]
 
 ALL_ADDRESSES = ("0.0.0.0", "::")
 DEBIAN_ADDRESS = "127.0.1.1"

@@ -7,11 +7,7 @@ libzmq reports why a handshake failed, but not of which connection: it is the on
 for the log; if the loop is slow it may be that of another peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-
-__all__ = ["UNKNOWN_ADDRESS", "RefusalReports"]
 
 REPORTS_MAX = 10
 WINDOW_S = 10.0

@@ -10,15 +10,11 @@ all new connections to the latest. Linux only: other systems cannot choose the s
 Rule: the first socket of a port is bound without SO_REUSEPORT, so two nodes never share a port by mistake.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.system.sockets import CAN_CHOOSE_LISTENER, choose_listener
-
-__all__ = ["BACKLOG", "TcpPort"]
 
 BACKLOG = 512
 

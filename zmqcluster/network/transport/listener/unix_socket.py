@@ -1,14 +1,10 @@
 """The listening Unix socket of a node. Without a cookie, its file mode is all that keeps other users out."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from pathlib import Path
 
 from zmqcluster.network.transport.listener.tcp_port import BACKLOG
-
-__all__ = ["listen_privately"]
 
 
 def listen_privately(path: Path) -> socket.socket:

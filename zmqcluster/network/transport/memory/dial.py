@@ -7,8 +7,6 @@
 Invariant: events and replies run in the context of the dial's own node, and none after ``close``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable
@@ -18,8 +16,6 @@ from typing import Protocol
 from zmqcluster.native.frame_io import CallableFrameSender
 from zmqcluster.network.transport.interface import DialEvent, TransportHandler
 from zmqcluster.network.transport.memory.pipe import NetworkFaults, Pipe
-
-__all__ = ["MemoryConnection", "MemoryDial", "NetworkState", "NodeTransport", "keep_all"]
 
 END = b""  # ends a connection; no real frame is empty
 

@@ -13,8 +13,6 @@ Invariant: all callbacks of a node (frames, events, gossip) run in the context i
 Rule: ``NetworkFaults`` decides when a fault occurs, and for which nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from bisect import bisect_right
@@ -26,12 +24,10 @@ from zmqcluster.errors import NameInUse
 from zmqcluster.ids import NodeName
 from zmqcluster.native.frame_io import CallableFrameSender
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
-from zmqcluster.network.transport.interface import ACCEPTED, DialEvent, Endpoints, TransportHandler
+from zmqcluster.network.transport.interface import DialEvent, Endpoints, TransportHandler
 from zmqcluster.network.transport.memory.dial import MemoryConnection, MemoryDial, NetworkState, NodeTransport, keep_all
 from zmqcluster.network.transport.memory.pipe import NetworkFaults, NoFaults
-from zmqcluster.support.constants import DEFAULT_PORT
-
-__all__ = ["MemoryNetwork", "MemoryTransport"]
+from zmqcluster.support.constants import ACCEPTED, DEFAULT_PORT
 
 WINDOW_FRAMES_MAX = 1_000  # in flight on one connection; as libzmq's high-water mark
 HEARTBEAT = struct.Struct(">QI")  # number, lag_ms

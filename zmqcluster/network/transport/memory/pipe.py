@@ -8,15 +8,11 @@ Invariant: a pipe delivers a prefix of the pushed frames, in order, each frame o
 Rule: ``NetworkFaults`` makes every random choice; the code here makes none.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import Context
 from typing import Protocol
-
-__all__ = ["NetworkFaults", "NoFaults", "Pipe"]
 
 SAME_INSTANT_S = 1e-7  # sums of floating point delays that mean the same moment
 

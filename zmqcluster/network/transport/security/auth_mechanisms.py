@@ -17,8 +17,6 @@ would add no protection, because a process that can open the socket can read the
 the bytes per second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 from typing import Literal, get_args
@@ -26,8 +24,6 @@ from typing import Literal, get_args
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.security.key_derivation import CookieKey
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["Credentials", "Encryption", "Mechanism", "check_encryption", "client_credentials", "server_credentials"]
 
 Encryption = Literal["curve", "listen_curve", "listen_none", "none"]
 

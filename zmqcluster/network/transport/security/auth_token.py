@@ -8,8 +8,6 @@ subscribing, but not those who record one and use it at another node within two 
 peer: that is done over the open connection, in both directions, by ``mutual_auth``.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 import threading
@@ -18,8 +16,6 @@ from collections.abc import Callable
 from zmqcluster.network.transport.security.key_derivation import ID_BYTES, CookieKey
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.network.transport.security.replay_guard import ReplayGuard
-
-__all__ = ["TOKEN_USER", "TokenVerifier", "make_token"]
 
 TOKEN_USER = b"zmqcluster/1"
 WINDOW_MS = 120_000  # clocks of machines without NTP drift apart by seconds a day

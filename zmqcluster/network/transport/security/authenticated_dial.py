@@ -7,8 +7,6 @@ There are several credentials while a cluster changes its cookie or its encrypti
 Invariant: one CONNECTED is reported at most, and only the last failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
@@ -16,8 +14,6 @@ from zmqcluster.native.frame_io import FrameSender
 from zmqcluster.network.transport.interface import Dial, DialEvent
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
 from zmqcluster.network.transport.security.mutual_auth import Identity, Prover
-
-__all__ = ["AuthenticatedDial", "DialOpener"]
 
 FINAL_EVENTS = (DialEvent.DISCONNECTED, DialEvent.AUTH_FAILED, DialEvent.HANDSHAKE_FAILED)
 

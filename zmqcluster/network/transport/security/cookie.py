@@ -10,8 +10,6 @@ Rules: a file that others may read is refused, unless root has opened it to a gr
 Where there is no home directory, or it is another user's and closed to us, there is no file. Source: ~/.erlang.cookie.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets
@@ -21,16 +19,6 @@ from pathlib import Path
 from zmqcluster.errors import CookieFileError
 from zmqcluster.network.transport.security.key_derivation import STRONG_PREFIX
 from zmqcluster.network.transport.security.keyring import Keyring
-
-__all__ = [
-    "GENERATE_ADVICE",
-    "CookieSource",
-    "cookie_path",
-    "find_keyring",
-    "has_cookie_file",
-    "make_cookie_file",
-    "read_cookie_file",
-]
 
 CookieSource = str | bytes | Path | Keyring
 VARIABLE = "ZMQCLUSTER_COOKIE"

@@ -11,8 +11,6 @@ The content is not encrypted, because it is no secret: it names a node and asks 
 Rule: the content is not read before the tag is verified, and nothing of a datagram with a wrong tag is remembered.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import struct
@@ -22,8 +20,6 @@ from zmqcluster.errors import DatagramRefused
 from zmqcluster.network.transport.security.key_derivation import ID_BYTES, CookieKey
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.network.transport.security.replay_guard import ReplayGuard
-
-__all__ = ["OVERHEAD_BYTES", "DatagramCrypto"]
 
 FORM = 2  # the first byte; 1 is reserved, because nodes that are too old to join send it
 NONCE_BYTES, TAG_BYTES = 16, 16

@@ -14,8 +14,6 @@ random letters. Source: zguide ch. 5 "Ironhouse"; RFC 26, CurveZMQ; RFC 7748 §5
 the OWASP Password Storage Cheat Sheet for the costs.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import hmac
@@ -23,8 +21,6 @@ from dataclasses import field
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.frozen import frozen
-
-__all__ = ["ID_BYTES", "STRONG_PREFIX", "CookieKey", "derive_key"]
 
 SALT = b"zmqcluster/curve/1"
 COST, BLOCK_SIZE, PARALLELISM = 2**14, 8, 1  # of scrypt: 16 MiB and about 50 ms, once per process and cookie

@@ -9,14 +9,10 @@ Invariants: never empty; no cookie twice; the first one, the primary, is never r
 Source: serf's keyring (install, use, remove); erlang:set_cookie/2 for the cookie of one node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.network.transport.security.key_derivation import CookieKey, derive_key
-
-__all__ = ["KEYS_MAX", "Keyring"]
 
 KEYS_MAX = 8  # a dial may have to try them all within SETUP_MS_MAX
 

@@ -16,8 +16,6 @@ one nonce each.
 Frames: u8 kind | ..., big endian. Rule: a malformed or unexpected frame is dropped; then the dialler's setup times out.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import struct
@@ -26,8 +24,6 @@ from typing import NamedTuple
 
 from zmqcluster.network.transport.security.key_derivation import ID_BYTES, CookieKey
 from zmqcluster.network.transport.security.keyring import Keyring
-
-__all__ = ["AUTH_KINDS", "Identity", "Prover", "Verifier"]
 
 ASK, CHALLENGE, PROOF, PROVED = 0xA1, 0xA2, 0xA3, 0xA4
 AUTH_KINDS = frozenset((ASK, CHALLENGE, PROOF, PROVED))

@@ -5,8 +5,6 @@ LOCAL, over ipc         zmqcluster/local     derived from the cookie
 CHALLENGE               zmqcluster/1         an auth token, valid once; see ``auth_token``
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import time
@@ -15,8 +13,6 @@ from typing import NamedTuple
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
 from zmqcluster.network.transport.security.auth_token import TOKEN_USER, TokenVerifier, make_token
 from zmqcluster.network.transport.security.keyring import Keyring
-
-__all__ = ["LOCAL_USER", "Login", "login_refusal", "make_login"]
 
 LOCAL_USER = b"zmqcluster/local"
 NONCE_BYTES = 16

@@ -6,8 +6,6 @@
 Data frames need no check here: the core drops those of a connection on which no session was agreed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 
@@ -24,8 +22,6 @@ from zmqcluster.network.transport.security.auth_token import TokenVerifier
 from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.network.transport.security.mutual_auth import AUTH_KINDS, Identity, Verifier
-
-__all__ = ["SecurityPolicy"]
 
 ACCEPTED_MAX = 10_000  # nodes whose accepted credentials are remembered
 

@@ -6,11 +6,7 @@ Invariant: a nonce is remembered for as long as its stamp is within the window, 
 Rule: only messages that were signed with an accepted key get here, so strangers cost no memory.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
-
-__all__ = ["ReplayGuard"]
 
 
 class ReplayGuard:

@@ -9,15 +9,11 @@ Public keys and passwords are checked by the native heartbeat thread, so that a 
 the loop by ``TokenZapHandler``: without encryption, peers wait while the loop is busy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Sequence
 
 from zmqcluster.network.transport.security.auth_token import TOKEN_USER, TokenVerifier
 from zmqcluster.network.transport.zeromq.socket_protocols import ZapSocket
-
-__all__ = ["TokenZapHandler", "key_refusal", "token_refusal", "zap_reply"]
 
 VERSION = b"1.0"
 DOMAIN = 2

@@ -1,7 +1,5 @@
 """Segments: anonymous files in memory, mapped by the node that writes one and by the peers that read it."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys
@@ -9,8 +7,6 @@ import sys
 from zmqcluster.native.long_payload import Segment
 from zmqcluster.support.forks import close_on_fork
 from zmqcluster.support.system.memory import HAS_ANONYMOUS_FILES, create_anonymous_file, open_anonymous_file
-
-__all__ = ["IS_SUPPORTED", "SEGMENT_BYTES", "create_segment", "open_segment"]
 
 IS_SUPPORTED = HAS_ANONYMOUS_FILES and sys.maxsize > 2**32
 SEGMENT_BYTES = 256 * 1024 * 1024  # of addresses: only the slots take memory

@@ -1,7 +1,5 @@
 """``Sharing``: the shared memory of one session. The core calls it: see native/connection/shared_memory.pxi."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging
@@ -15,8 +13,6 @@ from zmqcluster.native.long_payload import LongPayload, ReadLock, Segment
 from zmqcluster.network.transport.shared_memory.arena import LOCKS_PER_SLOT, Arena, first_lock_of
 from zmqcluster.network.transport.shared_memory.segments import open_segment
 from zmqcluster.support.forks import reset_in_child
-
-__all__ = ["PROCESS", "Sharing"]
 
 log = logging.getLogger("zmqcluster.node")
 

@@ -4,16 +4,13 @@ A ROUTER says neither whose connection has ended nor which one has room again. S
 timer, and after any disconnection an empty frame finds those that are gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
 from zmqcluster.native.frame_io import SocketFrameSender
-from zmqcluster.network.transport.interface import ACCEPTED, DialEvent
+from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
-
-__all__ = ["RouterAnswer"]
+from zmqcluster.support.constants import ACCEPTED
 
 RETRY_S, RETRY_S_MAX = 0.002, 0.1  # the delay doubles while the connection stays full
 

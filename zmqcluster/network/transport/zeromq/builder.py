@@ -5,8 +5,6 @@ name lock ──> sockets ──> ZAP socket ──> ROUTER and PUB, each with l
 With ``direct_ipc`` the ROUTER accepts tcp connections only, and a ``DirectAcceptor`` those of this host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable
@@ -50,8 +48,6 @@ from zmqcluster.support.frozen import frozen
 
 if TYPE_CHECKING:
     from zmqcluster.network.transport.direct_ipc.acceptor import DirectAcceptor
-
-__all__ = ["ListeningSocket", "TransportBuilder", "TransportParts"]
 
 
 @frozen

@@ -14,8 +14,6 @@ bytes a second: to hold them back saves nothing, and the silence would look like
 while fewer than four packets are in flight. Source: Linux, Documentation/networking/tcp-thin.rst.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator
@@ -23,15 +21,6 @@ from typing import NamedTuple
 
 from zmqcluster.support.constants import IPC_SEND_BUFFER_BYTES
 from zmqcluster.support.system.sockets import byte_counts, retransmit_evenly
-
-__all__ = [
-    "ConnectionInfo",
-    "borrowed_socket",
-    "connection_info",
-    "enlarge_send_buffer",
-    "set_linear_timeouts",
-    "shut_down",
-]
 
 LOCAL_HOST = "this host"
 

@@ -8,16 +8,13 @@
 It covers what this node sends, and what it subscribes to. For a full partition, each end cuts the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from zmqcluster.native.frame_io import CallableFrameSender, FrameReceiver, FrameSender
-from zmqcluster.network.transport.interface import ACCEPTED, Dial, DialEvent, Endpoints, TransportHandler
+from zmqcluster.network.transport.interface import Dial, DialEvent, Endpoints, TransportHandler
 from zmqcluster.network.transport.zeromq.transport import ZmqTransport
-
-__all__ = ["CutPeer", "CuttableTransport"]
+from zmqcluster.support.constants import ACCEPTED
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,6 @@ while the socket is blocked. At other times the descriptor signals every few sen
 nobody consumed those events. In a duplex session the peer's frames come on this socket, so it is always read.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
@@ -25,8 +23,6 @@ from zmqcluster.network.transport.zeromq.refusal_check import RefusalCheck
 from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
 from zmqcluster.support.constants import WINDOW_BYTES_MAX
-
-__all__ = ["SocketDial"]
 
 
 class SocketDial:

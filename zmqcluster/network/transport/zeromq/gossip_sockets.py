@@ -3,8 +3,6 @@
 publish --PAIR--> heartbeat thread --PUB--> subscribers         peers' PUB --one SUB for all--> handler.on_gossip
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Set
 from contextlib import contextmanager
@@ -16,8 +14,6 @@ from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX
 from zmqcluster.network.transport.zeromq.gossip_subscriptions import GossipSubscriptions
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket
-
-__all__ = ["GossipSockets"]
 
 READ_FRAMES_MAX = 64  # in one turn; then the loop's other callbacks run
 READ_BYTES_MAX = 64 * 1024  # the same: it takes milliseconds to decode so much

@@ -7,16 +7,12 @@ then the peer may have a new cookie, and an auth token is valid once. This modul
 reconnects it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
-
-__all__ = ["SUBSCRIPTION_EVENTS", "GossipSubscriptions"]
 
 RETRY_S = 0.1
 SUBSCRIPTION_EVENTS = int(MonitorEvent.DISCONNECTED)  # also comes after a failed handshake

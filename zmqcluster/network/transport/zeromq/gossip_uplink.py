@@ -5,8 +5,6 @@
 Invariant: the loop uses the XSUB only ``with leases``, as the SUB of heartbeat_acks.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 
@@ -15,8 +13,6 @@ from zmqcluster.network.transport.security.auth_mechanisms import Credentials
 from zmqcluster.network.transport.zeromq.gossip_subscriptions import SUBSCRIPTION_EVENTS, GossipSubscriptions
 from zmqcluster.network.transport.zeromq.heartbeat_acks import AckSocket
 from zmqcluster.network.transport.zeromq.sockets import XSUB, Sockets
-
-__all__ = ["GossipUplink"]
 
 
 class GossipUplink:

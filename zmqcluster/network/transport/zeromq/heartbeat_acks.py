@@ -6,8 +6,6 @@ The SUB is opened for the first lease that other nodes renew: most nodes need no
 ``with leases``, because the heartbeat thread reads it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 
@@ -24,8 +22,6 @@ from zmqcluster.network.transport.zeromq.sockets import (
     ZmqFrameSocket,
     authenticate_client,
 )
-
-__all__ = ["HeartbeatAcks"]
 
 
 class AckSocket(ZmqFrameSocket):

@@ -8,8 +8,6 @@ libzmq does not say why it could not connect. The difference matters: a refusal 
 exited; silence proves nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket
@@ -17,8 +15,6 @@ from collections.abc import Callable
 
 from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.support.system.sockets import has_no_listener
-
-__all__ = ["RefusalCheck"]
 
 
 class RefusalCheck:

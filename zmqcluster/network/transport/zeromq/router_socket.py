@@ -3,15 +3,11 @@
 ROUTER --up to 1,024 frames a turn, fewer if they take long--> frame_receiver (one batch)    the rest in the next turn
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 
 from zmqcluster.native.frame_io import FrameReceiver, drain_raw
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket
-
-__all__ = ["CATCH_UP_BATCHES_MAX", "RouterSocket"]
 
 DRAIN_FRAMES_MAX = 1024  # in one turn, unless the receiver ends the batch sooner; then the loop's other callbacks run
 CATCH_UP_BATCHES_MAX = 64  # other peers may keep the socket filled

@@ -3,12 +3,8 @@
 Rule of every ``fd``: libzmq signals a change once. Read until the result is None; only then does ``fd`` signal again.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Protocol
-
-__all__ = ["FrameSocket", "MonitorEvent", "SocketMonitor", "ZapSocket"]
 
 
 class FrameSocket(Protocol):

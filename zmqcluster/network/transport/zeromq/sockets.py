@@ -9,8 +9,6 @@ These options prevent measured faults of libzmq 4.3.5:
 Flow control is left to each session's window of unacknowledged bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools
@@ -41,31 +39,6 @@ from zmqcluster.support.constants import (
     WINDOW_BYTES_MAX,
 )
 from zmqcluster.support.system.threads import Thread
-
-__all__ = [
-    "DEALER",
-    "FRAMES_DOMAIN",
-    "GOSSIP_DOMAIN",
-    "PUB",
-    "PULL",
-    "ROUTER",
-    "SUB",
-    "XSUB",
-    "GatewaySockets",
-    "MultipartSocket",
-    "ServerSocket",
-    "Socket",
-    "Sockets",
-    "ZmqFrameSocket",
-    "ZmqZapSocket",
-    "admitted_keys",
-    "allow_networks",
-    "authenticate_client",
-    "connect_once",
-    "limit_unacked",
-    "load_libzmq",
-    "read_certificate",
-]
 
 log = logging.getLogger("zmqcluster.transport")
 

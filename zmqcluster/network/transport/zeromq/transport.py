@@ -13,14 +13,11 @@ Without a cookie the transport is *private*: it listens and dials only in the us
 ``sockets`` holds the socket options, ``builder`` opens the parts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from zmqcluster.errors import AlreadyRunning, ConfigError, ConnectionFailed, UsageError
 from zmqcluster.ids import NodeName
@@ -79,11 +76,7 @@ from zmqcluster.network.transport.zeromq.sockets import (
 )
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.forks import on_fork
-
-if TYPE_CHECKING:
-    from zmqcluster.network.transport.direct_ipc.dial import DirectDial
-
-__all__ = ["ZmqTransport"]
+lazy from zmqcluster.network.transport.direct_ipc.dial import DirectDial
 
 DIAL_MS_MAX = 500  # for nodes of one host or data centre
 FLOOD_S = 30.0  # after too many handshakes at once, more such bursts are expected for this long

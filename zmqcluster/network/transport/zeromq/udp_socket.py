@@ -10,8 +10,6 @@ with datagrams; here they are sent only about a peer that is already suspected.
 Best effort: if UDP is blocked by a firewall, or the port is taken, there are no probes and no error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress
@@ -25,8 +23,6 @@ from zmqcluster.network.transport.addresses import tcp_address, tcp_endpoint
 from zmqcluster.network.transport.listener.allowed_networks import IpNetwork
 from zmqcluster.network.transport.listener.refusal_reports import RefusalReports
 from zmqcluster.network.transport.security.datagram_crypto import OVERHEAD_BYTES, DatagramCrypto
-
-__all__ = ["DATAGRAM_BYTES_MAX", "UdpSocket"]
 
 DATAGRAM_BYTES_MAX = 512  # a name and a few numbers
 RECEIVED_BYTES_MAX = DATAGRAM_BYTES_MAX + OVERHEAD_BYTES

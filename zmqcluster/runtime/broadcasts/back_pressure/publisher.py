@@ -8,8 +8,6 @@ Invariant: credit is a total, and ``CreditWanted`` follows the messages that it 
 a backlog cannot occupy its window forever.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys
@@ -56,8 +54,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
 from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
-
-__all__ = ["ASK_S", "Allowance", "Allowances", "CreditWindow", "Obstacle", "Windows"]
 
 log = logging.getLogger("zmqcluster.bus")
 

@@ -21,8 +21,6 @@ has the difference. A subscription is *crowded* while it has ``PROTECTED_BYTES_M
 those that have ended. It then withholds all credit, and a new publisher begins with a full window.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter
@@ -51,10 +49,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     WindowsWanted,
 )
 from zmqcluster.support.shown_text import encodable
-
-__all__ = [
-    "GROUP_UNREAD_S", "BackPressure", "Credits", "Holders", "HoldingBacklog", "IdleTime", "WaitTime", "is_overfull",
-]
 
 UNREAD_S = 10.0  # a subscription that has been forgotten for so long holds nobody
 GROUP_UNREAD_S = 60.0  # the same in a queue group, whose tasks are often long

@@ -4,10 +4,6 @@ The window covers ``WORK_S`` of work and one round trip. So slow tasks stay with
 whoever becomes free, and a consumer of quick tasks never waits for the next one.
 """
 
-from __future__ import annotations
-
-__all__ = ["COUNT_MIN", "ConsumerWindow"]
-
 WORK_S = 0.25
 COUNT_MIN = 2  # one that is being handled, and the next
 GROWTH = 4  # messages of the window for each that was handled: a quick first task says little about the others

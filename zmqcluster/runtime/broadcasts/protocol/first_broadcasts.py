@@ -7,14 +7,10 @@ Invariant: what is kept of a scope has no gap. Once a broadcast cannot be kept, 
 broadcast of that scope is kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from zmqcluster.core import Delivery, Histories, encode
-
-__all__ = ["FirstBroadcasts", "KeptBroadcast"]
 
 SCOPE_BYTES_MAX = 4 * 1024 * 1024
 BYTES_MAX = 2 * SCOPE_BYTES_MAX  # of all scopes, so that a flood in one leaves room for the others

@@ -7,15 +7,11 @@ The first ``STARTING_S`` of a node are a grace period. If it meets an older publ
 that publisher's earlier broadcasts. The subscriptions of a Bus need no grace period: see replay/.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
 
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
-
-__all__ = ["STARTING_S", "FirstSession", "plan_first_session", "uptime_to_report_s"]
 
 STARTING_S = 10.0
 

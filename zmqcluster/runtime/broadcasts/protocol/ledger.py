@@ -27,8 +27,6 @@ A Bus that has met the publisher may have no other peer to tell it, so it also w
 The end of a short script is not passed on among the Buses of its host, because it would wake them for nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
@@ -41,19 +39,6 @@ from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadca
 from zmqcluster.runtime.broadcasts.protocol.first_sessions import plan_first_session, uptime_to_report_s
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "RETURN_S",
-    "Effect",
-    "EndOfKept",
-    "Ledger",
-    "PeerAccount",
-    "PeerIncarnation",
-    "ReportGap",
-    "SendKept",
-    "Tell",
-    "forget_oldest",
-]
 
 RETURN_S = 10.0  # for a lost node to return and say what was missed. After that, anything may have been
 UNNOTICED_S_MAX = 60.0  # a session may have carried nothing for this long before it was found to be lost

@@ -3,23 +3,11 @@
 The head of a broadcast itself is the tuple (name of the scope, key, skipped pid or None).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "ALL_TOPICS", "ATTENDEES_MAX", "CLOSED", "DROPPED", "ENDED", "EVERYTHING", "FIRST_USE", "FULL", "HELD", "JOINED",
-    "JOINING", "LEAVING", "LEFT", "LISTED", "NOTHING", "OPEN", "OVERFULL", "RELAYED", "UNREAD", "WANTED", "Attendance",
-    "BacklogState", "ClientEnded", "Confirmed", "Credit", "CreditWanted", "DeadlockProbe", "Departed", "Discarding",
-    "Dropped", "EarlierValuesWanted", "Filter", "GivenBack", "Greeting", "Handled", "Holding", "Inquiry", "Interest",
-    "Listening", "Mark", "MarkReached", "Notice", "PlainFilter", "QueueMember", "RetainedWanted", "Retaining", "Room",
-    "RoomWanted", "ServerHandover", "Stalled", "Total", "ValuesWanted", "WindowState", "WindowsWanted",
-    "is_well_formed",
-]
 
 
 class Filter(NamedTuple):

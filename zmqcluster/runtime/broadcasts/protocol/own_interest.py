@@ -15,8 +15,6 @@ Invariant: a peer has only a few unconfirmed updates of a scope. Later changes a
 peer costs no more memory than the filters themselves.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import field
@@ -34,8 +32,6 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
 )
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["Missed", "OwnInterest"]
 
 LINGER_S = 3.0  # a filter is withdrawn this late, because its topic is often wanted again, as after a page's reload
 FILTERS_BYTES_MAX = 32 * 1024 * 1024  # of one scope

@@ -5,15 +5,11 @@ terms. Here a node is behind while broadcasts wait in its queues, and makes prog
 If all receivers on other nodes are outpaced, and there is none on this node, the fastest paces again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 
 from zmqcluster.network.protocol.patience import Patience, PatienceLimits
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["REVIEW_MS", "ConnectionSample", "Pacing"]
 
 REVIEW_MS = 50  # between two reviews, while any node is behind or excused
 STALL_MS = 900  # with a review before and after it, a stalled node delays publishers by at most a second

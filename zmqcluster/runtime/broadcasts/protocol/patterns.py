@@ -7,14 +7,10 @@ Tokens are the parts between dots. In a topic, ``*`` and ``>`` are ordinary char
 Cost: a lookup visits only the branches that match so far, so it does not depend on the other patterns.
 """
 
-from __future__ import annotations
-
 from dataclasses import field
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["ONE", "REST", "PatternIndex", "check_pattern", "matches"]
 
 ONE = "*"
 REST = ">"

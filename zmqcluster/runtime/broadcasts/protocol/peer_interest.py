@@ -4,8 +4,6 @@ A peer gets everything until it has said what it wants, so ignorance costs traff
 wait for its greeting instead: see ../greeting.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import field
 from math import inf
@@ -13,8 +11,6 @@ from math import inf
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Filter, Interest
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["Filters", "PeerInterest"]
 
 
 @mutable

@@ -5,15 +5,11 @@ the queue. In both cases there may be one that it has yet to meet. So it remembe
 that had joined by then gets a gap when it is met.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.notices import QueueMember
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["QueueLosses"]
 
 QUEUES_MAX = 10_000  # the oldest is forgotten. Then each broadcast to its topic so far counts as skipped
 

@@ -6,16 +6,12 @@ The core makes that choice: see native/bus/queue_members.pxi.
 Source: the queue groups of NATS, which also travel with the interest of a connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 
 from zmqcluster.core import BaseMember, BaseQueueTable, hash64
 from zmqcluster.runtime.broadcasts.protocol.notices import LEAVING, LEFT, QueueMember
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-
-__all__ = ["QueueTable", "QueueTableMember"]
 
 CACHED_TOPICS_MAX = 16_384  # then the cache is emptied
 CACHED_TOPIC_LENGTH_MAX = 256

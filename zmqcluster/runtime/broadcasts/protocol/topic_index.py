@@ -4,13 +4,9 @@
                       3                                            and its length, in tokens
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, matches
-
-__all__ = ["LazyTopicIndex", "TopicIndex"]
 
 TopicSet = dict[str, None]  # unlike a set, it has the same order in every process
 

@@ -10,12 +10,8 @@ To *report* is to fail in a Bus or a client, which raise ``NoConnectionError``. 
 bus_close.py collects the facts for a Bus, and stopping.py for any other node.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
 from typing import NamedTuple
-
-__all__ = ["CloseFacts", "Contact", "PeerFacts", "Verdict", "judge"]
 
 
 class Verdict(IntEnum):

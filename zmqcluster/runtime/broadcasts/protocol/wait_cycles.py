@@ -25,16 +25,12 @@ Sources: R. Obermarck, Distributed Deadlock Detection Algorithm, 1982. K. M. Cha
 Distributed Deadlock Detection, 1983, for the communication model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import NamedTuple
 
 from zmqcluster.runtime.broadcasts.protocol.notices import DeadlockProbe
-
-__all__ = ["REPEAT_S", "AwaitedRoom", "Blockage", "Deadlocks", "ProvenDeadlock", "SendProbe", "Victim", "Waiters"]
 
 REPEAT_S = 0.9  # a stalled publisher repeats its notice at each review, which comes at least once a second
 VALID_S = 3.0  # so that waits at different times do not add up to a cycle

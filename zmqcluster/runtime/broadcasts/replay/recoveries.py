@@ -9,8 +9,6 @@
 A PubSub replays nothing. For its broadcasts, all get the gaps of the ledger.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Container, Iterable, Iterator
@@ -43,8 +41,6 @@ from zmqcluster.runtime.broadcasts.replay.recovery import (
     question_for,
     take_item,
 )
-
-__all__ = ["Recoveries", "replay_own_past"]
 
 OWN_STEP_COUNT = 1_000  # entries of a node's own history, between which its loop runs
 OWN_PASSES_MAX = 8

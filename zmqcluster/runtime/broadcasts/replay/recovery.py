@@ -13,8 +13,6 @@ A publisher answers one question of a scope at a time, so holes share questions.
 query first finds their sizes, and the small ones have their turn before the large ones.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping
@@ -45,11 +43,6 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
 from zmqcluster.runtime.broadcasts.replay.protocol.turns import plan_turns
 from zmqcluster.runtime.broadcasts.replay.protocol.unconfirmed import UnconfirmedSubscribers
 from zmqcluster.support.frozen import mutable
-
-__all__ = [
-    "Beginning", "Recovery", "ReplayTarget", "Surroundings", "begins_in_past", "first_hole", "question_for",
-    "take_item",
-]
 
 HELD_BYTES_MAX = 64 * 1024 * 1024  # of one publisher. Above it, its holes are gaps
 HELD_MESSAGE_BYTES = 120  # the memory of a message, without its payload

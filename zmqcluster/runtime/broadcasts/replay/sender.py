@@ -10,8 +10,6 @@ The subscriber finds the beginning of its block from this node's clock, and errs
 waited. So the time is told again while it does not read, and before each replay.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -43,8 +41,6 @@ from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
     size_items,
 )
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["BUS_SENDER", "STALL_S", "ReplaySender"]
 
 BUS_SENDER = 0  # under this id a connection keeps the order of the messages of all Buses
 ROUND_BYTES = 512 * 1024  # at most

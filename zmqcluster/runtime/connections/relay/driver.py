@@ -1,7 +1,5 @@
 """Connects the relay to the sessions: a node runs the switchboard, and a peer that only dials runs the tunnels."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable
@@ -21,8 +19,6 @@ from zmqcluster.runtime.connections.relay.protocol.packets import DIED, UP, Pack
 from zmqcluster.runtime.connections.relay.switchboard import Switchboard
 from zmqcluster.runtime.connections.relay.tunnels import NO_ROUTE, Tunnels
 from zmqcluster.runtime.connections.session_driver import SessionDriver, SessionObserver
-
-__all__ = ["RelayDriver"]
 
 ONLY_DIALS = "it accepts no connections, and has not connected to this node again"
 

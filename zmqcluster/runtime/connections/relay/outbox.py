@@ -1,7 +1,5 @@
 """RELAY frames: their encoding, and the queue of those that a full connection has not taken."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 
@@ -10,8 +8,6 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.network.transport.interface import Dial
 from zmqcluster.network.wire.frames import Kind
 from zmqcluster.runtime.connections.relay.protocol.packets import DOWN, UP, Packet
-
-__all__ = ["RELAY", "RelayOutbox", "decode_packet", "encode_packet"]
 
 RELAY = bytes((Kind.RELAY,))
 QUEUED_BYTES_MAX = 16 * 1024 * 1024  # for one peer. Further packets are dropped, and their tunnels repeat them

@@ -1,13 +1,9 @@
 """The relay of a node, for peers that only dial: it tells them who else is connected, and forwards their packets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from zmqcluster.network.protocol.session.handshake import DIALS, MESH, NodeDescription
 from zmqcluster.runtime.connections.relay.protocol.packets import DIED, DOWN, UP, Packet
-
-__all__ = ["Switchboard"]
 
 
 class Switchboard:

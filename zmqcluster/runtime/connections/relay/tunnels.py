@@ -1,7 +1,5 @@
 """Routing table of a peer that only dials: whom else to dial, and which nodes can carry a tunnel to whom."""
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections.abc import Callable, Sequence
@@ -25,8 +23,6 @@ from zmqcluster.runtime.connections.relay.protocol import packets
 from zmqcluster.runtime.connections.relay.protocol.packets import ACK, DATA, MISSING, PROBE, REPLY, Packet
 from zmqcluster.runtime.connections.relay.protocol.send_window import SendWindow
 from zmqcluster.support.frozen import mutable
-
-__all__ = ["NO_ROUTE", "TUNNEL_SOURCE", "Tunnels"]
 
 # Then the number of the tunnel, and the name of its sender. Random, because a dialler may choose its own routing id.
 TUNNEL_SOURCE = b"\x03" + secrets.token_bytes(16)

@@ -4,8 +4,6 @@ While copies move, the first holder of a server may have a stale row and not kno
 a read repair: this node, which has met all members, finds the latest rows and sends them to their holders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -32,8 +30,6 @@ from zmqcluster.stores.copies.protocol.rows import (
     keep_latest,
     timed_changes,
 )
-
-__all__ = ["CopyClient"]
 
 NOTHING = ("", 0, None, None)  # writer, version, state and wake_ms of a server of which nothing is saved
 

@@ -7,8 +7,6 @@ the copies are *spread*.
 A peer that leaves gets no new copies, but is still asked for what it has. Hidden nodes are never holders.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from functools import lru_cache
@@ -17,8 +15,6 @@ from typing import Any
 from zmqcluster.core import HashRing
 from zmqcluster.ids import NodeName
 from zmqcluster.stores.copies.protocol.rows import NAME, Row
-
-__all__ = ["COPIES", "CopyHolders", "can_spread", "find_holders", "host_of"]
 
 COPIES = 2  # of each row
 CACHED_MAX = 10_000  # servers whose holders are cached; a lookup in the hash ring takes a microsecond

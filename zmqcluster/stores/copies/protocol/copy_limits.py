@@ -1,10 +1,6 @@
 """Time limits of the holders of copies. ``CopiesStore`` derives them from the ``Timing`` of its node."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
-
-__all__ = ["CopyLimits"]
 
 
 class CopyLimits(NamedTuple):

@@ -7,8 +7,6 @@ view of that peer is up to date, and a holder knows the term in which a request 
 While it has peers, the node wants a tick several times in ``pause_ms``: a longer gap between two events is a pause.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 
@@ -19,8 +17,6 @@ from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests
 from zmqcluster.stores.copies.protocol.lost_holders import LostHolders
 from zmqcluster.stores.copies.protocol.quorum_gate import QuorumGate
-
-__all__ = ["CopyMembership"]
 
 TICKS_PER_PAUSE = 4
 

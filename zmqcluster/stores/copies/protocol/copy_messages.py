@@ -13,30 +13,11 @@ and when it holds nothing more (``HolderLeft``). Nodes tell each other whom they
 (``MemberView``).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.stores.copies.protocol.rows import Change, Key, Row
-
-__all__ = [
-    "CheckRows",
-    "CopyRequest",
-    "CopyResponse",
-    "FindAlarms",
-    "FindRows",
-    "HolderLeft",
-    "HolderLoss",
-    "Leaving",
-    "ListRows",
-    "MemberView",
-    "OfferRows",
-    "PutRows",
-    "SaveRows",
-    "Settled",
-]
 
 
 class HolderLoss(NamedTuple):

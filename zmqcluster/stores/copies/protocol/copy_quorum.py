@@ -13,8 +13,6 @@ Source: Jajodia and Mutchler, "Dynamic Voting", 1987. There a tie has one winner
 one of two nodes must survive the other.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -22,8 +20,6 @@ from typing import NamedTuple
 from zmqcluster.stores.copies.protocol.copy_holders import COPIES
 from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
 from zmqcluster.stores.copies.protocol.copy_messages import MemberView
-
-__all__ = ["UNKNOWN", "CopyQuorum", "Problem"]
 
 UNKNOWN = 0  # the incarnation of a peer that has sent no view
 DEPARTED_MAX = 100  # departed nodes to remember: a peer may list them as members until it learns that they left

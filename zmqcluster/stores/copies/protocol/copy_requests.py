@@ -6,8 +6,6 @@
 A request to the node itself is answered at once, by the same function as those of its peers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -16,8 +14,6 @@ from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.stores.copies.protocol.copy_holders import COPIES, CopyHolders
 from zmqcluster.stores.copies.protocol.copy_messages import CopyRequest, CopyResponse, FindRows, PutRows
 from zmqcluster.stores.copies.protocol.rows import Key, Row, keep_latest
-
-__all__ = ["CopyRequests", "Countdown", "Then"]
 
 OPEN_REQUESTS_MAX = 64  # to one peer; above it, that peer is not asked if the answers of the others are enough
 

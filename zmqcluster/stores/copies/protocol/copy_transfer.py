@@ -12,8 +12,6 @@ A node does not drop a row that is offered to it during the slice. Otherwise two
 each take the other for the holder, and both drop it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -24,8 +22,6 @@ from zmqcluster.stores.copies.protocol.copy_messages import OfferRows, PutRows, 
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests, Countdown
 from zmqcluster.stores.copies.protocol.copy_table import CopyTable
 from zmqcluster.stores.copies.protocol.rows import NAME, Key, Row, count_for_message
-
-__all__ = ["CopyTransfer"]
 
 SLICE_ROWS = 500  # 1 to 2 ms for each node that takes part
 PAUSE_MS = 4  # between two slices, for everything else that the node does

@@ -9,8 +9,6 @@ A loss is forgotten when those nodes are back, or after ``give_up_ms``. Nodes re
 that a joining node learns them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -19,8 +17,6 @@ from zmqcluster.core import HashRing
 from zmqcluster.stores.copies.protocol.copy_holders import COPIES, can_spread, find_holders, host_of
 from zmqcluster.stores.copies.protocol.copy_messages import HolderLoss
 from zmqcluster.stores.copies.protocol.copy_quorum import UNKNOWN
-
-__all__ = ["LostHolders", "absent_holders"]
 
 
 @dataclass(slots=True)

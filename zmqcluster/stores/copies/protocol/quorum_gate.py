@@ -7,15 +7,11 @@
 No answer therefore depends on nodes that were lost in the meantime. A request must be safe to retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.network.protocol.effects import Effect, Respond
 from zmqcluster.stores.copies.protocol.copy_quorum import CopyQuorum
-
-__all__ = ["QuorumGate", "RequestAttempt"]
 
 Step = Callable[..., list[Effect]]
 

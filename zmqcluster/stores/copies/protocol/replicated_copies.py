@@ -16,8 +16,6 @@ a partition the rows that the larger side has written win. Of two equal sides, t
 keeps its whole history.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 
@@ -47,8 +45,6 @@ from zmqcluster.stores.copies.protocol.copy_table import CopyTable
 from zmqcluster.stores.copies.protocol.copy_transfer import CopyTransfer
 from zmqcluster.stores.copies.protocol.revisions import term_of
 from zmqcluster.stores.copies.protocol.rows import Change, Key, Row
-
-__all__ = ["ReplicatedCopies"]
 
 
 class ReplicatedCopies:

@@ -10,11 +10,7 @@ number of the history, so a node that starts a server from its defaults before i
 overwrite their rows. Within a history the later change wins.
 """
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.replication.hybrid_clock import TIME_BITS, TIME_MAX
-
-__all__ = ["HISTORY_MASK", "TERM_SHIFT", "begin_history", "has_seen", "term_of", "time_of"]
 
 TIME_MASK = TIME_MAX - 1
 HISTORY_MASK = ~TIME_MASK  # term and history

@@ -7,29 +7,8 @@ Of two rows of one server, the newer one has the greater revision, see ``revisio
 same time, their names break the tie. The row of a deleted server has no state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
-
-__all__ = [
-    "KIND",
-    "NAME",
-    "REVISION",
-    "ROWS_MAX",
-    "STATE",
-    "VERSION",
-    "WAKE_MS",
-    "WRITER",
-    "Change",
-    "ChangeRequest",
-    "Key",
-    "Row",
-    "count_for_message",
-    "is_later",
-    "keep_latest",
-    "timed_changes",
-]
 
 Key = tuple[str, str]  # kind, name
 Row = tuple[str, str, int, str, int, bytes | None, int | None]

@@ -6,12 +6,8 @@
 Invariant: no list is empty, and none is longer than ``LIST_MAX``.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from typing import Any
-
-__all__ = ["SortedTuples"]
 
 LIST_MAX = 1_000
 

@@ -16,8 +16,6 @@ A program that has closed all its Buses by itself is *finishing* its work, and g
 An exit code is negative if a signal has ended the process, as in ``subprocess``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -25,17 +23,6 @@ from signal import SIGINT, SIGTERM
 
 from zmqcluster.support.up_channel import ChannelEvent
 from zmqcluster.tools.launcher.protocol.audit import LossAudit
-
-__all__ = [
-    "DrainProgram",
-    "KillProgram",
-    "LaunchEffect",
-    "LaunchPolicy",
-    "ProgramNote",
-    "StartProgram",
-    "Supervision",
-    "TerminateProgram",
-]
 
 BACKOFF_MS_MIN, BACKOFF_MS_MAX = 200, 5_000
 STEADY_MS = 10_000  # a program that fails sooner has failed at its start

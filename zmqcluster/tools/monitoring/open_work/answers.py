@@ -1,7 +1,5 @@
 """The answers about open work that tools/monitoring/worker_requests.py gives to a dashboard."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from zmqcluster.core import current_scheduler
@@ -22,8 +20,6 @@ from zmqcluster.tools.monitoring.open_work.surveys import kind_lists_of, surveys
 from zmqcluster.tools.monitoring.open_work.waiting_mail import MAIL_STATUSES
 from zmqcluster.tools.monitoring.saved_worker import shown_job, shown_letter
 from zmqcluster.tools.monitoring.shown_values import ShownValues, sendable
-
-__all__ = ["incidents_count", "work_counts", "work_kinds", "work_lists"]
 
 Fields = dict[str, Any]
 COUNTS_WAIT_S, LISTS_WAIT_S = 0.3, 2.0

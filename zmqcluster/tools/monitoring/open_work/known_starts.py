@@ -4,8 +4,6 @@ The start of a job says so itself. The only other letter that is known is that o
 is in django/records.py. Reading it needs no Django.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 
@@ -14,8 +12,6 @@ from zmqcluster.durable.jobs.unstarted import Unstarted, cancelled_letter, is_ca
 from zmqcluster.durable.mail.letter import body_of
 from zmqcluster.durable.state.state_format import entry_of
 from zmqcluster.errors import DecodeError
-
-__all__ = ["TASKS", "KnownStart", "known_start", "task_result"]
 
 TASKS = "django.tasks"  # the kind of Django's tasks, and the prefix of their limits
 

@@ -8,8 +8,6 @@ A running job is due all the time, and may take long. It is overdue only if no m
 also true for the seconds of a failover.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 
@@ -21,8 +19,6 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.backoff import BACKOFF_MS_MAX
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.monitoring.saved_worker import SavedAlarm, saved_alarms
-
-__all__ = ["Overdue", "OverdueSearch"]
 
 NAMES_MAX = 20_000
 STATES_MAX = 500

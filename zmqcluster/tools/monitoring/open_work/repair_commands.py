@@ -1,7 +1,5 @@
 """The commands that the dashboard offers to copy, each with its label. Every word is quoted for a POSIX shell."""
 
-from __future__ import annotations
-
 from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.attempt import REUSED_KEY
 from zmqcluster.durable.jobs.unstarted import Unstarted
@@ -12,8 +10,6 @@ from zmqcluster.stores.store import Key
 from zmqcluster.support.own_command import own_command
 from zmqcluster.tools.monitoring.open_work.known_starts import known_start
 from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
-
-__all__ = ["commands_for_all", "job_commands", "letter_commands", "limit_commands"]
 
 Commands = list[list[str]]
 REPAIRS = {"failed": "retry", "held": "accept"}

@@ -1,7 +1,5 @@
 """SavedHolder: the holder of a permit, with its job, as the store has them. See durable/limits/server.py."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zmqcluster.durable.jobs.listing import info_of
@@ -15,8 +13,6 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = ["SavedHolder", "read_holders", "read_reservations"]
 
 
 class SavedHolder(NamedTuple):

@@ -1,7 +1,5 @@
 """SavedLimit: the last commit of a limit (durable/limits/server.py). Reading it needs no node."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from zmqcluster.durable.limits.protocol import STALLED_MS
@@ -10,8 +8,6 @@ from zmqcluster.durable.mail.letter import time_of
 from zmqcluster.durable.state.state_format import ALARMS
 from zmqcluster.stores.row_store import InboxRange, RowStore
 from zmqcluster.tools.monitoring.readable_state import is_internal, readable_state
-
-__all__ = ["SavedLimit", "limit_name", "read_limit"]
 
 LETTERS_READ = 10
 

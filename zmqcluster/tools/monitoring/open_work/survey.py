@@ -3,8 +3,6 @@
 KindList finds the kinds that there are to survey.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import NamedTuple
@@ -13,8 +11,8 @@ from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
 from zmqcluster.durable.indexes.hosts import wanted_here
 from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob, shown_status
 from zmqcluster.durable.indexes.server_entries import job_entries_in
-from zmqcluster.durable.jobs.record import JOBS
 from zmqcluster.durable.jobs.suspects import LENDING_LOSSES
+from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import IndexNotReady
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.index_store import IndexStore
@@ -24,8 +22,6 @@ from zmqcluster.tools.monitoring.open_work.overdue_work import Overdue, OverdueS
 from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.tools.monitoring.open_work.waiting_mail import MAIL_STATUSES, WaitingMail
 from zmqcluster.tools.monitoring.readable_state import is_internal
-
-__all__ = ["COUNTED", "KindList", "Survey"]
 
 COUNTED = ("failed", "held", "retrying", "suspended")
 LISTED = (*COUNTED, "suspected")

@@ -3,8 +3,6 @@
 There is no timer. A scrape or an open dashboard asks for the next one, so a node that nobody watches reads nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math
@@ -20,8 +18,6 @@ from zmqcluster.support.node_local import NodeKey
 from zmqcluster.tools.monitoring.open_work.overdue_work import OverdueSearch
 from zmqcluster.tools.monitoring.open_work.survey import KindList, Survey
 from zmqcluster.tools.monitoring.readable_state import is_internal
-
-__all__ = ["Readings", "Surveys", "hosted_kinds", "kind_lists_of", "surveys_of"]
 
 log = logging.getLogger("zmqcluster.node")
 

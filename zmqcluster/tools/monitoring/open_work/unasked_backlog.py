@@ -4,8 +4,6 @@ That is a request in the limit's own inbox, or the start of a job that will ask 
 code, so the sender of such a start writes the name of the limit into its letter.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 
@@ -16,8 +14,6 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.stores.row_store import RowStore
 from zmqcluster.tools.monitoring.open_work.known_starts import known_start
 from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit, limit_name
-
-__all__ = ["READ_MAX", "UnaskedBacklog"]
 
 READ_MAX = 100_000  # letters
 WAITING = ("pending", "retrying", "waiting")  # a delayed or parked start needs no permit now

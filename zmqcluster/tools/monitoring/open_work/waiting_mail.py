@@ -11,8 +11,6 @@ bodies of a sample: the first letters of the first inboxes. A held letter outsid
 overdue. With our SQL stores, a reading takes at most five requests, whatever the number of letters.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from zmqcluster.durable.jobs.unstarted import Unstarted
@@ -20,8 +18,6 @@ from zmqcluster.durable.mail.letter import letter_id, time_of
 from zmqcluster.durable.state.state_format import NEVER_MS
 from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, RowStore
 from zmqcluster.stores.store import Key
-
-__all__ = ["DELAYED", "HELD", "MAIL_STATUSES", "OVERDUE", "PARKED", "QUEUED", "WaitingMail"]
 
 MAIL_STATUSES = HELD, OVERDUE, QUEUED, DELAYED, PARKED = (
     "held mail", "overdue mail", "queued mail", "delayed mail", "parked"

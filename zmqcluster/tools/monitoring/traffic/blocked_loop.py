@@ -1,18 +1,14 @@
 """Explains why a program of this host runs and does not answer, from the ``BlockFile`` of its watchdog."""
 
-from __future__ import annotations
-
 import json
 import time
 from contextlib import suppress
 
-from zmqcluster.network.discovery.node_entries import list_entries
+from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import BLOCKED_SUFFIX, RunDirectories, socket_path
 from zmqcluster.runtime.thread_stack import line_among
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.text_table import duration
-
-__all__ = ["explain_silence"]
 
 UNKNOWN = "its event loop is blocked, or it is suspended: see its log"
 

@@ -1,11 +1,10 @@
 """Asks the nodes and clients of a cluster for their traffic. It only calls their inspectors."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
+from zmqcluster.core import call
 from zmqcluster.errors import (
     CallTimeout,
     ClusterError,
@@ -17,7 +16,6 @@ from zmqcluster.errors import (
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.network.node_identity import is_client_name
-from zmqcluster.otp.gen_server import call
 from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.tools.monitoring import inspect
@@ -31,8 +29,6 @@ from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
-
-__all__ = ["INTERVAL_S", "TIMEOUT_S", "add_queues", "add_server_faults", "collect", "measure", "store_at", "traffic_at"]
 
 INTERVAL_S = 1.0
 TIMEOUT_S = 3.0

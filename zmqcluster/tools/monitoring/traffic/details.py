@@ -1,14 +1,8 @@
 """The details of a traffic report: durations, timeouts, gaps, hangs and silences. report.py has its totals."""
 
-from __future__ import annotations
-
 from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
 from zmqcluster.tools.monitoring.traffic.report import Count
-
-__all__ = [
-    "NO_SUBSCRIPTION", "Details", "Gaps", "Hang", "ScopeDetails", "ServerDetails", "Silence", "SubscriptionDetails",
-]  # fmt: skip
 
 NO_SUBSCRIPTION = -1  # the number for a handler that is stopping, and for the function of ``watch_programs``
 

@@ -4,16 +4,12 @@ Rule: a finding is a *problem* only if a healthy program is unlikely to cause it
 matches nothing, so that is only a note, unless a similar name suggests a typing error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from zmqcluster.tools.monitoring.traffic.checks import functions, links, names, publishers, queues, servers, subscribers
 from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX, Finding
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-
-__all__ = ["Finding", "findings", "verdict"]
 
 CHECKS = (
     links.unreached_nodes,

@@ -10,11 +10,7 @@ A function may take as long as its caller is willing to wait, and as long as it 
 Only ``long`` is no proof: a healthy program causes it too.
 """
 
-from __future__ import annotations
-
 from math import inf
-
-__all__ = ["LONG", "evidence_of_handler", "evidence_of_hang", "evidence_of_stream", "has_fallen_silent"]
 
 LONG = "long"
 

@@ -4,8 +4,6 @@ With the GIL, any thread may read the counters. On a free-threaded Python only t
 handed to it. While that loop is blocked, a scrape has no series of traffic, and still has all other metrics.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable
@@ -14,9 +12,6 @@ from typing import Any
 
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
-
-__all__ = ["read_safely"]
-
 
 IS_FREE_THREADED = "t" in sys.abiflags
 ANSWER_S_MAX = 1.0

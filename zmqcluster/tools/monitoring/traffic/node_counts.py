@@ -3,8 +3,6 @@
 Rule: with the GIL, any thread may use a ``ScopeCounts``, as Prometheus does. It copies each collection in one step.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter
@@ -31,8 +29,6 @@ from zmqcluster.tools.monitoring.traffic.report import (
     Served,
     Subscribed,
 )
-
-__all__ = ["ROWS_MAX", "ScopeCounts", "brief", "node_traffic", "scopes_of"]
 
 ROWS_MAX = 500  # of each kind in a report; the scopes share them
 SCOPES_MAX = 100

@@ -15,8 +15,6 @@ the thread, whose stack has its line.
 Rule: with the GIL, any thread may use a ``DetailCounts``. Only ``report`` reads stacks, on the node's loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sized
 from dataclasses import replace
@@ -45,8 +43,6 @@ from zmqcluster.tools.monitoring.traffic.hangs import (
 )
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, ScopeCounts, brief, node_traffic, scopes_of
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
-
-__all__ = ["DetailCounts", "detailed_traffic", "droppable_backlogs"]
 
 HANGS_MAX = 20  # of a scope; each costs a look at a stack
 LINE_LENGTH_MAX = 256

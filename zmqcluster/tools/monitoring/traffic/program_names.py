@@ -1,12 +1,8 @@
 """The names of nodes for people."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable
-
-__all__ = ["label_of", "program_names"]
 
 CLIENT_NAME = re.compile(r"(?:([^@]+)-)?client-(\d+)-[0-9a-f]{6}@")
 

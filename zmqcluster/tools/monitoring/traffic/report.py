@@ -1,21 +1,7 @@
 """The traffic that one node reports. Counts are totals, and sizes are those of the encoded values."""
 
-from __future__ import annotations
-
 from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "HAS_LEFT",
-    "NO_INSPECTOR",
-    "Count",
-    "LinkState",
-    "NodeTraffic",
-    "Rejection",
-    "ScopeTraffic",
-    "Served",
-    "Subscribed",
-]
 
 # Why a healthy node gives no report.
 NO_INSPECTOR = "it runs no inspector; start it with zc.run"

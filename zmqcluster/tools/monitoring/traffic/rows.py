@@ -4,8 +4,6 @@ Rows name nodes by their full names, and ``Summary.programs`` has the names for 
 the JSON of ``topics``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from math import inf
 
@@ -14,8 +12,6 @@ from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.details import Gaps, Hang, Silence
 from zmqcluster.tools.monitoring.traffic.report import Subscribed
 from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
-
-__all__ = ["FilterRow", "Flow", "HangRow", "LinkRow", "ServiceRow", "SubscriptionRow", "Summary", "TopicRow"]
 
 
 @dataclass(slots=True)

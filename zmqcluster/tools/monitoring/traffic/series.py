@@ -6,8 +6,6 @@ needs ``COUNT_MIN`` messages, or topics that are used once would give each scrap
 Rule: a counter never falls. Those of subscriptions, handlers and servers come from runtime/totals.py, with its bounds.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -20,11 +18,6 @@ from zmqcluster.support.node_local import NodeKey
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.node_counts import ScopeCounts, brief, scopes_of
 from zmqcluster.tools.monitoring.traffic.node_details import DetailCounts
-
-__all__ = [
-    "NodeReader", "Reader", "durations", "gaps", "hung_functions", "never_falling", "of_scope", "of_topics",
-    "of_totals", "requests", "running_requests", "sums", "timeouts", "unread_messages", "waiting_requests",
-]
 
 SERIES_MAX = 100
 COUNT_MIN = 100

@@ -1,7 +1,5 @@
 """``Snapshot``: what the nodes of a cluster have reported at one moment."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from zmqcluster.runtime.broadcasts.addressing import Stall
@@ -9,8 +7,6 @@ from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
 from zmqcluster.tools.monitoring.traffic.details import Details
 from zmqcluster.tools.monitoring.traffic.report import NodeTraffic
 from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
-
-__all__ = ["Snapshot"]
 
 
 @dataclass(frozen=True, slots=True)

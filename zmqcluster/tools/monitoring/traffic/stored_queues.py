@@ -4,24 +4,11 @@ Each node counts all queues of its store, so the newest count of a store is take
 names its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "UNKNOWN_S",
-    "ConsumerReport",
-    "CountedQueue",
-    "QueueOverview",
-    "QueueReport",
-    "StoreCounts",
-    "StoredQueueRow",
-    "queue_overview",
-]
 
 UNKNOWN_S = 86_400  # after this long, a store that nobody can count is taken to be retired
 

@@ -3,8 +3,6 @@
 A link is counted where its messages arrive, because a queue or ``latest=True`` gets only a part of a topic.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -28,8 +26,6 @@ from zmqcluster.tools.monitoring.traffic.rows import (
 )
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow, queue_overview
-
-__all__ = ["summarize"]
 
 
 class Durations:

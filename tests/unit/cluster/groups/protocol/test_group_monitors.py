@@ -1,7 +1,5 @@
 """Monitors of groups."""
 
-from __future__ import annotations
-
 from tests.support.protocols.name_replicas import A, B, pid
 from zmqcluster.cluster.groups.protocol.group_monitors import GroupMonitors, Joined, Left
 from zmqcluster.ids import Ref

@@ -1,7 +1,5 @@
 """Memberships in groups: the view of a replica, and the events for its monitors."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Presences: what a replica keeps of them."""
 
-from __future__ import annotations
-
 import gc
 
 from zmqcluster.cluster.groups.protocol.presences import Presences

@@ -1,7 +1,5 @@
 """The thread that renews a lease in etcd while the event loop is blocked."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -3,8 +3,6 @@
 Each of the rules that random worlds rarely break has a test that fails with the bug planted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The voter: one claim per name, silence after a start, and who is next."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Connections to the voters of strongly consistent names, and the lease that they renew."""
 
-from __future__ import annotations
-
 from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.voter_leases import VoterLeases
 

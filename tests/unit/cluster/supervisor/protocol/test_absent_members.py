@@ -1,7 +1,5 @@
 """Members that were away: for how long they are remembered, and what is judged when they return."""
 
-from __future__ import annotations
-
 from tests.support.protocols.cluster_supervisors import (
     A,
     B,

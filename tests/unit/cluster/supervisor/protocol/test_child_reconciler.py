@@ -1,7 +1,5 @@
 """Reconciler of a cluster supervisor: restarts, take-overs from a lost node, and duplicates after a heal."""
 
-from __future__ import annotations
-
 from copy import replace
 from typing import Any
 

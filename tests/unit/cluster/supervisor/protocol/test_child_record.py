@@ -1,7 +1,5 @@
 """Records of children: which of two is valid, and the validation of those that a peer sends."""
 
-from __future__ import annotations
-
 from copy import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Acknowledgement of updates, and the messages of large ones."""
 
-from __future__ import annotations
-
 from tests.support.protocols.cluster_supervisors import A, B, record, replica
 from zmqcluster.cluster.supervisor.protocol.child_updates import (
     UPDATE_CHILDREN_MAX,

@@ -1,7 +1,5 @@
 """When the replicas of a cluster supervisor in a large cluster publish their digests, and compare their tables."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.cluster.supervisor.protocol.digest_exchange import DigestExchange

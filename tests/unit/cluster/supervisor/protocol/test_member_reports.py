@@ -1,7 +1,5 @@
 """When a replica reports its members, and to whom."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.protocols.cluster_supervisors import A, B, C, among, hello, record, replica, sent, starts

@@ -1,7 +1,5 @@
 """Quorum: how members agree on their number, and what each side of a partition may do meanwhile."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterable
 

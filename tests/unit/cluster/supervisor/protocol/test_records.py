@@ -1,7 +1,5 @@
 """Record and spec of a supervised child: compiled, and in plain Python."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

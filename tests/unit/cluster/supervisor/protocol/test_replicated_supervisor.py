@@ -1,7 +1,5 @@
 """Replica of a cluster supervisor: requests of callers, and messages of other replicas."""
 
-from __future__ import annotations
-
 from copy import replace
 
 import pytest
@@ -28,12 +26,12 @@ from tests.support.protocols.cluster_supervisors import (
 )
 from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, RUNNING, STARTING, STOPPING, TERMINATED
+from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound
 from zmqcluster.cluster.supervisor.protocol.child_restarts import CONFLICT_RETRY_MS, FIRST_CONFLICT_MS_MAX
 from zmqcluster.cluster.supervisor.protocol.recent_updates import RECENT_MS
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS, ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
-    ChildFound,
     ChildNotFound,
     ChildrenGiven,
     ChildrenUpdate,

@@ -1,7 +1,5 @@
 """The replicated table of child records. Its laws are in tests/property/test_cluster_supervisor_property.py."""
 
-from __future__ import annotations
-
 import gc
 from copy import replace
 

@@ -1,7 +1,5 @@
 """Members of a cluster supervisor."""
 
-from __future__ import annotations
-
 from tests.support.protocols.cluster_supervisors import A, B, C, replica
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 

@@ -1,7 +1,5 @@
 """Queue of gossip frames."""
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.failure_detector.broadcast_queue import BroadcastQueue
 
 

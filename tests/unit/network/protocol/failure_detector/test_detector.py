@@ -1,7 +1,5 @@
 """Failure detector: silence, suspicion, helpers, stalls, and pauses of the node itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Local health score."""
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.failure_detector.local_health import LocalHealth
 
 

@@ -1,7 +1,5 @@
 """Timeout of a suspicion, answers of helpers, and ping requests."""
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.failure_detector.detector import PingRequests
 from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion, suspicion_timeout_ms
 

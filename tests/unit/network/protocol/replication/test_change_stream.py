@@ -1,7 +1,5 @@
 """Change streams and their copies."""
 
-from __future__ import annotations
-
 from tests.support.protocols.name_replicas import A, pid
 from zmqcluster.network.protocol.replication.change_stream import FLUSH_CHANGES_MAX, ChangeStream
 from zmqcluster.network.protocol.replication.entries import Entry

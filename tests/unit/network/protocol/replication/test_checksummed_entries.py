@@ -1,7 +1,5 @@
 """The entries of a stream, and their checksum."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

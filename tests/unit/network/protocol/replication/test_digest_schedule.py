@@ -1,7 +1,5 @@
 """The intervals at which a replica sends its digest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule

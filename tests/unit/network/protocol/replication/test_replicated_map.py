@@ -1,7 +1,5 @@
 """Replication of a map between nodes, with unique names as the example."""
 
-from __future__ import annotations
-
 from tests.support.protocols.name_replicas import A, B, C, deliver, in_parts, join, joined, pid, replica
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.core import encode

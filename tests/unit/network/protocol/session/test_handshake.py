@@ -1,7 +1,5 @@
 """Terms that two nodes agree on."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.protocols.sessions import A

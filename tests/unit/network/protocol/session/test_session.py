@@ -1,7 +1,5 @@
 """Session state machine: the actions in each state, and the inputs that it ignores."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """``DirectAcceptor`` and peers that break the protocol: refused with the reason, in a bounded number of reports."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

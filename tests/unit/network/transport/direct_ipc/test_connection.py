@@ -1,7 +1,5 @@
 """``StreamConnection`` on a pair of sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """``DirectDial``: the ``DialEvent`` for what happens at the other end, a plain socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

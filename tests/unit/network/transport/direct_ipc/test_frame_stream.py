@@ -1,7 +1,5 @@
 """Frames of a stream: the parser without I/O, then sender and reader on a pair of sockets."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

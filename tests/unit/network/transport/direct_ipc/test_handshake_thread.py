@@ -1,7 +1,5 @@
 """``HandshakeThread``: no order of events ends it."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Handshake without I/O: both ends in memory, and what a foreign program sends."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.transport import zmtp

@@ -1,7 +1,5 @@
 """Allowed networks: the accept filters that libzmq gets for ``allow=``."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import ConfigError

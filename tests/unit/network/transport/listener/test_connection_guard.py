@@ -1,7 +1,5 @@
 """Connection guard: the refusals it reports, the connections it shuts down, and its pause without descriptors."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import functools

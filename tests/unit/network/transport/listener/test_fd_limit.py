@@ -1,7 +1,5 @@
 """File descriptor limit: it is raised, and free descriptors are counted by the lowest free number."""
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Iterator

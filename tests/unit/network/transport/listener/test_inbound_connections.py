@@ -1,7 +1,5 @@
 """Inbound connections: limits on handshakes, on early bytes, and on connections per address."""
 
-from __future__ import annotations
-
 from zmqcluster.network.transport.listener.inbound_connections import (
     CONNECTIONS_PER_ADDRESS_MAX,
     EARLY_BYTES_MAX,

@@ -1,7 +1,5 @@
 """Where a node listens whose host name is a loopback address."""
 
-from __future__ import annotations
-
 import logging
 import socket
 

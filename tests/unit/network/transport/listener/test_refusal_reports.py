@@ -1,7 +1,5 @@
 """Refusal reports: they name the address, and their rate is limited."""
 
-from __future__ import annotations
-
 from zmqcluster.network.transport.listener.refusal_reports import REPORTS_MAX, WINDOW_S, RefusalReports
 
 PEER = "10.0.0.7:40312"

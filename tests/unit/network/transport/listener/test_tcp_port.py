@@ -1,7 +1,5 @@
 """TCP port: after ``renew`` a new listening socket gets all new connections."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import sys

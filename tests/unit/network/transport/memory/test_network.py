@@ -1,7 +1,5 @@
 """The memory transport: order, windows, refusals, network cuts, crashes and gossip."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

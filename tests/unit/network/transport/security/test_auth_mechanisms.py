@@ -1,7 +1,5 @@
 """Authentication mechanisms: nodes connect in both directions if their encryption= is at most one step apart."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

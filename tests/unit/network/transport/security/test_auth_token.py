@@ -1,7 +1,5 @@
 """Auth tokens: each is valid once, for a short time, for one ZAP domain, and only with the cookie."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.network.transport.security.auth_token import WINDOW_MS, TokenVerifier, make_token

@@ -1,7 +1,5 @@
 """Authenticated dial: it tries several credentials, and authenticates both ends if the connection does not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

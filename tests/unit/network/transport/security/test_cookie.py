@@ -1,7 +1,5 @@
 """Cookie sources: their order, and files that are refused because others may read them."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Datagram authentication: signing and verifying; replays are tested in conformance/test_transport_security.py."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import DatagramRefused

@@ -1,7 +1,5 @@
 """Key derivation: equal cookies give equal keys, and other cookies give others."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 

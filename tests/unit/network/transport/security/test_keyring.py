@@ -1,7 +1,5 @@
 """Keyring: add, use and remove are idempotent, and there is always a primary."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.errors import ConfigError, UsageError

@@ -1,7 +1,5 @@
 """Mutual authentication: both ends prove the cookie, and no recorded, reflected or changed frame is accepted."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """PLAIN logins: made with the credentials of a dial, checked with the keyring of the acceptor."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

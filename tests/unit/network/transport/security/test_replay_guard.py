@@ -1,7 +1,5 @@
 """Replay protection: a nonce is accepted once, within a time window; the memory is bounded."""
 
-from __future__ import annotations
-
 from zmqcluster.network.transport.security.replay_guard import ReplayGuard
 
 WINDOW_MS = 1_000

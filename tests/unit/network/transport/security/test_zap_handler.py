@@ -1,7 +1,5 @@
 """ZAP handler: it admits only requests with an accepted key or a valid auth token."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.network.transport.security.auth_token import TOKEN_USER, TokenVerifier, make_token

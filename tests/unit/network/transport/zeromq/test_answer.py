@@ -1,7 +1,5 @@
 """Retries of an answer whose connection is full."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Descriptors of libzmq's connections: kernel information, shutdown, and TCP options."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

@@ -1,7 +1,5 @@
 """``SocketDial``: the ``DialEvent`` for each event of a DEALER, with a fake socket and a fake monitor."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque

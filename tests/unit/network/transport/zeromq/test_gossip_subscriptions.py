@@ -1,7 +1,5 @@
 """Gossip subscriptions: a broken connection is made again with the next credentials, until it is unsubscribed."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections import deque

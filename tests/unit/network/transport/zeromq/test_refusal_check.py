@@ -1,7 +1,5 @@
 """Refusal check: the kernel's answer for endpoints of this host, with and without a listener."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

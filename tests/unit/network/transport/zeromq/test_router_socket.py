@@ -1,7 +1,5 @@
 """``RouterSocket``: the frames of one turn are limited, also when each frame is answered."""
 
-from __future__ import annotations
-
 import asyncio
 
 from zmqcluster.native.frame_io import CallableFrameReceiver

@@ -1,7 +1,5 @@
 """What a starting node keeps for the peers that it has yet to meet, and which queues have a claim to it."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.core import Histories

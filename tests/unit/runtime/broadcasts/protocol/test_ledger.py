@@ -1,7 +1,5 @@
 """Who is told of missed broadcasts, and who reports them. The ledger is that of the node "m", which starts at 0."""
 
-from __future__ import annotations
-
 from math import inf
 from unittest.mock import ANY
 

@@ -1,7 +1,5 @@
 """What a node tells its peers that it wants, when that is in effect, and what its subscribers have missed."""
 
-from __future__ import annotations
-
 import pytest
 
 from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Confirmed, Filter, Interest

@@ -1,7 +1,5 @@
 """Which nodes that are behind may slow the publishers down, and when they are excused."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

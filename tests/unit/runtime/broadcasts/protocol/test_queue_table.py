@@ -1,7 +1,5 @@
 """Which members of queues a publisher knows, and which of them gets a broadcast."""
 
-from __future__ import annotations
-
 import tracemalloc
 from math import inf
 

@@ -1,7 +1,5 @@
 """A history, its selection and a hole together: a subscription gets each message once and in order, or a gap there."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The holders of copies while nodes come and go."""
 
-from __future__ import annotations
-
 from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.core import HashRing
 from zmqcluster.ids import Pid

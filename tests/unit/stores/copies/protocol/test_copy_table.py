@@ -1,7 +1,5 @@
 """Rows of one node: alarms, tombstones, and answers that fit into a message."""
 
-from __future__ import annotations
-
 from zmqcluster.network.protocol.replication.hybrid_clock import COUNT_BITS
 from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS, CopyTable
 from zmqcluster.stores.copies.protocol.revisions import begin_history, time_of

@@ -1,7 +1,5 @@
 """Answers of the holders of copies when one of them is lost."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.protocols.core_network import CoreNetwork

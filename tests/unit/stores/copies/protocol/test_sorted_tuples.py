@@ -1,7 +1,5 @@
 """Sorted set of tuples, compared with a sorted list."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -13,16 +13,12 @@ Reports are sent only when they change. Members that never hear of shards send n
 Source: a last-writer-wins register.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Send
-
-__all__ = ["LOST_MS", "LayoutAgreement", "LayoutReport"]
 
 LOST_MS = 60_000  # how long a lost member that wanted another number delays a switch: it may only be cut off
 

@@ -6,11 +6,7 @@ after this node asked for that, which gives an upper bound. Only the lower bound
 too late would lose messages silently.
 """
 
-from __future__ import annotations
-
 from math import inf
-
-__all__ = ["ClockOffset"]
 
 ERROR_S_MAX = 0.25
 ATTEMPTS_MAX = 6

@@ -9,8 +9,6 @@ may lack its payload. A hole outlasts its session, with what it holds.
 Invariant: the numbers that it returns rise, and a gap stands wherever one of the subscription's messages is missing.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from enum import Enum, auto
 from math import inf
@@ -18,8 +16,6 @@ from typing import NamedTuple
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
-
-__all__ = ["HeldItem", "Hole", "Lookback"]
 
 JITTER_S = 0.02  # a smaller correction of a hole's beginning is not worth its exact counts
 

@@ -4,30 +4,11 @@ All times in seconds are of the clock of the publisher's history, which is monot
 subscriber compares them only with each other.
 """
 
-from __future__ import annotations
-
 from math import inf, isfinite, isnan
 from typing import NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.support.frozen import frozen
-
-__all__ = [
-    "ANSWER",
-    "CONFIRMATION",
-    "FILTERS_MAX",
-    "OPENING",
-    "SIZE_QUERY",
-    "HistoryPosition",
-    "Item",
-    "PositionWanted",
-    "Positions",
-    "ReplayKind",
-    "ReplayNotice",
-    "ReplayWanted",
-    "Replayed",
-    "is_replay_notice",
-]
 
 # The occasions of ``Positions``.
 OPENING = "opening"

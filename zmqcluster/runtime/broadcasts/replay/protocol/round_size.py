@@ -7,11 +7,7 @@ A round of the smallest size replaces the fastest one. If that is slow too, the 
 subscriber or a link that live messages fill. The size then grows again, so that these do not starve the replay.
 """
 
-from __future__ import annotations
-
 from math import inf
-
-__all__ = ["RoundSize"]
 
 SIZE_BYTES_MIN = 8 * 1024  # 65 ms at 1 Mbit/s
 JITTER_S = 0.05

@@ -7,8 +7,6 @@ The answer is chosen at once, as references to the messages. So a replay that ha
 eviction, and takes at most the memory of the history. A replay in several turns begins with its size query.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
@@ -19,8 +17,6 @@ from zmqcluster.core import Delivery, History
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Item, ReplayWanted
-
-__all__ = ["STAMP_BYTES", "HistorySnapshot", "Matcher", "matcher_of", "select_items", "size_items"]
 
 CACHED_TOPICS_MAX = 1_024
 STAMP_BYTES = 30  # of an item on the wire, without its topic and its payload

@@ -4,12 +4,7 @@ A *hole* is the range of a publisher's messages that one subscription may lack. 
 and hold their live messages until it has ended. So a hole shares its turn only with those of a similar size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-
-__all__ = ["plan_turns"]
-
 
 SINGLE_TURN_BYTES = 32 * 1024  # so little is not worth a further round trip
 SIZE_RATIO_MAX = 4  # within a turn

@@ -7,16 +7,12 @@ A publisher confirms the numbered registrations of a scope in order: see ../../p
 subscriptions are kept in that order, so a confirmation visits only those that it concerns.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from itertools import count
 from math import inf
 from typing import Protocol
 
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-
-__all__ = ["UnconfirmedSubscribers"]
 
 
 class FilteredSubscriber(Protocol):

@@ -1,7 +1,5 @@
 """The packet in a RELAY frame. ``peer`` is its receiver on the way to the node, and its sender from there on."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 __all__ = ["ACK", "DATA", "DIED", "DOWN", "MISSING", "PROBE", "REPLY", "UP", "Packet"]

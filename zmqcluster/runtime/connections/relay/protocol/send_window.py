@@ -3,11 +3,7 @@
 A timeout sends a probe, and only its answer causes a retransmission. So a blocked receiver gets no copies.
 """
 
-from __future__ import annotations
-
 from collections import deque
-
-__all__ = ["SendWindow"]
 
 WINDOW_BYTES = 1024 * 1024
 FRAME_BYTES = 1024  # counted for each frame, which bounds their number

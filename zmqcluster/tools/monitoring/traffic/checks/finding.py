@@ -1,15 +1,11 @@
 """``Finding``, and the phrases that all checks share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Literal
 
 from zmqcluster.tools.monitoring.text_table import listed
 from zmqcluster.tools.monitoring.traffic.rows import SubscriptionRow, Summary
-
-__all__ = ["FINDINGS_MAX", "NAMES_MAX", "RECENT_S", "Finding", "Kind", "caveat", "names_of", "topics_of"]
 
 FINDINGS_MAX = 20  # of each check
 NAMES_MAX = 4

@@ -1,7 +1,5 @@
 """Served functions and the handlers of ``bus.on`` that are missing, hang, fail or time out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zmqcluster.tools.monitoring.text_table import duration, short_duration
@@ -18,8 +16,6 @@ from zmqcluster.tools.monitoring.traffic.checks.similarity import COMPARED_MAX, 
 from zmqcluster.tools.monitoring.traffic.details import Hang
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-
-__all__ = ["failing_handlers", "failing_services", "hung_functions", "timeouts", "unserved"]
 
 TIMEOUTS_MIN = 3  # a single timeout may be an accident
 TIMEOUTS_RECENT_S = 60.0

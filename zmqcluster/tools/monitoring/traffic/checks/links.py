@@ -1,7 +1,5 @@
 """Nodes that do not answer or are not connected, and links that are full."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zmqcluster.support.constants import BUSY_BYTES
@@ -9,8 +7,6 @@ from zmqcluster.tools.monitoring.text_table import size
 from zmqcluster.tools.monitoring.traffic.checks.finding import Finding, names_of
 from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-
-__all__ = ["full_links", "silent_nodes", "unconnected", "unreached_nodes"]
 
 FULL_BYTES = BUSY_BYTES // 2
 HARMLESS = (NO_INSPECTOR, HAS_LEFT)  # the reasons for which a healthy node does not answer

@@ -1,15 +1,11 @@
 """Topics that nobody hears and subscriptions that match nothing, and the typing errors that may explain them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from zmqcluster.runtime.broadcasts.protocol.patterns import REST
 from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX, Finding, caveat, names_of
 from zmqcluster.tools.monitoring.traffic.checks.similarity import COMPARED_MAX, SIMILAR, filled, is_mistyped, similarity
 from zmqcluster.tools.monitoring.traffic.rows import SubscriptionRow, Summary, TopicRow
-
-__all__ = ["unheard_topics", "unmatched_subscriptions"]
 
 
 def unheard_topics(summary: Summary) -> Iterator[Finding]:

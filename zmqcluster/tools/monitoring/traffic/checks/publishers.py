@@ -1,15 +1,11 @@
 """Publishers that are gone, wait for their subscribers, or have fallen silent."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zmqcluster.tools.monitoring.text_table import duration, listed
 from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Finding, names_of
 from zmqcluster.tools.monitoring.traffic.program_names import label_of
 from zmqcluster.tools.monitoring.traffic.rows import Summary, TopicRow
-
-__all__ = ["dead_publishers", "silent_publishers", "waiting_publishers"]
 
 REGULAR_COUNT = 3  # a publisher of fewer messages was probably meant to end
 REGULAR_S = 0.5  # and so was one of a single burst

@@ -1,7 +1,5 @@
 """Messages of stored queues that no program will handle unless somebody acts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
@@ -9,15 +7,6 @@ from zmqcluster.support.own_command import own_command
 from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed
 from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, Finding, caveat, names_of
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-
-__all__ = [
-    "backlogs_without_members",
-    "bypassed_queues",
-    "failed_messages",
-    "failing_consumers",
-    "uncounted_queues",
-    "unmatched_messages",
-]
 
 
 def failed_messages(summary: Summary) -> Iterator[Finding]:

@@ -1,15 +1,11 @@
 """Servers that are down, or keep crashing. tools/monitoring/server_faults.py has what the nodes report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zmqcluster.tools.monitoring.server_faults import CRASHES_MIN, WINDOW_S, ServerCrashes
 from zmqcluster.tools.monitoring.text_table import duration
 from zmqcluster.tools.monitoring.traffic.checks.finding import Finding, names_of
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-
-__all__ = ["crashing_servers", "down_servers"]
 
 WHY_DOWN = {"failed": "it has exceeded its restart limit", "waiting": "no node can start it"}
 

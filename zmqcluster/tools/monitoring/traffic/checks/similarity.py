@@ -1,15 +1,11 @@
 """Similarity of names, by which a finding suggests the one that a typing error has missed."""
 
-from __future__ import annotations
-
 import re
 from difflib import SequenceMatcher
 from functools import lru_cache
 
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST
 from zmqcluster.tools.monitoring.traffic.checks.finding import FINDINGS_MAX
-
-__all__ = ["COMPARED_MAX", "SIMILAR", "filled", "is_mistyped", "similarity"]
 
 COMPARED_MAX = 200  # the busiest names, among which a similar one is sought
 COMPARED_LENGTH_MAX = 80

@@ -3,16 +3,12 @@
 Rule: a backlog has one finding. A handler that hangs comes first, then that nobody reads, then that the reader is slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zmqcluster.tools.monitoring.text_table import duration, listed, size
 from zmqcluster.tools.monitoring.traffic.checks.finding import NAMES_MAX, RECENT_S, Finding, names_of, topics_of
 from zmqcluster.tools.monitoring.traffic.details import Gaps
 from zmqcluster.tools.monitoring.traffic.rows import SubscriptionRow, Summary
-
-__all__ = ["gaps", "late_subscribers", "slow_subscribers", "unread_subscriptions", "wrong_types"]
 
 BACKLOG_MIN = 3
 MAILBOX_MIN = 100
