@@ -64,156 +64,194 @@ from zmqcluster.core import (  # first of all, because it explains how to build 
     NoReply,
     Reply,
     Stop,
+    call,
+    caller,
+    cast,
     decode,
     message,
 )
 from zmqcluster.errors import *  # noqa: F403  all names in errors.__all__ are public
 from zmqcluster.native.codec import encode_with_names as encode
 from zmqcluster.support import constants, up_channel
-from zmqcluster.support.lazy_imports import IMPORTERS, import_name, is_common, make_slotted, names_in, use_slots
 
-__version__ = constants.VERSION
+# A module is imported when a program first uses one of its names. Before its event loop begins, ``run`` imports those
+# that the program may still need: see support/lazy_imports.py.
+lazy from zmqcluster import dashboard
+lazy from zmqcluster.bus.asynchronous import AsyncBus
+lazy from zmqcluster.bus.blocking import Bus
+lazy from zmqcluster.bus.message import Message, ServiceReply
+lazy from zmqcluster.cluster import keyring
+lazy from zmqcluster.cluster.groups.handle import Groups
+lazy from zmqcluster.cluster.groups.presence import Presence
+lazy from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
+lazy from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
+lazy from zmqcluster.cluster.pubsub.handle import PubSub
+lazy from zmqcluster.cluster.registry.handle import ClusterRegistry
+lazy from zmqcluster.cluster.strong_registry.handle import StrongRegistry
+lazy from zmqcluster.cluster.supervisor.handle import ChildState, ClusterSupervisor
+lazy from zmqcluster.cluster.supervisor.protocol.placement import (
+    Affinity,
+    ChildId,
+    LeastLoaded,
+    Member,
+    OnLabels,
+    Placement,
+    Uniform,
+    UniformQuorum,
+)
+lazy from zmqcluster.cluster.supervisor.random_placement import UniformRandom
+lazy from zmqcluster.cluster.supervisor.singleton import Singleton
+lazy from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
+lazy from zmqcluster.durable.cleanup.forgetting import forget
+lazy from zmqcluster.durable.indexes.index import Index
+lazy from zmqcluster.durable.jobs.api import current_job, job, sleep, step, step_key, wait
+lazy from zmqcluster.durable.limits.limit import Limit
+lazy from zmqcluster.durable.limits.settings import LimitHolder, LimitStatus
+lazy from zmqcluster.durable.rows.log import Log, Position
+lazy from zmqcluster.durable.rows.saved_rows import states
+lazy from zmqcluster.durable.rows.table import Table
+lazy from zmqcluster.durable.state.after_commit import after_commit
+lazy from zmqcluster.durable.state.saved_state import own_key, saved
+lazy from zmqcluster.durable.workers.api import Workers
+lazy from zmqcluster.exits import (
+    BadReturn,
+    Crashed,
+    Kill,
+    Killed,
+    NameConflict,
+    NameLost,
+    NoConnection,
+    NoProcess,
+    Normal,
+    Shutdown,
+    Superseded,
+    TimedOut,
+    is_expected,
+)
+lazy from zmqcluster.ids import Destination, NodeName, Pid, Ref, Via
+lazy from zmqcluster.network.discovery.discovery import Discovery
+lazy from zmqcluster.network.discovery.dns import DNS, DNSSRV, KubernetesDNS, KubernetesDNSSRV
+lazy from zmqcluster.network.discovery.etcd import EtcdDiscovery
+lazy from zmqcluster.network.discovery.hosts_file import HostsFile
+lazy from zmqcluster.network.discovery.kubernetes import Kubernetes
+lazy from zmqcluster.network.discovery.local import Local
+lazy from zmqcluster.network.discovery.multicast import Multicast
+lazy from zmqcluster.network.discovery.static import Static
+lazy from zmqcluster.network.etcd.settings import Etcd
+lazy from zmqcluster.network.protocol.node_events import Gossip, NodeDown, NodeUp
+lazy from zmqcluster.network.protocol.timing import Timing
+lazy from zmqcluster.network.transport.security.keyring import Keyring
+lazy from zmqcluster.network.transport.zeromq import transport as _transport  # noqa: F401  for ``run`` to import
+lazy from zmqcluster.otp import erpc, sys
+lazy from zmqcluster.otp.agent import Agent
+lazy from zmqcluster.otp.application import Application
+lazy from zmqcluster.otp.backoff import Backoff
+lazy from zmqcluster.otp.child_spec import Child, ChildSpec
+lazy from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
+lazy from zmqcluster.otp.gen_server import GenServer, reply, stop
+lazy from zmqcluster.otp.partition_supervisor import PartitionSupervisor
+lazy from zmqcluster.otp.registry import Registered, Registry, Unregistered
+lazy from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
+lazy from zmqcluster.otp.server.callback_arguments import Alarm, Undelivered
+lazy from zmqcluster.otp.server.job_info import JobInfo
+lazy from zmqcluster.otp.server.timed_calls import time_left_s
+lazy from zmqcluster.otp.shared import Shared, shared
+lazy from zmqcluster.otp.state_machine import StateMachine
+lazy from zmqcluster.otp.streams.method import stream
+lazy from zmqcluster.otp.streams.stream import Stream
+lazy from zmqcluster.otp.supervision.child_table import Strategy
+lazy from zmqcluster.otp.supervisor import Supervisor
+lazy from zmqcluster.otp.task import Exited, Finished, Task, TaskResult
+lazy from zmqcluster.otp.task_stream import stream_tasks
+lazy from zmqcluster.otp.task_supervisor import TaskServer, TaskSupervisor
+lazy from zmqcluster.program.background import Background, aevents
+lazy from zmqcluster.program.client import Client, client
+lazy from zmqcluster.program.run import run, running
+lazy from zmqcluster.runtime.current_node import (
+    connect,
+    disconnect,
+    joined,
+    monitor_node,
+    monitor_nodes,
+    node,
+    node_state,
+    nodes,
+    set_cookie,
+)
+lazy from zmqcluster.runtime.lifecycle.run_node import run_node
+lazy from zmqcluster.runtime.node import Node
+lazy from zmqcluster.runtime.process import (
+    TimerFired,
+    alias,
+    asend,
+    cancel_timer,
+    demonitor,
+    dictionary,
+    exit,
+    forever,
+    hibernate,
+    is_alive,
+    link,
+    monitor,
+    process_info,
+    read_timer,
+    receive,
+    register,
+    self,
+    send,
+    send_after,
+    set_label,
+    spawn,
+    spawn_link,
+    spawn_monitor,
+    start_timer,
+    trap_exits,
+    unalias,
+    unlink,
+    unregister,
+    whereis,
+)
+lazy from zmqcluster.runtime.remote.exported_functions import remote
+lazy from zmqcluster.runtime.remote.remote_spawn import spawn_link_on, spawn_monitor_on, spawn_on
+lazy from zmqcluster.runtime.subscribers import Lagged
+lazy from zmqcluster.runtime.topologies import Topology
+lazy from zmqcluster.runtime.wall_clock import now
+lazy from zmqcluster.tools.monitoring import inspect
+lazy from zmqcluster.tools.monitoring.observability import metrics_collector, trace_calls
 
-# A module is imported when a program first uses one of its names, and the rest by ``run``, before its loop begins.
-# For a program without durable workers, ``run`` imports only the common ones. ``__init__.pyi`` has their types.
-NAMES_OF_MODULES = {
-    "bus.asynchronous": "AsyncBus",
-    "bus.blocking": "Bus",
-    "bus.message": "Message ServiceReply",
-    "cluster": "keyring",
-    "cluster.groups.handle": "Groups",
-    "cluster.groups.presence": "Presence",
-    "cluster.pubsub.handle": "PubSub",
-    "cluster.supervisor.random_placement": "UniformRandom",
-    "cluster.registry.handle": "ClusterRegistry",
-    "cluster.supervisor.singleton": "Singleton",
-    "cluster.strong_registry.handle": "StrongRegistry",
-    "cluster.supervisor.handle": "ChildState ClusterSupervisor",
-    "durable.limits.limit": "Limit",
-    "durable.limits.settings": "LimitHolder LimitStatus",
-    "durable.workers.api": "Workers",
-    "network.discovery.discovery": "Discovery",
-    "network.discovery.dns": "DNS DNSSRV KubernetesDNS KubernetesDNSSRV",
-    "network.discovery.etcd": "EtcdDiscovery",
-    "network.discovery.hosts_file": "HostsFile",
-    "network.discovery.kubernetes": "Kubernetes",
-    "network.discovery.local": "Local",
-    "network.discovery.multicast": "Multicast",
-    "network.discovery.static": "Static",
-    "network.etcd.settings": "Etcd",
-    "exits": (
-        "BadReturn Crashed Kill Killed NameConflict NameLost NoConnection NoProcess Normal Shutdown Superseded "
-        "TimedOut is_expected"
-    ),
-    "ids": "Destination NodeName Pid Ref Via",
-    "tools.monitoring": "inspect",
-    "tools.monitoring.observability": "metrics_collector trace_calls",
-    "otp": "erpc sys",
-    "otp.agent": "Agent",
-    "otp.application": "Application",
-    "otp.backoff": "Backoff",
-    "otp.child_spec": "Child ChildSpec",
-    "otp.dynamic_supervisor": "DynamicSupervisor",
-    "durable.state.after_commit": "after_commit",
-    "durable.alarms.alarms": "cancel_alarm get_alarm set_alarm",
-    "durable.cleanup.forgetting": "forget",
-    "durable.jobs.api": "current_job job sleep step step_key wait",
-    "durable.rows.log": "Log Position",
-    "durable.rows.saved_rows": "states",
-    "durable.indexes.index": "Index",
-    "durable.rows.table": "Table",
-    "durable.state.saved_state": "own_key saved",
-    "otp.gen_server": "GenServer reply stop",
-    "core": "call caller cast",
-    "otp.partition_supervisor": "PartitionSupervisor",
-    "otp.registry": "Registered Registry Unregistered",
-    "otp.requests": "Request Requests abcast multi_call send_request",
-    "otp.server.callback_arguments": "Alarm Undelivered",
-    "otp.server.job_info": "JobInfo",
-    "otp.server.timed_calls": "time_left_s",
-    "otp.state_machine": "StateMachine",
-    "otp.streams.method": "stream",
-    "otp.streams.stream": "Stream",
-    "otp.supervision.child_table": "Strategy",
-    "otp.supervisor": "Supervisor",
-    "otp.task": "Exited Finished Task TaskResult",
-    "otp.task_stream": "stream_tasks",
-    "otp.task_supervisor": "TaskServer TaskSupervisor",
-    "otp.shared": "Shared shared",
-    "program.background": "Background aevents",
-    "program.client": "Client client",
-    "program.run": "run running",
-    "cluster.supervisor.protocol.placement": (
-        "Affinity ChildId LeastLoaded Member OnLabels Placement Uniform UniformQuorum"
-    ),
-    "cluster.groups.protocol.group_monitors": "Joined Left",
-    "cluster.groups.protocol.presences": "PresenceDiff Tracked",
-    "runtime.current_node": "connect disconnect joined monitor_node monitor_nodes node node_state nodes set_cookie",
-    "runtime.lifecycle.run_node": "run_node",
-    "runtime.node": "Node",
-    "network.protocol.node_events": "Gossip NodeDown NodeUp",
-    "runtime.process": (
-        "TimerFired alias asend cancel_timer demonitor dictionary exit forever hibernate "
-        "is_alive link monitor process_info read_timer receive register self send send_after set_label spawn "
-        "spawn_link spawn_monitor start_timer trap_exits unalias unlink unregister whereis"
-    ),
-    "runtime.remote.exported_functions": "remote",
-    "runtime.remote.remote_spawn": "spawn_link_on spawn_monitor_on spawn_on",
-    "runtime.subscribers": "Lagged",
-    "runtime.topologies": "Topology",
-    "network.protocol.timing": "Timing",
-    "runtime.wall_clock": "now",
-    "network.transport.security.keyring": "Keyring",
-}
-MODULE_OF = {name: f"{__name__}.{module}" for module, names in NAMES_OF_MODULES.items() for name in names.split()}
-MODULE_OF["dashboard"] = __name__  # a module
+__version__: str = constants.VERSION
 
-__all__ = [  # noqa: PLE0604  # pyright: ignore[reportUnsupportedDunderAll]  the stub has them all as literals
-    "TIMEOUT",
-    "Call",
-    "Continue",
-    "Down",
-    "Exit",
-    "HashRing",
-    "Ignore",
-    "NoReply",
-    "Reply",
-    "Stop",
-    "decode",
-    "encode",
-    "message",
-    "telemetry",
-    *errors.__all__,
-    *MODULE_OF,
-]
+__all__ = [
+    "DNS", "DNSSRV", "TIMEOUT", "Affinity", "Agent", "Alarm", "Application", "AsyncBus", "Background", "Backoff",
+    "BadReturn", "Bus", "Call", "Child", "ChildId", "ChildSpec", "ChildState", "Client", "ClusterRegistry",
+    "ClusterSupervisor", "Continue", "Crashed", "Destination", "Discovery", "Down", "DynamicSupervisor", "Etcd",
+    "EtcdDiscovery", "Exit", "Exited", "Finished", "GenServer", "Gossip", "Groups", "HashRing", "HostsFile", "Ignore",
+    "Index", "JobInfo", "Joined", "Keyring", "Kill", "Killed", "Kubernetes", "KubernetesDNS", "KubernetesDNSSRV",
+    "Lagged", "LeastLoaded", "Left", "Limit", "LimitHolder", "LimitStatus", "Local", "Log", "Member", "Message",
+    "Multicast", "NameConflict", "NameLost", "NoConnection", "NoProcess", "NoReply", "Node", "NodeDown", "NodeName",
+    "NodeUp", "Normal", "OnLabels", "PartitionSupervisor", "Pid", "Placement", "Position", "Presence", "PresenceDiff",
+    "PubSub", "Ref", "Registered", "Registry", "Reply", "Request", "Requests", "ServiceReply", "Shared", "Shutdown",
+    "Singleton", "StateMachine", "Static", "Stop", "Strategy", "Stream", "StrongRegistry", "Superseded", "Supervisor",
+    "Table", "Task", "TaskResult", "TaskServer", "TaskSupervisor", "TimedOut", "TimerFired", "Timing", "Topology",
+    "Tracked", "Undelivered", "Uniform", "UniformQuorum", "UniformRandom", "Unregistered", "Via", "Workers", "abcast",
+    "aevents", "after_commit", "alias", "asend", "call", "caller", "cancel_alarm", "cancel_timer", "cast", "client",
+    "connect", "current_job", "dashboard", "decode", "demonitor", "dictionary", "disconnect", "encode", "erpc", "exit",
+    "forever", "forget", "get_alarm", "hibernate", "inspect", "is_alive", "is_expected", "job", "joined", "keyring",
+    "link", "message", "metrics_collector", "monitor", "monitor_node", "monitor_nodes", "multi_call", "node",
+    "node_state", "nodes", "now", "own_key", "process_info", "read_timer", "receive", "register", "remote", "reply",
+    "run", "run_node", "running", "saved", "self", "send", "send_after", "send_request", "set_alarm", "set_cookie",
+    "set_label", "shared", "sleep", "spawn", "spawn_link", "spawn_link_on", "spawn_monitor", "spawn_monitor_on",
+    "spawn_on", "start_timer", "states", "step", "step_key", "stop", "stream", "stream_tasks", "sys", "telemetry",
+    "time_left_s", "trace_calls", "trap_exits", "unalias", "unlink", "unregister", "wait", "whereis",
+]  # fmt: skip
+__all__ += errors.__all__
 
-
-def __getattr__(name: str) -> object:
-    """Import the module that has ``name``; Python calls this for what is not in this module yet."""
-    try:
-        return import_name(__name__, MODULE_OF, name)
-    except RuntimeError as error:
-        if "register atexit after shutdown" not in str(error):  # from the import of ``concurrent.futures.thread``
-            raise
-        raise errors.UsageError(
-            f"zc.{name} is first used after the main thread has ended, as in a function of atexit, when Python can no "
-            f"longer load it. Write `from zmqcluster import {name}` at the top of the program"
-        ) from error
-
-
-def __dir__() -> list[str]:
-    return sorted({*names_in(__name__), *__all__})
-
-
-def _load(everything: bool) -> None:
-    import zmqcluster.network.transport.zeromq.transport  # noqa: F401  each node with a name needs it
-
-    for name in MODULE_OF.keys() - names_in(__name__).keys():
-        if everything or is_common(MODULE_OF[name]):
-            import_name(__name__, MODULE_OF, name)
-    use_slots(__name__)
-
+try:  # now, because a program may first use one of the names above in a function of ``atexit``
+    import concurrent.futures.thread as _thread_pools  # noqa: F401
+except RuntimeError as error:
+    raise errors.UsageError(
+        "zmqcluster is first imported after the main thread has ended, as in a function of atexit, when Python can no "
+        "longer load it. Write `import zmqcluster` at the top of the program"
+    ) from error
 
 up_channel.report_import()
-IMPORTERS.append(_load)
-make_slotted(__name__, __all__)  # last, because it copies what is defined above

@@ -2,7 +2,7 @@
 
 constants.py       limits and sizes
 frozen.py          dataclasses that are quick to import
-lazy_imports.py    imports the module of a public name at its first use
+lazy_imports.py    imports the lazy public names before an event loop begins
 late_imports.py    imports a part of the package in a thread, while a node runs
 node_local.py      the keys of what exists once on each node
 

@@ -41,31 +41,24 @@ The modules are imported at their first use, because pytest imports the plugin i
     fault_proxy.py                the proxy that causes faults between a store and its server
 """
 
-from zmqcluster.support.lazy_imports import import_name
+lazy from zmqcluster.testing import checkers
+lazy from zmqcluster.testing.fault_check import check_faults
+lazy from zmqcluster.testing.fault_run import FaultRun
+lazy from zmqcluster.testing.index_store_contract import IndexStoreContract
+lazy from zmqcluster.testing.job_check import check_jobs
+lazy from zmqcluster.testing.node_mixin import NodeMixin
+lazy from zmqcluster.testing.row_store_contract import RowStoreContract
+lazy from zmqcluster.testing.seeded_faults import Conditions
+lazy from zmqcluster.testing.server_row_store_contract import ServerRowStoreContract
+lazy from zmqcluster.testing.server_store_contract import ServerStoreContract
+lazy from zmqcluster.testing.simulated_store import SimulatedStore
+lazy from zmqcluster.testing.simulation import Simulation, note
+lazy from zmqcluster.testing.store_contract import StoreContract
+lazy from zmqcluster.testing.trace import Trace
+lazy from zmqcluster.testing.virtual_loop import Deadlock, Livelock, VirtualLoop
 
-MODULE_OF = {
-    "Conditions": "zmqcluster.testing.seeded_faults",
-    "Deadlock": "zmqcluster.testing.virtual_loop",
-    "FaultRun": "zmqcluster.testing.fault_run",
-    "IndexStoreContract": "zmqcluster.testing.index_store_contract",
-    "Livelock": "zmqcluster.testing.virtual_loop",
-    "NodeMixin": "zmqcluster.testing.node_mixin",
-    "RowStoreContract": "zmqcluster.testing.row_store_contract",
-    "ServerRowStoreContract": "zmqcluster.testing.server_row_store_contract",
-    "ServerStoreContract": "zmqcluster.testing.server_store_contract",
-    "SimulatedStore": "zmqcluster.testing.simulated_store",
-    "Simulation": "zmqcluster.testing.simulation",
-    "StoreContract": "zmqcluster.testing.store_contract",
-    "Trace": "zmqcluster.testing.trace",
-    "VirtualLoop": "zmqcluster.testing.virtual_loop",
-    "check_faults": "zmqcluster.testing.fault_check",
-    "check_jobs": "zmqcluster.testing.job_check",
-    "checkers": "zmqcluster.testing",
-    "note": "zmqcluster.testing.simulation",
-}
-
-__all__ = list(MODULE_OF)  # pyright: ignore[reportUnsupportedDunderAll]
-
-
-def __getattr__(name: str) -> object:
-    return import_name(__name__, MODULE_OF, name)
+__all__ = [
+    "Conditions", "Deadlock", "FaultRun", "IndexStoreContract", "Livelock", "NodeMixin", "RowStoreContract",
+    "ServerRowStoreContract", "ServerStoreContract", "SimulatedStore", "Simulation", "StoreContract", "Trace",
+    "VirtualLoop", "check_faults", "check_jobs", "checkers", "note",
+]  # fmt: skip

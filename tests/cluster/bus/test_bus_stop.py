@@ -313,11 +313,9 @@ def test_second_ctrl_c_cuts_streams_and_requests_off(start, kind):
     assert output(caller).split() == ["failed", "failed"]
 
 
-@pytest.mark.parametrize("is_imported", [False, True])
 @pytest.mark.parametrize("late", ["atexit.register(use)", "threading.Thread(target=use_after_main).start()"])
-def test_first_use_after_the_main_thread_works_or_names_the_fix(start, late, is_imported):
+def test_first_use_after_the_main_thread_works(start, late):
     source = f"""
-        {"from zmqcluster import Bus" if is_imported else ""}
         def use():
             with zc.Bus("f") as bus:
                 bus.publish("n", 1)
@@ -328,10 +326,7 @@ def test_first_use_after_the_main_thread_works_or_names_the_fix(start, late, is_
         {late}
     """
     printed, logged = start(source).communicate()
-    if is_imported:
-        assert printed == "sent\n", logged
-    else:
-        assert "UsageError" in logged and "`from zmqcluster import Bus` at the top" in logged
+    assert printed == "sent\n", logged
 
 
 def test_import_at_the_first_consume_is_not_blamed_on_its_caller(start, tmp_path):

@@ -39,17 +39,17 @@ def running(options, source):
             program.kill()
 
 
-def test_first_use_in_atexit_raises_a_runtime_error(options):
+def test_first_import_in_atexit_raises_a_runtime_error(options):
     source = """
-        import atexit, zmqcluster as zc
+        import atexit, threading
         @atexit.register
         def say_goodbye():
             try:
-                zc.Bus("shop").publish("status", "gone")
-            except RuntimeError:
-                print("fallback")
+                import zmqcluster
+            except RuntimeError as error:
+                print(type(error).__name__)
     """
-    assert run(options, source) == ["fallback"]
+    assert run(options, source) == ["UsageError"]
 
 
 def test_asyncio_run_ends_although_a_handler_waits_for_a_cancelled_task(options):

@@ -3,8 +3,6 @@
 Each test needs a new interpreter.
 """
 
-import ast
-import inspect
 import os
 import subprocess
 import sys
@@ -13,7 +11,6 @@ import tempfile
 import pytest
 
 from tests.support.releases import NEW, OLD, needs_release
-from zmqcluster.bus import features
 
 PRELUDE = """
 import asyncio, os, signal, subprocess, sys, threading
@@ -243,9 +240,3 @@ def test_feature_of_another_release_is_not_imported():
 
 def test_inspector_answers_all_first_questions_also_after_a_failed_import():
     run(QUESTIONS)
-
-
-def test_features_has_the_same_names_for_type_checkers_and_at_run_time():
-    """The rules of the layers, too, see only the imports for type checkers."""
-    block = next(each for each in ast.parse(inspect.getsource(features)).body if isinstance(each, ast.If))
-    assert {alias.name: each.module for each in block.body for alias in each.names} == features.MODULE_OF

@@ -101,7 +101,6 @@ class Import:
 def sources(root: Path) -> dict[str, str]:
     """Return the text of every .py, .pyx, .pxd and .pxi of the package under ``root``, by its path."""
     paths = sorted(path for path in (root / PACKAGE).rglob("*") if path.suffix in (".py", ".pyx", ".pxd", ".pxi"))
-    paths.append(root / PACKAGE / "__init__.pyi")  # what the facade imports lazily
     return {path.relative_to(root).as_posix(): path.read_text(encoding="utf-8") for path in paths}
 
 

@@ -133,7 +133,7 @@ def test_unknown_class_of_a_program_imports_nothing(release: Releases, monkeypat
     """A rolling deploy brings such classes, and importing the rest of the package blocks the loop."""
     saved = zc.encode(release(ORDER + server("Purchase")).Purchase(5))
     release("")
-    monkeypatch.setattr("zmqcluster.support.lazy_imports.IMPORTERS", [lambda _: pytest.fail("imported")])
+    monkeypatch.setattr("zmqcluster.native.declarations.import_common", lambda: pytest.fail("imported"))
     with pytest.raises(zc.DecodeError, match="unknown tag"):
         zc.decode(saved)
 
