@@ -12,7 +12,7 @@ import pytest
 from tests.support.protocols.detectors import Detectors
 from zmqcluster import telemetry
 from zmqcluster.network.protocol.failure_detector.broadcast_queue import BroadcastQueue, transmits_max
-from zmqcluster.network.protocol.failure_detector.suspicion import suspicion_timeout_ms
+from zmqcluster.network.protocol.failure_detector.detector import suspicion_timeout_ms
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.testing import Conditions, Simulation, checkers
 

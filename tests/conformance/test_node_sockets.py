@@ -12,7 +12,7 @@ from tests.support.loops import eventually, on_loop
 from tests.support.nodes.socket_cluster import SocketCluster
 from tests.support.nodes.socket_cluster import cluster as cluster
 from zmqcluster.errors import NameInUse
-from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import derive_key
 from zmqcluster.network.transport.zeromq import sockets
 
 COOKIE = "a secret of a cluster"

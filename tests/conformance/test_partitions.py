@@ -17,7 +17,7 @@ from zmqcluster.core import Exit
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.exits import NameConflict
 from zmqcluster.ids import Pid
-from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion
+from zmqcluster.network.protocol.failure_detector.detector import Suspicion
 from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.gen_server import GenServer

@@ -25,8 +25,7 @@ from zmqcluster.core import decode
 from zmqcluster.errors import ConfigError, DatagramRefused, DecodeError
 from zmqcluster.network.transport.security.auth_mechanisms import Encryption
 from zmqcluster.network.transport.security.datagram_crypto import OVERHEAD_BYTES, DatagramCrypto
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
 from zmqcluster.network.transport.security.mutual_auth import Identity, Prover, Verifier
 from zmqcluster.network.transport.zeromq.udp_socket import DATAGRAM_BYTES_MAX, UdpSocket
 from zmqcluster.network.wire.msgpack_codec import unpack

@@ -23,10 +23,9 @@ from zmqcluster.bus.values import encode_value
 from zmqcluster.core import encode
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.network.protocol.session.handshake import Goodbye, GoodbyeAck, Ready, Refused
-from zmqcluster.network.transport.security.auth_token import TOKEN_USER, make_token
 from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
+from zmqcluster.network.transport.security.login import TOKEN_USER, make_token
 from zmqcluster.network.transport.security.mutual_auth import Prover, Verifier
 from zmqcluster.network.wire.control_messages import encode_control
 from zmqcluster.network.wire.frames import Kind, delta_frame, heartbeat_prefix

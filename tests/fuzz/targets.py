@@ -32,12 +32,10 @@ from tests.support.native.scheduler_network import SchedulerNetwork
 from tests.support.protocols import sessions
 from zmqcluster.core import BroadcastSource, Receivers, Route, Routes, decode, encode
 from zmqcluster.errors import DatagramRefused, DecodeError
-from zmqcluster.network.transport.security.auth_token import TokenVerifier
 from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
+from zmqcluster.network.transport.security.login import TokenVerifier, key_refusal, token_refusal
 from zmqcluster.network.transport.security.mutual_auth import Identity, Prover, Verifier
-from zmqcluster.network.transport.security.zap_handler import key_refusal, token_refusal
 from zmqcluster.network.wire.control_messages import decode_control, encode_control
 from zmqcluster.network.wire.frames import decode_gossip
 from zmqcluster.network.wire.udp_probe import decode_udp_probe, is_authentic

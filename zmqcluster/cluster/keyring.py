@@ -16,8 +16,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from zmqcluster.errors import UsageError
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
 from zmqcluster.otp import erpc
 from zmqcluster.runtime.connections.revocation import KEYRING_STEP
 from zmqcluster.runtime.current_node import node, nodes

@@ -43,7 +43,7 @@ from zmqcluster.network.protocol.session.handshake import (
 )
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport.interface import Endpoints, Transport
-from zmqcluster.network.transport.name_holder import NameHolder
+from zmqcluster.network.transport.name_lock import NameHolder
 from zmqcluster.network.transport.run_directory import RunDirectories, is_of_this_host
 from zmqcluster.network.transport.security.auth_mechanisms import Encryption
 from zmqcluster.network.transport.security.cookie import find_keyring

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.bus.scripts import output
 from tests.support.platforms import needs_proc
-from zmqcluster.network.discovery.hidden_programs import RESTORED_S, STAMP, has_hidden_programs
+from zmqcluster.network.discovery.node_entries import RESTORED_S, STAMP, has_hidden_programs
 from zmqcluster.network.transport.run_directory import socket_path
 
 pytestmark = [pytest.mark.cluster, needs_proc]

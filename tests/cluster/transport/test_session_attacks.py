@@ -25,7 +25,7 @@ from tests.support.transport.zmtp import ZmtpConnection, greeting, ready
 from zmqcluster.core import encode
 from zmqcluster.network.protocol.session.handshake import Hello, NodeDescription
 from zmqcluster.network.transport.security.auth_mechanisms import Encryption, server_credentials
-from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import derive_key
 from zmqcluster.network.transport.security.mutual_auth import Identity, Prover
 from zmqcluster.network.transport.zeromq.sockets import FRAMES_DOMAIN, authenticate_client
 from zmqcluster.network.wire.control_messages import encode_control

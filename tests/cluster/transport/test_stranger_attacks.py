@@ -18,9 +18,8 @@ from tests.support.nodes.socket_cluster import cluster as cluster
 from tests.support.platforms import needs_proc
 from tests.support.transport.target_node import Counter, TargetNode
 from tests.support.transport.zmtp import Address, ZmtpConnection, command, frame, greeting, header, plain_hello, ready
-from zmqcluster.network.transport.security.auth_token import TOKEN_USER
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.plain_login import LOCAL_USER
+from zmqcluster.network.transport.security.keyring import derive_key
+from zmqcluster.network.transport.security.login import LOCAL_USER, TOKEN_USER
 from zmqcluster.runtime.node import Node
 
 pytestmark = [pytest.mark.cluster, needs_proc]

@@ -8,7 +8,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.bus_world import SCOPE, BusWorld
 from tests.support.bus.quiet_simulation import QuietSimulation
-from zmqcluster.network.protocol.failure_detector.quiet_peers import QuietPeers
+from zmqcluster.network.protocol.failure_detector.watch_list import QuietPeers
 from zmqcluster.runtime.broadcasts import attendance
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
 from zmqcluster.runtime.broadcasts.protocol.notices import Inquiry

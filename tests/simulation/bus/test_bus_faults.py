@@ -10,7 +10,7 @@ from tests.simulation.bus.bus_faults import BusCampaign, QuietCampaign, run_seed
 from tests.simulation.planted_bugs import search_from
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
-from zmqcluster.network.protocol.failure_detector.quiet_peers import QuietPeers
+from zmqcluster.network.protocol.failure_detector.watch_list import QuietPeers
 from zmqcluster.runtime.broadcasts import publishing
 from zmqcluster.runtime.broadcasts.addressing import Addressing
 from zmqcluster.runtime.broadcasts.link import Link

@@ -16,7 +16,7 @@ from tests.support.bus.queue_world import ObservedStore, QueueWorld, takes
 from tests.support.bus.quiet_simulation import let_clients_use_ipc
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.cluster.replica import Replica
-from zmqcluster.network.discovery import loss_notes
+from zmqcluster.network.discovery import meetings
 from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.discovery.protocol import dial_plan
 from zmqcluster.network.discovery.protocol.needs import PATHS_MAX
@@ -256,7 +256,7 @@ def test_waiting_publisher_goes_on_when_an_overdue_subscriber_is_killed(host):
 
 
 def test_notes_for_a_frozen_subscriber_have_a_bound(host, tmp_path, monkeypatch):
-    monkeypatch.setattr(loss_notes, "NOTES_MAX", 2)
+    monkeypatch.setattr(meetings, "NOTES_MAX", 2)
     with host("abcdef") as world:
         reader = world.subscribe()
         world.cluster.stall("b")

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.bus import test_connect_on_need
-from zmqcluster.network.protocol.failure_detector.quiet_peers import INSPECTION_MS
+from zmqcluster.network.protocol.failure_detector.watch_list import INSPECTION_MS
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S, Ledger
 from zmqcluster.runtime.connections.peers import ENDED_MS
 

@@ -9,7 +9,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.bus_world import BusWorld
 from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_ipc
-from zmqcluster.network.protocol.failure_detector.quiet_peers import WATCHES_MAX
+from zmqcluster.network.protocol.failure_detector.watch_list import WATCHES_MAX
 from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.network.transport.memory.network import MemoryTransport
 from zmqcluster.runtime.connections.relay.switchboard import Switchboard

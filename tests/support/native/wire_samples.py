@@ -34,11 +34,10 @@ from zmqcluster.core import encode, message
 from zmqcluster.errors import CallTimeout
 from zmqcluster.native.ids import Pid, Ref
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
-from zmqcluster.network.protocol.failure_detector import probes
+from zmqcluster.network.protocol.failure_detector import detector_events
 from zmqcluster.network.protocol.session import handshake
-from zmqcluster.network.transport.security.auth_token import make_token
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
+from zmqcluster.network.transport.security.login import make_token
 from zmqcluster.network.transport.security.mutual_auth import Identity, Prover, Verifier
 from zmqcluster.network.wire.control_messages import encode_control
 from zmqcluster.network.wire.frames import (
@@ -79,13 +78,13 @@ CONTROL: list[Any] = [
     handshake.Goodbye(EPOCH),
     handshake.GoodbyeAck(EPOCH),
     handshake.Neighbours(EPOCH, (handshake.Neighbour(B, INCARNATION, ("tcp://10.0.0.2:7100",)),)),
-    probes.Ping(3),
-    probes.Ack(3),
-    probes.PingRequest(B, INCARNATION, 57),
-    probes.Alive(B, INCARNATION, 58),
-    probes.Suspect(B, INCARNATION, 57),
-    probes.Lost(A, B, EPOCH),
-    probes.Watch(A, B, 7, is_silent=True),
+    detector_events.Ping(3),
+    detector_events.Ack(3),
+    detector_events.PingRequest(B, INCARNATION, 57),
+    detector_events.Alive(B, INCARNATION, 58),
+    detector_events.Suspect(B, INCARNATION, 57),
+    detector_events.Lost(A, B, EPOCH),
+    detector_events.Watch(A, B, 7, is_silent=True),
 ]
 GOSSIP = {
     "BEAT": heartbeat_prefix(A, INCARNATION) + bytes.fromhex("0000000000000039 0000001e"),

@@ -22,7 +22,7 @@ from zmqcluster.errors import AlreadyRunning
 from zmqcluster.native.frame_io import load_library
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES
-from zmqcluster.network.transport.security.zap_handler import key_refusal, zap_reply
+from zmqcluster.network.transport.security.login import key_refusal, zap_reply
 from zmqcluster.support.system.clocks import lease_clock_ms
 
 KEY, OTHER = bytes(range(32)), bytes(range(32, 64))

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.node_process import free_port
 from tests.support.plugins.default_port import occupy
-from zmqcluster.network.transport.listener.tcp_port import TcpPort
+from zmqcluster.network.transport.listener import TcpPort
 
 
 def test_port_is_occupied_until_the_last_of_two_runs_ends() -> None:

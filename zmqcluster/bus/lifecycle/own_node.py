@@ -13,11 +13,11 @@ from typing import cast
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NAME_CHARACTERS, NodeName
-from zmqcluster.network.discovery import host_addresses
 from zmqcluster.network.discovery.discovery import Discovery
 from zmqcluster.network.discovery.local import AnnounceOnly, Local, LocalBuses, default_local
 from zmqcluster.network.discovery.multicast import Multicast
 from zmqcluster.network.protocol.session.handshake import CLIENT
+from zmqcluster.network.transport import addresses
 from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.network.transport.run_directory import is_of_this_host
 from zmqcluster.program.client_options import client_options
@@ -92,7 +92,7 @@ def _is_announced_to_other_hosts(node: Node) -> bool:
         address = ip_address(node.name.host)
     except ValueError:  # it shares the settings of a node that is named after its host, and that listens
         return False
-    return not address.is_loopback and host_addresses.is_of_this_host(address)
+    return not address.is_loopback and addresses.is_of_this_host(address)
 
 
 def _listening_node(given: NodeOptions, health: str | None) -> Node:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from zmqcluster.ids import NodeName
-from zmqcluster.network.transport.name_holder import has_process_ended
+from zmqcluster.network.transport.name_lock import has_process_ended
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, is_of_this_host, socket_path
 from zmqcluster.support.private_files import write_private
 

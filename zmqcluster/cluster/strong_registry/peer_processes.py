@@ -9,7 +9,7 @@ A peer on another host has no such proof: its names are free when its lease expi
 
 from collections.abc import Callable
 
-from zmqcluster.network.transport.name_holder import NameHolder
+from zmqcluster.network.transport.name_lock import NameHolder
 from zmqcluster.runtime.node import Node
 
 RETRY_S = 0.02

@@ -72,11 +72,10 @@ from zmqcluster.errors import DecodeError, Overloaded
 from zmqcluster.exits import NoConnection, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.message_types import register_signal
-from zmqcluster.network.protocol.core_driver import Tick
+from zmqcluster.network.protocol.core_driver import Tick, is_transferring, start_transfer
 from zmqcluster.network.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.network.protocol.node_events import Gossip
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
-from zmqcluster.network.protocol.transfer_pacer import is_transferring, start_transfer
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.supervision.start_child import NotStarted, Started
 from zmqcluster.runtime.current_node import node as current_node

@@ -4,7 +4,7 @@
 # pauses their sender. So each sender bounds them itself, in one of three ways:
 #
 #    by the peer's answers       deliver_internal, call_internal     requests, and changes within a ReaderWindow
-#    by waiting for room         has_internal_room, when_sent        transfers, see network/protocol/transfer_pacer.py
+#    by waiting for room         has_internal_room, when_sent        transfers, see network/protocol/core_driver.py
 #    by sending again later      offer_internal                      hints
 #
 # Room depends only on the internal bytes that are not sent yet, because users may keep a connection full for ever.

@@ -24,18 +24,54 @@ from zmqcluster import telemetry
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.native.annotations import signature
-from zmqcluster.network.discovery.address import Address, Host
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import is_spelled_otherwise
 from zmqcluster.network.protocol.timing import Timing
+from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
+from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_log import RateLimit
+
+log = logging.getLogger("zmqcluster.discovery")
 
 NO_ANSWER = "no answer yet"
 PAUSE_S = 0.01  # debounce after a change, because changes often come in bursts
 
-log = logging.getLogger("zmqcluster.discovery")
+
+@frozen
+class Address:
+    """A node that was found.
+
+    Attributes:
+        node: its full name.
+        endpoints: where to dial it, the preferred first; empty: they follow from the name.
+        incarnation: its incarnation, if known.
+    """
+
+    node: NodeName
+    endpoints: tuple[str, ...] = ()
+    incarnation: int | None = None
+
+
+class Host(Protocol):
+    """The node that a topology announces."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def incarnation(self) -> int: ...
+
+    @property
+    def keyring(self) -> Keyring | None:
+        """The cookies of the cluster, if there is one."""
+        ...
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """Where other nodes dial this one, the preferred first."""
+        ...
 
 
 class ConnectingNode(Host, Protocol):
@@ -72,7 +108,7 @@ class DiscoveryOptions(TypedDict, total=False):
 
 
 class ConstructorArguments(list[object]):
-    """A pickle or a deep copy of the topology leaves them out, because they may include a generator."""
+    """A topology's arguments. A pickle or a deep copy leaves them out, because they may include a generator."""
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         return object, ()
@@ -170,7 +206,7 @@ class Discovery(ABC):
         The method may be slow, raise an exception, or miss nodes. None of that closes a connection.
         """
 
-    async def announce(self, host: Host) -> None:  # noqa: B027  most need neither
+    async def announce(self, host: Host) -> None:  # noqa: B027  most topologies announce nothing
         """Override this method to make this node discoverable. It is called once, before the first ``find``.
 
         Args:

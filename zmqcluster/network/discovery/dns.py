@@ -16,9 +16,8 @@ lazy from dns.asyncresolver import Resolver
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Host
-from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
-from zmqcluster.network.discovery.host_addresses import without_second_names
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions, Host
+from zmqcluster.network.transport.addresses import without_second_names
 
 CLUSTER_DOMAIN = "CLUSTER_DOMAIN"  # the environment variable
 
@@ -46,7 +45,7 @@ class _Records(Discovery):
         self.query, self._resolver = query, resolver
         self._basename, self._port = node_basename, "" if port is None else f":{port}"
         self._node_name("localhost")  # raises here, not in ``find``
-        try:
+        try:  # now, so that the event loop does not wait for the import
             from zmqcluster.network.discovery.dns_lookup import look_up
         except ImportError as error:
             raise ConfigError(f"{type(self).__name__} needs dnspython: pip install 'zmqcluster[dns]'") from error

@@ -13,11 +13,10 @@ from typing import Unpack
 
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Address, Host
-from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.discovery.discovery import Address, Discovery, DiscoveryOptions, Host
 from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.network.etcd.transactions import put, read_all
-lazy from zmqcluster.network.etcd.client import EtcdClient
+lazy from zmqcluster.network.etcd.client import EtcdClient  # needs an extra, which ``Etcd`` has loaded
 
 LEASE_S = 10
 ANSWER_S = 2.0
@@ -43,8 +42,6 @@ class EtcdDiscovery(Discovery):
 
     async def announce(self, host: Host) -> None:
         """The first ``find`` writes the entry, so an unreachable etcd does not fail the start of the node."""
-        from zmqcluster.network.etcd.client import EtcdClient  # needs the extra zmqcluster[etcd]
-
         self._client = EtcdClient(self._etcd, answer_s=ANSWER_S)
         self._key = f"{self._prefix}{host.name}"
         self._entry = json.dumps({"incarnation": host.incarnation, "endpoints": host.endpoints}).encode()

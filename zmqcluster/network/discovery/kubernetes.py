@@ -1,8 +1,10 @@
 """``Kubernetes``: a topology that finds pods through the API server. Needs the extra ``zmqcluster[kubernetes]``.
 
     find() ──> list the pods ──> watch for changes ──> one came or went: wait() returns ──> find() ──> ...
+    EndpointSlice or Pod ──LOOKUPS──> PodAddress ──HOSTS──> 10.1.2.3  or  shop-0.shop-nodes.prod.svc.cluster.local
 
 Rules:
+- Terminating pods are left out, because they would be connected to again while they leave.
 - When a watch ends, for whatever reason, the next ``find`` lists again, and misses nothing.
 - Where watching fails, as without the right to it, this is polling every ``interval_s``.
 - Each list and watch rereads the token and the certificates, because Kubernetes rotates them.
@@ -14,22 +16,24 @@ import asyncio
 import logging
 import os
 import ssl
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from contextvars import ContextVar
 from copy import copy
+from dataclasses import dataclass
 from importlib import import_module
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Literal, Unpack
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Host
-from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions, Host
 from zmqcluster.network.discovery.dns import domain_of_cluster
-from zmqcluster.network.discovery.host_addresses import without_second_names
-from zmqcluster.network.discovery.kubernetes_pods import HOSTS, LOOKUPS
+from zmqcluster.network.transport.addresses import without_second_names
 from zmqcluster.support.host_lookup import look_up
+
+log = logging.getLogger("zmqcluster.discovery")
 
 SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 PAGE_COUNT_MAX = 500  # objects in one answer, as kubectl does
@@ -43,7 +47,6 @@ LAZY_MODULES = (
     *("anyio._backends._asyncio", "anyio.streams.tls", "encodings.idna"),
 )
 
-log = logging.getLogger("zmqcluster.discovery")
 
 _is_own_request = ContextVar("is_own_request", default=False)
 
@@ -264,3 +267,60 @@ def _server_of_pod() -> str:
     if not host:
         return "https://kubernetes.default.svc"
     return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+
+
+# --- from the objects of the API to the hosts in node names
+
+
+@dataclass(frozen=True, slots=True)
+class PodAddress:
+    """Where a pod can be reached. ``hostname`` and ``service`` are the parts of its name in DNS, if it has one."""
+
+    address: str
+    namespace: str
+    name: str
+    hostname: str | None
+    service: str | None
+
+
+def _pods_of_slice(found: Any) -> Iterator[PodAddress]:
+    """Yield the pods of an EndpointSlice. With publishNotReadyAddresses a terminating pod is ready, too."""
+    service = (found.metadata.labels or {}).get("kubernetes.io/service-name")
+    for endpoint in found.endpoints or ():
+        conditions, pod = endpoint.conditions, endpoint.targetRef
+        if conditions is None or (conditions.ready is not False and not conditions.terminating):
+            address = endpoint.addresses[0]
+            name = pod.name if pod else address
+            yield PodAddress(address, found.metadata.namespace, name, endpoint.hostname, service)
+
+
+def _pod(found: Any) -> Iterator[PodAddress]:
+    """Yield the pod, unless it ends, has ended, or has no address yet."""
+    status, spec = found.status, found.spec
+    is_over = found.metadata.deletionTimestamp or status.phase in ("Succeeded", "Failed")
+    if status.podIP and not is_over:
+        yield PodAddress(status.podIP, found.metadata.namespace, found.metadata.name, spec.hostname, spec.subdomain)
+
+
+def _ip(pod: PodAddress, domain: str) -> str:
+    return f"[{pod.address}]" if ip_address(pod.address).version == 6 else pod.address
+
+
+def _dns(pod: PodAddress, domain: str) -> str:
+    return f"{pod.address.replace('.', '-').replace(':', '-')}.{pod.namespace}.pod.{domain}"
+
+
+def _hostname(pod: PodAddress, domain: str) -> str:
+    if not pod.hostname or not pod.service:
+        raise ConfigError(
+            f"pod {pod.name} has no name in DNS: naming='hostname' needs a hostname and the service as subdomain in its"
+            " spec, as a StatefulSet sets them; for a Deployment use naming='ip'"
+        )
+    return f"{pod.hostname}.{pod.service}.{pod.namespace}.svc.{domain}"
+
+
+HOSTS: dict[str, Callable[[PodAddress, str], str]] = {"ip": _ip, "dns": _dns, "hostname": _hostname}
+LOOKUPS: dict[str, tuple[str, str, Callable[[Any], Iterator[PodAddress]]]] = {
+    "endpoints": ("lightkube.resources.discovery_v1", "EndpointSlice", _pods_of_slice),
+    "pods": ("lightkube.resources.core_v1", "Pod", _pod),
+}

@@ -14,8 +14,7 @@ from typing import Unpack
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Address, Host
-from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.discovery.discovery import Address, Discovery, DiscoveryOptions, Host
 from zmqcluster.network.discovery.node_entries import NodeEntries
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp

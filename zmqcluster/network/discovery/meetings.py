@@ -3,14 +3,24 @@
     a new need ──> write the entry ──> read the others ──> ``Local`` dials ──> their greetings end the wait
 
 The first message on a topic waits meanwhile, because a queue group and ``replay_s=0`` get no replay. So two programs
-that meet late have missed nothing of each other, unless one was overdue: see loss_notes.py.
+that meet late have missed nothing of each other, unless one was overdue.
+
+A publisher leaves a *loss note* for a subscriber whose message waits, or has left without that subscriber. The note
+becomes a gap if its publisher ends.
+
+    <run directory>/nodes/SUBSCRIBER.notes/PUBLISHER SCOPE_HASH      an empty file
+
+A publisher removes its notes once it has met the subscriber, and no message waits. The other notes are removed with the
+subscriber's entry.
 
 Only the client of a Bus has meetings. On any other node, the functions of this module do nothing.
 """
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
+import os
+from collections.abc import Callable, Collection, Container, Hashable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
@@ -18,16 +28,20 @@ from typing import Protocol
 
 from zmqcluster.core import Gap, Scheduler, hash64
 from zmqcluster.errors import ConfigError, LinkBusy
-from zmqcluster.network.discovery.loss_notes import MANY_PUBLISHERS, leave_note, read_notes, remove_notes
 from zmqcluster.network.discovery.protocol.dial_plan import PATIENCE_MS, DialPlan
 from zmqcluster.network.discovery.protocol.needs import SEND, SHARE, NeedPath, Needs, path_of
 from zmqcluster.support.node_local import NodeKey
 
 log = logging.getLogger("zmqcluster.discovery")
 
+NOTES_SUFFIX = ".notes"
+NOTES_MAX = 1_000  # for one suspended subscriber. All further publishers of a scope share one note
+MANY_PUBLISHERS = "many"  # stands for the publisher of a shared note; no node has a name without an @
+
+
 MEETINGS: NodeKey[Meetings] = NodeKey("runtime.meetings")
 NEEDS_EVERYBODY: NodeKey[bool] = NodeKey("runtime.needs_everybody")  # a service of a node starts before its topologies
-CENSUS_S = 1.0  # a short script has ended by then
+CENSUS_S = 1.0  # when a Bus counts the programs of its host; a short script has ended by then
 TICK_MS = 50  # a late tick counts no more, because this node could not have answered meanwhile
 HIDDEN_PROGRAMS = "the programs of this host"  # in place of a name, while their entries cannot all be read
 
@@ -113,7 +127,7 @@ def holding_at_most(scheduler: Scheduler, limit_s: float) -> Iterator[None]:
 
 
 class Meetings:
-    """Those of one node. ``dial`` makes its topology call ``look``, and dial the result at once.
+    """The meetings of one node. ``dial`` makes its topology call ``look``, and dial the result at once.
 
     Attributes:
         followers: are called at once when a wait may have begun or ended.
@@ -129,7 +143,7 @@ class Meetings:
         self._dial = dial
         self._dialled: list[str] = []
         self._shares: dict[Hashable, NeedPath] = {}  # by member of a pool
-        self._has_unchecked_need = False  # no look since then has seen all entries
+        self._has_unchecked_need = False  # no look has seen all entries since a need was added
         self._unreadable_ms: int | None = None  # how long messages have waited, if the last look has failed
         self._hurries_count = 0
         self._is_closed = False
@@ -173,7 +187,7 @@ class Meetings:
     def _on_widened(self) -> None:
         if self._is_closed:
             return
-        if not self._entries.write_needs():  # the others cannot see this need, so it must find them all itself
+        if not self._entries.write_needs():  # the others cannot see this need, so this node must find them all
             self.plan.needs.add_everybody()
         self._has_unchecked_need = True
         self._dial()
@@ -383,3 +397,46 @@ class Meetings:
         for scope in scopes:
             if (routes := self._scheduler.routes.get(scope)) is not None:
                 self._scheduler.context.copy().run(routes.report_gap, None, Gap(0, "unreachable", publisher))
+
+
+# --- loss notes
+
+
+def _notes_folder(directory: Path, subscriber: str) -> Path:
+    return directory / f"{subscriber}{NOTES_SUFFIX}"
+
+
+def leave_note(directories: Iterable[Path], subscriber: str, publisher: str, scope: str) -> bool:
+    """Write a loss note to each directory, and return whether any directory has it."""
+    is_written = False
+    for directory in directories:
+        with contextlib.suppress(OSError):
+            folder = _notes_folder(directory, subscriber)
+            folder.mkdir(mode=0o700, exist_ok=True)
+            has_room = len(os.listdir(folder)) < NOTES_MAX
+            (folder / f"{publisher if has_room else MANY_PUBLISHERS} {hash64(scope)}").touch(mode=0o600)
+            is_written = True
+    return is_written
+
+
+def read_notes(directories: Iterable[Path], subscriber: str) -> dict[str, set[str]]:
+    """Return the hashes of the scopes as text, by publisher."""
+    notes: dict[str, set[str]] = {}
+    for directory in directories:
+        with contextlib.suppress(OSError):
+            for name in os.listdir(_notes_folder(directory, subscriber)):
+                publisher, _, scope_hash = name.partition(" ")
+                notes.setdefault(publisher, set()).add(scope_hash)
+    return notes
+
+
+def remove_notes(directories: Iterable[Path], subscriber: str, publishers: Container[str] | None = None) -> None:
+    """Remove the notes of some publishers, or all notes and their folder."""
+    for directory in directories:
+        folder = _notes_folder(directory, subscriber)
+        with contextlib.suppress(OSError):
+            for name in os.listdir(folder):
+                if publishers is None or name.partition(" ")[0] in publishers:
+                    (folder / name).unlink(missing_ok=True)
+            if publishers is None:  # otherwise another publisher may be about to write
+                folder.rmdir()

@@ -25,14 +25,12 @@ from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError, DatagramRefused
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Address, Host
-from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
-from zmqcluster.network.discovery.host_addresses import is_of_this_host
+from zmqcluster.network.discovery.discovery import Address, Discovery, DiscoveryOptions, Host
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport import run_directory
-from zmqcluster.network.transport.addresses import is_loopback, tcp_address, tcp_endpoint
+from zmqcluster.network.transport.addresses import is_loopback, is_of_this_host, tcp_address, tcp_endpoint
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.network.transport.security.keyring import Keyring

@@ -15,54 +15,58 @@ import json
 import logging
 import os
 import time
-from collections.abc import Callable, Collection
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from zmqcluster.core import Scheduler, hash64
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Address, Host
+from zmqcluster.network.discovery.discovery import Address, Host
 from zmqcluster.network.discovery.end_notes import CRASH, note_end, note_kill
-from zmqcluster.network.discovery.entry_cache import EntryCache
-from zmqcluster.network.discovery.hidden_programs import has_hidden_programs, stamps_of
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, PublishedTopics
-from zmqcluster.network.discovery.loss_notes import remove_notes
-from zmqcluster.network.discovery.meetings import MEETINGS, Meetings
+from zmqcluster.network.discovery.meetings import MEETINGS, Meetings, remove_notes
 from zmqcluster.network.discovery.protocol.needs import TAKE, Needs
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.network.transport.name_lock import (
+    KEEP_S,
     NameLock,
+    NameLocks,
     acquire_name,
     is_name_held,
     read_loop_lag_ms,
     remove_stale_sockets,
 )
-from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
 from zmqcluster.network.transport.node_entry import (
     SUFFIX,
     NodeEntry,
     entry_directories,
     entry_names,
     live_entry,
+    read_entry,
     scan,
 )
-from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.network.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, RunDirectories, socket_path
 from zmqcluster.network.transport.security.keyring import Keyring
 from zmqcluster.support.private_files import write_private
 from zmqcluster.support.system.processes import process_status
+from zmqcluster.support.system.unix_sockets import listening_paths
 
 log = logging.getLogger("zmqcluster.discovery")
 
-SCOPES_MAX = 32  # that an entry lists. Each new one rewrites it
-PATTERNS_MAX = 32  # likewise. With more, the entry lists only the scopes in which the node has subscribed
-PATTERN_LENGTH_MAX = 100  # a longer one is listed as ``ANY_TOPIC``, so that the entry stays within ENTRY_BYTES_MAX
+SCOPES_MAX = 32  # scopes that an entry lists. Each new scope rewrites the entry
+PATTERNS_MAX = 32  # with more patterns, the entry lists only the scopes in which the node has subscribed
+PATTERN_LENGTH_MAX = 100  # a longer pattern is listed as ``ANY_TOPIC``, so that the entry stays within ENTRY_BYTES_MAX
 ANY_TOPIC = ">"
 HOST_SCOPES_MAX = 32
 DRAFT_SUFFIX = ".draft"
 SUSPENDED_MS = 3_000  # the loop of a program that rests still turns every second
 HUNG_MS = 60_000  # the default of ``Timing.hung_ms``
+STAMP = "created"  # an empty file, whose time tells how old a run directory is
+RESTORED_S = KEEP_S + 2.0  # a node that rests checks its sockets up to a second late
 
 
 class NodeEntries:
@@ -88,15 +92,15 @@ class NodeEntries:
         self.meetings: Meetings | None = None
         self.host_scopes: list[str] = []
         self._cache = EntryCache()
-        self._directories: list[Path] = []  # they are still read after ``withdraw``, which precedes the goodbye
+        self._directories: list[Path] = []  # still read after ``withdraw``, which precedes the goodbye
         self._scope_hashes: set[int] | None = None
         self._subscribed_hashes: set[int] = set()
         self._patterns: set[tuple[int, str]] | None = None  # see ``NodeEntry``
-        self._published: PublishedTopics | None = None  # during the close
+        self._published: PublishedTopics | None = None  # known once the close has begun
         self._entry: NodeEntry | None = None
         self._scheduler: Scheduler | None = None
         self._locks: NameLocks | None = None
-        self._file_name = ""  # of the entry
+        self._file_name = ""  # of this node's entry
         self._written: NodeEntry | None = None
         self._problems: set[str] = set()  # already logged, and not fixed yet
         self._keeping: asyncio.Task[None] | None = None
@@ -493,3 +497,93 @@ def _remove(directory: Path, name: str) -> None:
         remove_stale_sockets(directory.parent, name)
         remove_notes([directory], name)
     lock.release()
+
+
+# --- reading the entries often
+
+
+class CachedEntry(NamedTuple):
+    """An entry as it was read, and the ``version`` of its file. The entry's node may have been killed."""
+
+    entry: NodeEntry
+    needs: Needs | None
+    version: tuple[int, int, int]
+
+
+class EntryCache:
+    """The entries of a host, for a node that looks often. The cache reads only changed files, and tests no lock."""
+
+    def __init__(self) -> None:
+        self._known: dict[str, CachedEntry] = {}
+
+    def read_all(self, directories: Iterable[Path]) -> dict[str, CachedEntry]:
+        """Return the entries by name. Raises OSError if a directory cannot be listed, or no descriptors are left."""
+        found: dict[str, CachedEntry] = {}
+        for directory in directories:
+            for name in entry_names([directory]) - found.keys():
+                if (cached := self._read(directory, name, must_read=True)) is not None:
+                    found[name] = cached
+        self._known = found
+        return found
+
+    def read(self, directories: Iterable[Path], name: str) -> CachedEntry | None:
+        return next(filter(None, (self._read(directory, name) for directory in directories)), None)
+
+    def _read(self, directory: Path, name: str, *, must_read: bool = False) -> CachedEntry | None:
+        try:
+            status = os.stat(f"{directory}/{name}{SUFFIX}")
+        except OSError:
+            return None
+        version = (status.st_ino, status.st_mtime_ns, status.st_size)
+        if name in self._known and self._known[name].version == version:
+            return self._known[name]
+        entry = read_entry(directory, name, tests_lock=False, must_read=must_read)
+        if entry is None:
+            return None
+        return CachedEntry(entry, None if entry.needs is None else Needs(entry.needs), version)
+
+
+# --- programs whose run directory has just been removed
+
+
+def stamps_of(directories: Iterable[Path]) -> list[os.stat_result]:
+    """Return the stamps that belong to these directories of entries, and create the missing ones."""
+    stamps = []
+    for directory in directories:
+        with contextlib.suppress(OSError):  # the directory has just been removed, or its disk is full
+            descriptor = os.open(directory.parent / STAMP, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            try:
+                stamps.append(os.fstat(descriptor))
+            finally:
+                os.close(descriptor)
+    return stamps
+
+
+def has_hidden_programs(directories: Sequence[Path], own_name: str) -> bool:
+    """Return whether another program has yet to restore its socket or its entry. Call this before reading entries.
+
+    A run directory may be removed under running programs, as by systemd at a logout. Each program restores its files
+    within ``KEEP_S``. Until then, a reader must not conclude that nobody subscribes. Linux still lists the sockets at
+    which those programs listen. On other systems they stay unnoticed until they reappear.
+
+    The stamp tells how old a directory is. So only the first seconds of a directory cost a search, and a socket that a
+    forked child has inherited from a dead parent delays nobody afterwards.
+
+    Only the last run directory counts, because it belongs to exactly the programs of this host. A service may have its
+    own ``/tmp``, and a container that shares only the network lists sockets under the same paths in another ``/tmp``.
+    """
+    now_s = time.time()
+    if not directories or any(abs(now_s - each.st_mtime) > RESTORED_S for each in stamps_of(directories[-1:])):
+        return False
+    run_dir = directories[-1].parent.absolute()
+    bound_counts = Counter(os.path.basename(path) for path in listening_paths() if _is_for_frames(path, run_dir))
+    removed = {name for name in bound_counts if not any(os.path.exists(each.parent / name) for each in directories)}
+    # A restored socket is listed twice, because the old one stays open. A program that only starts has one.
+    restored = {name for name, count in bound_counts.items() if count > 1}
+    if restored:
+        restored -= {socket_path(run_dir, name).name for name in entry_names(directories)}
+    return bool((removed | restored) - {socket_path(run_dir, own_name).name})
+
+
+def _is_for_frames(path: str, run_dir: Path) -> bool:
+    return path.endswith(FRAMES_SUFFIX) and not path.endswith(GOSSIP_SUFFIX) and os.path.dirname(path) == str(run_dir)

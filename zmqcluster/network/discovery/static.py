@@ -5,8 +5,7 @@ from typing import Unpack
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName, other_spelling
-from zmqcluster.network.discovery.address import Host
-from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
+from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions, Host
 
 
 class Static(Discovery):

@@ -12,9 +12,8 @@ happened, and returns *effects*, which its *driver* performs. The cores of a fea
     restart_policy.py  when a supervised child in the cluster is restarted
 
     effects.py         the effects and the interface of a protocol core
-    core_driver.py     the base class of the drivers of protocol cores
+    core_driver.py     the base class of the drivers of protocol cores, and the pacing of their transfers
     backlog.py         splits long work into steps, between which the event loop runs
     transfer.py        a transfer: a long series of messages for one peer
-    transfer_pacer.py  sends a transfer as fast as the connection allows
     aligned_timers.py  makes periodic timers fire together
 """

@@ -6,14 +6,14 @@
 
     direct_ipc/       connects the nodes of one host without libzmq's thread
     shared_memory/    carries long messages between the nodes of one host
-    listener/         accepts connections, and limits their number
     security/         cookies, keys and authentication
+
     addresses.py      resolves names, endpoints and ports
-    inherited_sockets.py  closes the sockets that a forked child has inherited
+    listener.py       the tcp port and the ipc paths at which a node listens
+    connection_guard.py  limits the accepted connections, and reports refusals
+    fd_limit.py       the limit on file descriptors
 
     run_directory.py  the directories in which the nodes of one host and user meet
-    name_lock.py      the lock in a run directory that gives a node's name one holder
-    name_locks.py     the name locks of one node, in all run directories
-    name_holder.py    tells from a name lock that a node has exited
+    name_lock.py      the locks that give a node's name one holder, and that tell when a node has exited
     node_entry.py     reads the entry of a node in a run directory
 """

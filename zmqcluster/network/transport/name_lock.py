@@ -14,7 +14,7 @@ import fcntl
 import os
 import struct
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from zmqcluster.errors import ConfigError, NameInUse
@@ -27,15 +27,20 @@ from zmqcluster.network.transport.run_directory import (
     socket_path,
 )
 from zmqcluster.support.forks import fork_lock, on_fork
+from zmqcluster.support.system.processes import process_status
 
 LOCK_TRIES_MAX = 10
 LOCK_PAUSE_S = 0.02
 TURNED_NS = struct.Struct("=Q")
 HOLDER_BYTES_MAX = 1_000  # maximum length of the text in a lock file
 
+KEEP_S = 3.0  # interval between checks that the files still exist
+TOUCH_S = 3_600.0  # interval between touches of the files; cleanup jobs remove those that are a day old or more
+TURNED_S = 0.5  # minimum interval between writes of the time of the loop's last turn
+
 
 class NameLock:
-    """Holds a node's name in one directory."""
+    """Holds a node's name in one run directory."""
 
     def __init__(self, run_dir: Path, node: str) -> None:
         self._node = node
@@ -195,3 +200,195 @@ def _read_turned_ns(path: Path) -> int:
     finally:
         os.close(fd)
     return TURNED_NS.unpack(content)[0] if len(content) == TURNED_NS.size else 0
+
+
+# --- the locks of one node
+
+
+class NameLocks:
+    """Holds a node's name in every run directory.
+
+    A cleanup job may remove a lock file, and a login may add a directory. ``keep`` acquires the name there again.
+
+    Args:
+        directories: returns the usable directories, the preferred one first; raises ConfigError if there is none.
+        files: returns the other files of the node in a directory, which are touched with the lock.
+    Attributes:
+        problems: why the name is not held in some of the directories.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        directories: Callable[[], Sequence[Path]],
+        files: Callable[[Path], Iterable[Path]] = lambda directory: (),
+    ) -> None:
+        self._node = node
+        self._directories = directories
+        self._files = files
+        self._locks: dict[Path, NameLock] = {}
+        self._holder = ""
+        self._has_cookie = True
+        self.problems: dict[Path, str] = {}
+        self._failed: set[Path] = set()  # where the last attempt to acquire the name again failed
+        self._turned_s = 0.0
+        self._touched_s = time.monotonic()
+
+    @property
+    def held(self) -> tuple[Path, ...]:
+        """The directories in which the name is held, the preferred one first."""
+        return tuple(self._locks)
+
+    def acquire(self) -> None:
+        """Acquire the name in every directory that can be written to.
+
+        Raises:
+            NameInUse: another node of this name runs on this host; nothing is held.
+            ConfigError: no directory can be used; the message says why for each.
+        """
+        directories = self._directories()
+        self.problems = {}
+        try:
+            for directory in sorted(directories):  # in the same order on each node, so one of two rivals gets all
+                lock = NameLock(directory, self._node)
+                try:
+                    lock.acquire()
+                except NameInUse:
+                    raise
+                except ConfigError as error:
+                    lock.release()
+                    self.problems[directory] = str(error)
+                else:
+                    self._locks[directory] = lock
+        except BaseException:
+            self.release()
+            raise
+        if not self._locks:
+            problems = "; ".join(self.problems.values())
+            raise ConfigError(f"{problems}; ZMQCLUSTER_RUN_DIR can name another directory")
+        self._locks = {directory: self._locks[directory] for directory in directories if directory in self._locks}
+
+    def write_holder(self, endpoints: str, *, has_cookie: bool = True) -> None:
+        """See ``NameLock.write_holder``."""
+        self._holder, self._has_cookie = endpoints, has_cookie
+        for lock in self._locks.values():
+            with contextlib.suppress(OSError):  # the lock is still held; readers treat missing text as unknown
+                lock.write_holder(endpoints, has_cookie=has_cookie)
+
+    def write_turned(self) -> None:
+        """Write that the loop turns, at most twice a second, and only to the last directory: that one is in memory."""
+        now_s = time.monotonic()
+        if self._locks and now_s - self._turned_s >= TURNED_S:
+            self._turned_s = now_s
+            next(reversed(self._locks.values())).write_turned()
+
+    def keep(self) -> None:
+        """Acquire the name again where its file was removed, and in directories that are new, as after a login."""
+        directories: Sequence[Path] = ()
+        with contextlib.suppress(ConfigError):  # there is none at the moment
+            directories = self._directories()
+        locks, self._locks = self._locks, {}
+        for directory in dict.fromkeys((*directories, *locks)):
+            lock = locks.get(directory)
+            if lock and not lock.is_current:
+                lock.release()
+                lock = None
+            if lock is None and directory in directories:
+                lock = self._acquire_again(directory)
+            if lock:
+                self._locks[directory] = lock
+        self._touch_files()
+
+    def _acquire_again(self, directory: Path) -> NameLock | None:
+        lock = NameLock(directory, self._node)
+        try:
+            lock.acquire()
+            lock.write_holder(self._holder, has_cookie=self._has_cookie)
+        except (ConfigError, OSError) as error:
+            lock.release()
+            if directory in self._failed:  # a single failure may be another process that tests the lock
+                self.problems[directory] = str(error)
+            self._failed.add(directory)
+            return None
+        self._failed.discard(directory)
+        self.problems.pop(directory, None)
+        return lock
+
+    def _touch_files(self) -> None:
+        now_s = time.monotonic()
+        if now_s - self._touched_s < TOUCH_S:
+            return
+        self._touched_s = now_s
+        for directory in self._locks:
+            for path in (socket_path(directory, self._node, LOCK_SUFFIX), *self._files(directory)):
+                with contextlib.suppress(OSError):
+                    os.utime(path)
+
+    def release(self) -> None:
+        """Release the name. Idempotent."""
+        locks, self._locks = self._locks, {}
+        for lock in locks.values():
+            lock.release()
+
+
+# --- evidence that the process of another node has exited
+
+
+class NameHolder:
+    """The OS process that runs a node on this host, known by the lock that it held when the node was connected.
+
+    It has exited only if its lock is free and its process id is unused. Neither suffices: a process acquires another
+    lock after a cleanup job removed the file, and the id of a process in a container may be unused here.
+    """
+
+    def __init__(self, fd: int, pid: int) -> None:
+        self._fd = fd
+        self.pid = pid
+
+    @classmethod
+    def find(cls, run_dirs: Iterable[Path], node: str) -> NameHolder | None:
+        """Return the process that runs ``node``; None: none of ``run_dirs`` has a lock of it."""
+        for path in (socket_path(run_dir, node, LOCK_SUFFIX) for run_dir in run_dirs):
+            with contextlib.suppress(OSError, ValueError):
+                fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+                if not _is_free(fd):
+                    return cls(fd, int(read_holder(path)[0]))
+                os.close(fd)
+        return None
+
+    def has_ended(self) -> bool:
+        """Whether the process has certainly exited."""
+        return _is_free(self._fd) and _is_unused(self.pid)
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+
+def has_process_ended(run_dirs: Iterable[Path], node: str, pid: int) -> bool:
+    """Whether the process ``pid``, which ran ``node``, has certainly exited; see ``NameHolder``."""
+    holder = NameHolder.find(run_dirs, node)
+    if holder is not None:
+        holder.close()
+    return (holder is None or holder.pid != pid) and _is_unused(pid)
+
+
+def _is_free(fd: int) -> bool:
+    """Whether no process holds the lock. A node that starts at this moment retries."""
+    try:
+        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    fcntl.flock(fd, fcntl.LOCK_UN)
+    return True
+
+
+def _is_unused(pid: int) -> bool:
+    """Whether no process has this id, or only a zombie."""
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return True
+    except OSError:
+        return False
+    status = process_status(pid)
+    return status is not None and status.is_zombie

@@ -20,7 +20,7 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.protocol.failure_detector.probes import (
+from zmqcluster.network.protocol.failure_detector.detector_events import (
     Ack,
     Alive,
     Lost,

@@ -27,6 +27,7 @@ from zmqcluster.network.protocol.effects import Effect, Emit, Send
 from zmqcluster.network.protocol.failure_detector.broadcast_queue import BroadcastQueue
 from zmqcluster.network.protocol.failure_detector.detector import FailureDetector
 from zmqcluster.network.protocol.failure_detector.detector_events import (
+    Lost,
     NodeState,
     PeerHung,
     PeerRefuted,
@@ -34,10 +35,11 @@ from zmqcluster.network.protocol.failure_detector.detector_events import (
     PeerSilent,
     PeerStalled,
     PeerSuspected,
+    PingRequest,
+    Probe,
+    Watch,
 )
-from zmqcluster.network.protocol.failure_detector.probes import Lost, PingRequest, Probe, Watch
-from zmqcluster.network.protocol.failure_detector.quiet_peers import QuietPeers
-from zmqcluster.network.protocol.failure_detector.watch_list import WatchList
+from zmqcluster.network.protocol.failure_detector.watch_list import QuietPeers, WatchList
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import DIALS, HIDDEN, RELAYED, WATCH, NodeDescription
 from zmqcluster.network.protocol.timing import Timing
@@ -201,7 +203,7 @@ class DetectorDriver:
         elif self._is_on_ring(node):
             self.watch_list.on_node_up(peer, now_ms)
         if self.watch_list.is_partial or self._quiet_nodes:
-            self.watch_list.on_watched_changed()
+            self.watch_list.is_changed = True
 
     def on_down(self, peer: str, reason: str, now_ms: int) -> None:
         """A session ended."""
@@ -315,8 +317,7 @@ class DetectorDriver:
         if self._quiet.members:
             self._quiet.on_tick(now_ms)
         if watch_list.is_changed or self._quiet.is_changed:
-            watch_list.on_change_handled()
-            self._quiet.on_change_handled()
+            watch_list.is_changed = self._quiet.is_changed = False
             self._on_watched_changed(self._watched())
         if self._without_heartbeat:
             self._log_missing_heartbeats(now_ms)

@@ -26,7 +26,7 @@ from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
 from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.network.node_identity import is_client_name
-from zmqcluster.network.protocol.failure_detector.probes import Probe
+from zmqcluster.network.protocol.failure_detector.detector_events import Probe
 from zmqcluster.network.protocol.node_events import NodeDown, NodeType, NodeUp
 from zmqcluster.network.protocol.session.handshake import (
     DIALS,

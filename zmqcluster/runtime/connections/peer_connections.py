@@ -26,11 +26,12 @@ from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.end_notes import CRASH
 from zmqcluster.network.node_identity import NAME_THE_NODE, NO_NAME
-from zmqcluster.network.protocol.failure_detector.probes import Probe
+from zmqcluster.network.protocol.failure_detector.detector_events import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import (
     DIALS,
     MESH,
+    OTHER_CLUSTER,
     Control,
     Hello,
     Neighbour,
@@ -40,7 +41,6 @@ from zmqcluster.network.protocol.session.handshake import (
     Refused,
     Welcome,
 )
-from zmqcluster.network.protocol.session.peer_offers import OTHER_CLUSTER
 from zmqcluster.network.protocol.session.session import Session, State
 from zmqcluster.network.protocol.session.session_events import ConnectRequested, EndRequested, LeaveRequested
 from zmqcluster.network.protocol.timing import Timing

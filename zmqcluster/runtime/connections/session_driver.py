@@ -25,7 +25,7 @@ from zmqcluster.errors import ClusterError, ConfigError, DecodeError
 from zmqcluster.ids import other_spelling
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
 from zmqcluster.network.node_identity import is_client_name
-from zmqcluster.network.protocol.failure_detector.probes import Probe
+from zmqcluster.network.protocol.failure_detector.detector_events import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons, session_events
 from zmqcluster.network.protocol.session.handshake import (
     CLIENT,
@@ -40,8 +40,8 @@ from zmqcluster.network.protocol.session.handshake import (
 from zmqcluster.network.protocol.session.session_events import DialConnected, DialLost
 from zmqcluster.network.transport.addresses import published_ports_advice
 from zmqcluster.network.transport.interface import Dial, DialEvent, Transport
-from zmqcluster.network.transport.security.authenticated_dial import AuthenticatedDial
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
+from zmqcluster.network.transport.security.mutual_auth import AuthenticatedDial
 from zmqcluster.network.transport.shared_memory.sharing import Sharing
 from zmqcluster.network.wire.control_messages import decode_control, encode_control
 from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from

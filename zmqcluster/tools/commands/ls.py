@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict
 
-from zmqcluster.network.protocol.session.peer_offers import OTHER_CLUSTER
+from zmqcluster.network.protocol.session.handshake import OTHER_CLUSTER
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.runtime.current_node import node
 from zmqcluster.tools.commands.command import (

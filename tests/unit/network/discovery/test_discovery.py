@@ -15,8 +15,7 @@ import pytest
 from zmqcluster import telemetry
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import NodeName
-from zmqcluster.network.discovery.address import Address, Host
-from zmqcluster.network.discovery.discovery import Discovery
+from zmqcluster.network.discovery.discovery import Address, Discovery, Host
 from zmqcluster.network.discovery.static import Static
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session import nodedown_reasons

@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from zmqcluster.network.discovery.host_addresses import is_of_this_host, without_second_names
+from zmqcluster.network.transport.addresses import is_of_this_host, without_second_names
 
 FOUR = {"a@127.0.0.1": "127.0.0.1", "a@10.0.0.6": "10.0.0.6"}
 SIX = {"a@[::1]": "::1", "a@[fd00::6]": "fd00::6"}

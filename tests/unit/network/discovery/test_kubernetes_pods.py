@@ -7,7 +7,7 @@ from lightkube.resources.core_v1 import Pod
 from lightkube.resources.discovery_v1 import EndpointSlice
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.discovery.kubernetes_pods import HOSTS, LOOKUPS
+from zmqcluster.network.discovery.kubernetes import HOSTS, LOOKUPS
 
 METADATA = {"name": "shop-x7", "namespace": "prod", "labels": {"kubernetes.io/service-name": "nodes"}}
 

@@ -18,13 +18,12 @@ from tests.support.running import run_real
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery import node_entries
-from zmqcluster.network.discovery.address import Address
+from zmqcluster.network.discovery.discovery import Address
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.discovery.node_entries import PATTERN_LENGTH_MAX, PATTERNS_MAX, NodeEntries
 from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.transport import node_entry
-from zmqcluster.network.transport.name_lock import NameLock
-from zmqcluster.network.transport.name_locks import KEEP_S
+from zmqcluster.network.transport.name_lock import KEEP_S, NameLock
 from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.network.transport.run_directory import (
     FRAMES_SUFFIX,

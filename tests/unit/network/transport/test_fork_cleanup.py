@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.runtime.forked_child import fork_after_next_call
 from zmqcluster.network.transport.addresses import tcp_endpoint
-from zmqcluster.network.transport.inherited_sockets import InheritedSockets
 from zmqcluster.network.transport.name_lock import NameLock
+from zmqcluster.network.transport.zeromq.connection_fds import InheritedSockets
 from zmqcluster.support.forks import on_fork
 from zmqcluster.support.system.descriptors import open_fds
 

@@ -12,9 +12,14 @@ import pytest
 
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.ids import NodeName
-from zmqcluster.network.transport.name_holder import NameHolder
-from zmqcluster.network.transport.name_lock import NameLock, read_loop_lag_ms, requires_cookie
-from zmqcluster.network.transport.name_locks import TOUCH_S, NameLocks
+from zmqcluster.network.transport.name_lock import (
+    TOUCH_S,
+    NameHolder,
+    NameLock,
+    NameLocks,
+    read_loop_lag_ms,
+    requires_cookie,
+)
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, socket_path
 
 NAME = NodeName.parse("orders@127.0.0.1:7101")

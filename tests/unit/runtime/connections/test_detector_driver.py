@@ -10,8 +10,15 @@ import pytest
 
 from zmqcluster import telemetry
 from zmqcluster.errors import DecodeError
-from zmqcluster.network.protocol.failure_detector.detector_events import PeerHung, PeerStalled
-from zmqcluster.network.protocol.failure_detector.probes import Ack, Lost, Ping, PingRequest, Probe
+from zmqcluster.network.protocol.failure_detector.detector_events import (
+    Ack,
+    Lost,
+    PeerHung,
+    PeerStalled,
+    Ping,
+    PingRequest,
+    Probe,
+)
 from zmqcluster.network.protocol.session import nodedown_reasons
 from zmqcluster.network.protocol.session.handshake import HIDDEN, NodeDescription
 from zmqcluster.network.protocol.timing import Timing

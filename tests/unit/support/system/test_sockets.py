@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.loops import eventually, on_loop
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.transport.direct_ipc import dial
+from zmqcluster.network.transport.direct_ipc import connection
 from zmqcluster.network.transport.interface import DialEvent
-from zmqcluster.network.transport.zeromq.refusal_check import RefusalCheck
+from zmqcluster.network.transport.zeromq.dial import RefusalCheck
 from zmqcluster.support.system.sockets import has_no_listener
 from zmqcluster.tools.gateway.listening import GatewayListener
 
@@ -63,7 +63,7 @@ async def test_refusal_check_does_not_take_a_busy_node_for_dead(path: str, busy:
 @on_loop
 async def test_direct_dial_does_not_take_a_busy_node_for_dead(path: str, busy: socket.socket) -> None:
     events: list[DialEvent] = []
-    opened = dial.DirectDial(
+    opened = connection.DirectDial(
         asyncio.get_running_loop(), f"ipc://{path}", pytest.fail, on_event=events.append, on_reply=print, on_closed=id
     )
     await asyncio.sleep(0)  # its first attempt

@@ -8,8 +8,7 @@ import pytest
 
 from zmqcluster.__main__ import main
 from zmqcluster.network.transport.security.cookie import read_cookie_file
-from zmqcluster.network.transport.security.key_derivation import STRONG_PREFIX
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import STRONG_PREFIX, Keyring
 from zmqcluster.tools.commands.command import keyring_of
 
 

@@ -10,7 +10,7 @@
 
 A sign of life is anything that came from the peer itself: a heartbeat, an answer, data. If a helper still hears the
 peer, the timeout is longer, so that a bad connection can recover, but it is limited: every view is final within
-2 × silence_ms of the last change. Between the two limits the answers of the helpers decide, see ``suspicion``. A helper
+2 × silence_ms of the last change. Between the two limits the answers of the helpers decide, see ``Suspicion``. A helper
 that is stalled or suspected, or was paused itself, does not count.
 
 A stall is measured in heartbeats of the peer: at each of them its process ran and its loop did not. If a process was
@@ -22,11 +22,14 @@ In a large cluster only the peers that ``watch_list`` selects can become suspect
 Source: SWIM and Lifeguard. Here a helper receives the heartbeats of the peer, so it need not ping it.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from math import log
 from typing import Any
 
 from zmqcluster.network.protocol.effects import Effect, Emit, Send
 from zmqcluster.network.protocol.failure_detector.detector_events import (
+    Ack,
+    Alive,
     DetectorLimits,
     NodeState,
     PeerHung,
@@ -35,10 +38,12 @@ from zmqcluster.network.protocol.failure_detector.detector_events import (
     PeerSilent,
     PeerStalled,
     PeerSuspected,
+    Ping,
+    PingRequest,
+    Suspect,
 )
-from zmqcluster.network.protocol.failure_detector.local_health import LocalHealth
-from zmqcluster.network.protocol.failure_detector.probes import Ack, Alive, Ping, PingRequest, Suspect
-from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion
+
+SCORE_MAX = 7  # of ``LocalHealth``. Source: AwarenessMaxMultiplier - 1 of memberlist
 
 
 class PingRequests:
@@ -105,7 +110,7 @@ class FailureDetector:
 
     def __init__(self, limits: DetectorLimits, sample: Callable[[Sequence[str], int], list[str]]) -> None:
         self.health = LocalHealth(tick_ms=limits.tick_ms, beat_ms=limits.beat_ms, silence_ms=limits.silence_ms)
-        self.peers: dict[str, WatchedPeer] = {}  # those with a session
+        self.peers: dict[str, WatchedPeer] = {}  # the peers with a session
         self.suspicions: dict[str, Suspicion] = {}  # the earliest first
         self._next_search_ms = 0  # no peer can become suspect before this time
         self._limits = limits
@@ -331,7 +336,7 @@ class FailureDetector:
         return [event, *self._answer_suspect(peer, watched.incarnation), *self._probe(peer, watched, suspicion, now_ms)]
 
     def _probe(self, peer: str, watched: WatchedPeer, suspicion: Suspicion, now_ms: int) -> list[Effect]:
-        suspicion.on_probed(now_ms, self._limits.beat_ms - self._limits.tick_ms // 4)  # ticks jitter
+        suspicion.next_probe_ms = now_ms + self._limits.beat_ms - self._limits.tick_ms // 4  # ticks jitter
         request = PingRequest(peer, watched.incarnation, suspicion.number)
         return [Send(peer, Ping(now_ms)), *(Send(helper, request) for helper in suspicion.helpers)]
 
@@ -362,3 +367,137 @@ HANDLERS: dict[type, Callable[[FailureDetector, str, WatchedPeer, Any, int], lis
     Alive: FailureDetector._on_alive,
     Suspect: FailureDetector._on_suspect,
 }
+
+
+# --- the timeouts of Lifeguard
+
+
+class LocalHealth:
+    """Local health of Lifeguard: a node that was paused itself suspects others later.
+
+        a tick late by more than a heartbeat interval:   score + 1 for each silence_ms that it was late, at least 1
+        a heartbeat interval without such a tick:        score - 1
+        score 0: healthy       score 7: eight times the timeouts
+
+    A process that was paused by the system (a stop, swapping, a busy machine) has missed messages of the others, and
+    would mistake that for their silence.
+    Source: Lifeguard, where failed probes count too. Here only pauses count: heartbeats that the network lost must not
+    make every node slower.
+
+    Args:
+        tick_ms: the interval at which ``on_tick`` should be called.
+        beat_ms: a tick that is late by more than this is a pause. After this long without one, the score falls by one.
+        silence_ms: the score rises by one for each ``silence_ms`` of a pause.
+    """
+
+    def __init__(self, *, tick_ms: int, beat_ms: int, silence_ms: int) -> None:
+        self.score = 0
+        self.ticked_ms: int | None = None
+        self._resumed_ms: int | None = None  # when the last long pause ended
+        self._changed_ms = 0
+        self._rest_ms = 0  # the next tick is postponed by this much
+        self._tick_ms, self._beat_ms, self._silence_ms = tick_ms, beat_ms, silence_ms
+
+    @property
+    def multiplier(self) -> int:
+        """The factor for all timeouts."""
+        return self.score + 1
+
+    def was_paused(self, now_ms: int) -> bool:
+        """Return whether a pause of more than half of ``silence_ms`` is ending, or has ended less than that ago."""
+        is_ending = self._is_long(self._late_ms(now_ms))
+        return is_ending or (self._resumed_ms is not None and now_ms - self._resumed_ms < self._silence_ms // 2)
+
+    def _late_ms(self, now_ms: int) -> int:
+        return 0 if self.ticked_ms is None else now_ms - self.ticked_ms - self._tick_ms - self._rest_ms
+
+    def _is_long(self, late_ms: int) -> bool:
+        """A pause may have begun at any time during a rest, so after one a shorter delay of the tick is enough."""
+        return late_ms > self._silence_ms // (4 if self._rest_ms else 2)
+
+    def rest(self, rest_ms: int) -> None:
+        """Record that the next tick is postponed by ``rest_ms``. It may also come earlier."""
+        self._rest_ms = rest_ms
+
+    def on_tick(self, now_ms: int) -> int:
+        """Record a tick; return by how much it was late."""
+        late_ms = self._late_ms(now_ms)
+        self.ticked_ms = now_ms
+        if late_ms > self._beat_ms:
+            self.score = min(SCORE_MAX, self.score + max(1, late_ms // self._silence_ms))
+            self._changed_ms = now_ms
+            if self._is_long(late_ms):
+                self._resumed_ms = now_ms
+        elif self.score and now_ms - self._changed_ms >= self._beat_ms:
+            self.score -= 1
+            self._changed_ms = now_ms
+        self._rest_ms = 0
+        return late_ms if late_ms > 0 else 0
+
+
+def suspicion_timeout_ms(confirmations: int, needed: int, *, min_ms: int, max_ms: int) -> int:
+    """Return how long a suspicion lasts after ``confirmations`` of the ``needed``. This node's own does not count.
+
+    The more helpers confirm a suspicion, the shorter it lasts:
+
+        timeout = max - (max - min) × log(c + 1) / log(k + 1)         c of k helpers have confirmed
+          c = 0     max ────────────────────────────┐
+          c = 1          ───────────────────┐       │                 the first confirmation shortens it most
+          c = k     min ───────────┐        │       │
+        suspected ─────────────────┴────────┴───────┴──> down
+
+    Invariant: the timeout lies between min and max. Without a helper (k = 0) it is min.
+    Source: Lifeguard (arXiv 1707.00788), memberlist suspicion.go.
+    """
+    if needed <= 0 or confirmations >= needed:
+        return min_ms
+    share = log(confirmations + 1) / log(needed + 1)
+    return max(min_ms, round(max_ms - (max_ms - min_ms) * share))
+
+
+class Suspicion:
+    """The suspicion of one peer, and the last answer of each helper.
+
+        helper ──> when it reported a heartbeat that was new to us | None: it suspects the peer too | absent: no answer
+
+    Args:
+        helpers: the nodes that are asked.
+        number: the last heartbeat of the peer that this node received.
+        fresh_ms: how long a report that the peer is alive stays valid.
+    """
+
+    def __init__(self, helpers: Iterable[str], number: int, fresh_ms: int) -> None:
+        self.helpers = tuple(helpers)
+        self.number = number  # the last heartbeat that any node is known to have received
+        self.next_probe_ms = 0
+        self._fresh_ms = fresh_ms
+        self._alive_ms: dict[str, int | None] = {}
+
+    def on_alive(self, helper: str, number: int, now_ms: int) -> None:
+        """Record that ``helper`` received the heartbeat ``number``. A stale one has no effect."""
+        if helper in self.helpers and number > self.number:
+            self.number = number
+            self._alive_ms[helper] = now_ms
+
+    def on_suspect(self, helper: str) -> None:
+        """Record that ``helper`` suspects the peer too."""
+        if helper in self.helpers:
+            self._alive_ms[helper] = None
+
+    def heard_by(self, now_ms: int) -> tuple[str, ...]:
+        """Return the helpers that heard the peer within ``fresh_ms``."""
+        return tuple(
+            helper for helper, at_ms in self._alive_ms.items() if at_ms is not None and now_ms - at_ms <= self._fresh_ms
+        )
+
+    def timeout_ms(self, now_ms: int, is_reliable: Callable[[str], bool], *, min_ms: int, max_ms: int) -> int:
+        """Return how long this suspicion lasts, given the answers so far.
+
+        Args:
+            is_reliable: whether a helper counts; one that is suspected or stalled itself does not.
+        """
+        if self.heard_by(now_ms):
+            return max_ms
+        reliable = [helper for helper in self.helpers if is_reliable(helper)]
+        confirmations = sum(self._alive_ms.get(helper, 0) is None for helper in reliable)
+        return suspicion_timeout_ms(confirmations, len(reliable), min_ms=min_ms, max_ms=max_ms)

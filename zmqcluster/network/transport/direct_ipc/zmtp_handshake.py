@@ -17,7 +17,7 @@ Source: RFC 23 (ZMTP 3.0), RFC 24 (PLAIN).
 import struct
 from collections.abc import Callable, Generator
 
-from zmqcluster.network.transport.security.plain_login import Login
+from zmqcluster.network.transport.security.login import Login
 
 SIGNATURE = b"\xff" + bytes(8) + b"\x7f"
 VERSION = b"\x03\x00"

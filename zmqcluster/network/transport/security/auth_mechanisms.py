@@ -22,7 +22,7 @@ from enum import Enum
 from typing import Literal, get_args
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.transport.security.key_derivation import CookieKey
+from zmqcluster.network.transport.security.keyring import CookieKey
 from zmqcluster.support.frozen import frozen
 
 Encryption = Literal["curve", "listen_curve", "listen_none", "none"]

@@ -17,8 +17,7 @@ import stat
 from pathlib import Path
 
 from zmqcluster.errors import CookieFileError
-from zmqcluster.network.transport.security.key_derivation import STRONG_PREFIX
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import STRONG_PREFIX, Keyring
 
 CookieSource = str | bytes | Path | Keyring
 VARIABLE = "ZMQCLUSTER_COOKIE"

@@ -17,9 +17,8 @@ import struct
 from collections.abc import Callable
 
 from zmqcluster.errors import DatagramRefused
-from zmqcluster.network.transport.security.key_derivation import ID_BYTES, CookieKey
-from zmqcluster.network.transport.security.keyring import Keyring
-from zmqcluster.network.transport.security.replay_guard import ReplayGuard
+from zmqcluster.network.transport.security.keyring import ID_BYTES, CookieKey, Keyring
+from zmqcluster.network.transport.security.login import ReplayGuard
 
 FORM = 2  # the first byte; 1 is reserved, because nodes that are too old to join send it
 NONCE_BYTES, TAG_BYTES = 16, 16

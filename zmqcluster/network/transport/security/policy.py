@@ -6,10 +6,11 @@
 Data frames need no check here: the core drops those of a connection on which no session was agreed.
 """
 
+import ipaddress
 import time
 from collections.abc import Callable, Sequence
 
-from zmqcluster.network.transport.listener.allowed_networks import parse_networks
+from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.security.auth_mechanisms import (
     Credentials,
     Encryption,
@@ -18,12 +19,16 @@ from zmqcluster.network.transport.security.auth_mechanisms import (
     client_credentials,
     server_credentials,
 )
-from zmqcluster.network.transport.security.auth_token import TokenVerifier
 from zmqcluster.network.transport.security.datagram_crypto import DatagramCrypto
 from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.login import TokenVerifier
 from zmqcluster.network.transport.security.mutual_auth import AUTH_KINDS, Identity, Verifier
 
 ACCEPTED_MAX = 10_000  # nodes whose accepted credentials are remembered
+
+IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
+NO_PEER = {4: "0.0.0.0/32", 6: "::/128"}  # the address of no peer, by IP version
+MAPPED_BITS = 96  # length of the prefix of an IPv4-mapped IPv6 address
 
 
 class SecurityPolicy:
@@ -91,3 +96,47 @@ class SecurityPolicy:
 
 def _time_of_day_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+# --- allowed networks
+
+
+def parse_networks(allow: Sequence[str]) -> tuple[IpNetwork, ...]:
+    """Return the networks that ``allow`` names.
+
+    Raises:
+        ConfigError: one of them is not a network, or has bits set beyond its mask.
+    """
+    if isinstance(allow, str):
+        raise ConfigError(f"allow={allow!r}: a list of networks, such as [{allow!r}]")
+    try:
+        return tuple(ipaddress.ip_network(network) for network in allow)
+    except ValueError as error:
+        raise ConfigError(f"allow: {error}") from None
+
+
+def accept_filters(networks: Sequence[IpNetwork], bound: str) -> list[str]:
+    """Return libzmq's filters for a socket that is bound to the address ``bound``; without networks there is none.
+
+    libzmq closes connections from all other networks before it reads a byte.
+
+        allow=["10.0.0.0/8"]    bound to an IPv4 address    10.0.0.0/8
+                                bound to an IPv6 address    ::ffff:10.0.0.0/104, as IPv4 peers have such addresses there
+
+    Without a filter libzmq accepts every peer. If no allowed network fits the bound address, it therefore gets a filter
+    that matches none. The list is for tcp: nodes of one host and user connect over ipc, which only they can open.
+    Source: ZMQ_TCP_ACCEPT_FILTER; memberlist's CIDRsAllowed.
+    """
+    if not networks:
+        return []
+    version = ipaddress.ip_address(bound).version
+    filters = [_filter(network, version) for network in networks]
+    return [each for each in filters if each] or [NO_PEER[version]]
+
+
+def _filter(network: IpNetwork, version: int) -> str:
+    if network.version == version:
+        return str(network)
+    if version == 6:
+        return f"::ffff:{network.network_address}/{MAPPED_BITS + network.prefixlen}"
+    return ""  # no IPv6 peer reaches an IPv4 address

@@ -9,23 +9,23 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from zmqcluster.native.heartbeat import HeartbeatThread
 from zmqcluster.network.transport.addresses import tcp_address, tcp_endpoint
+from zmqcluster.network.transport.connection_guard import ConnectionGuard
 from zmqcluster.network.transport.interface import TransportHandler
-from zmqcluster.network.transport.listener.allowed_networks import accept_filters
-from zmqcluster.network.transport.listener.connection_guard import ConnectionGuard
-from zmqcluster.network.transport.listener.listener import Bindable, ListenAddress, SocketListener
-from zmqcluster.network.transport.name_locks import NameLocks
+from zmqcluster.network.transport.listener import Bindable, ListenAddress, SocketListener
+from zmqcluster.network.transport.name_lock import NameLocks
 from zmqcluster.network.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, socket_path
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials
-from zmqcluster.network.transport.security.plain_login import login_refusal
-from zmqcluster.network.transport.security.policy import SecurityPolicy
-from zmqcluster.network.transport.security.zap_handler import TokenZapHandler
-from zmqcluster.network.transport.zeromq.gossip_sockets import GossipSockets
-from zmqcluster.network.transport.zeromq.gossip_subscriptions import SUBSCRIPTION_EVENTS, GossipSubscriptions
-from zmqcluster.network.transport.zeromq.heartbeat_acks import HeartbeatAcks
+from zmqcluster.network.transport.security.login import TokenZapHandler, login_refusal
+from zmqcluster.network.transport.security.policy import SecurityPolicy, accept_filters
+from zmqcluster.network.transport.zeromq.gossip_sockets import (
+    SUBSCRIPTION_EVENTS,
+    GossipSockets,
+    GossipSubscriptions,
+    HeartbeatAcks,
+)
 from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
 from zmqcluster.network.transport.zeromq.sockets import (
     FRAME_BYTES_MAX,
@@ -46,8 +46,11 @@ from zmqcluster.network.transport.zeromq.sockets import (
 from zmqcluster.network.transport.zeromq.udp_socket import UdpSocket
 from zmqcluster.support.frozen import frozen
 
-if TYPE_CHECKING:
-    from zmqcluster.network.transport.direct_ipc.acceptor import DirectAcceptor
+# Few nodes have ``direct_ipc``. Its acceptor loads all its modules at the start, so no dial causes an import.
+lazy from zmqcluster.network.transport.direct_ipc import zmtp_handshake
+lazy from zmqcluster.network.transport.direct_ipc.acceptor import DirectAcceptor
+
+type OptionalAcceptor = DirectAcceptor | None  # an alias is not evaluated, while the annotation of a field would be
 
 
 @frozen
@@ -55,7 +58,7 @@ class FrameServer:
     """See ``listener.Bindable``: libzmq accepts tcp connections, ``acceptor`` those of this host."""
 
     router: ServerSocket
-    acceptor: DirectAcceptor
+    acceptor: Bindable
 
     def bind(self, endpoint: str, fd: int) -> None:
         server: Bindable = self.acceptor if endpoint.startswith("ipc://") else self.router
@@ -85,7 +88,7 @@ class TransportParts:
     names: NameLocks
     sockets: Sockets
     router: RouterSocket
-    acceptor: DirectAcceptor | None
+    acceptor: OptionalAcceptor
     gossip: GossipSockets
     acks: HeartbeatAcks
     listening: tuple[ListeningSocket, ListeningSocket]  # for frames, for gossip
@@ -162,11 +165,6 @@ class TransportBuilder:
 
     def open_acceptor(self) -> DirectAcceptor:
         """Open the acceptor of the nodes of this host, which takes the place of the ROUTER for them."""
-        # Few nodes have ``direct_ipc``, and the others are spared these imports. ``dial`` is imported at the start
-        # too, so that the first peer causes no import on the running loop.
-        from zmqcluster.network.transport.direct_ipc import dial, zmtp_handshake  # noqa: F401
-        from zmqcluster.network.transport.direct_ipc.acceptor import DirectAcceptor
-
         keyring, tokens = self._security.keyring, self._security.tokens
         refusal = partial(login_refusal, domain=FRAMES_DOMAIN, keyring=keyring, tokens=tokens) if keyring else None
         acceptor = DirectAcceptor(

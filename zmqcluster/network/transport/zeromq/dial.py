@@ -14,19 +14,24 @@ nobody consumed those events. In a duplex session the peer's frames come on this
 """
 
 import asyncio
+import errno
+import socket
 from collections.abc import Callable
 
 from zmqcluster.native.frame_io import FrameReceiver, SocketFrameSender
+from zmqcluster.network.transport.addresses import tcp_address
 from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.network.transport.zeromq.connection_fds import enlarge_send_buffer, set_linear_timeouts
-from zmqcluster.network.transport.zeromq.refusal_check import RefusalCheck
 from zmqcluster.network.transport.zeromq.router_socket import RouterSocket
 from zmqcluster.network.transport.zeromq.socket_protocols import FrameSocket, MonitorEvent, SocketMonitor
-from zmqcluster.support.constants import WINDOW_BYTES_MAX
+from zmqcluster.support.constants import ACCEPTED, WINDOW_BYTES_MAX
+from zmqcluster.support.system.sockets import has_no_listener
+
+RETRY_S, RETRY_S_MAX = 0.002, 0.1  # of ``RouterAnswer``: the delay doubles while the connection stays full
 
 
 class SocketDial:
-    """See ``transport.interface.Dial``.
+    """A ``Dial`` on a DEALER of its own.
 
     Args:
         socket, monitor: a new DEALER that is not connected yet, and its monitor; the dial closes both.
@@ -198,3 +203,139 @@ def final_event(event: MonitorEvent, was_connected: bool) -> DialEvent:
     if was_connected:
         return DialEvent.DISCONNECTED
     return DialEvent.AUTH_FAILED if event is MonitorEvent.HANDSHAKE_FAILED_AUTH else DialEvent.HANDSHAKE_FAILED
+
+
+class RefusalCheck:
+    """One connection attempt of our own, after libzmq failed to connect, to see whether the peer refused.
+
+        refused          no process listens there: the peer's process has exited, and its supervisor may act at once
+        accepted         a process listens there now: it has just started
+        anything else    (no route, no answer, a full backlog)      no event: libzmq tries again
+
+    libzmq does not say why it could not connect. The difference matters: a refusal proves that the peer's process has
+    exited; silence proves nothing.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        endpoint: str,
+        on_refused: Callable[[], None],
+        on_accepted: Callable[[], None],
+    ) -> None:
+        self._loop = loop
+        self._address = tcp_address(endpoint) or endpoint.removeprefix("ipc://")
+        self._on_refused = on_refused
+        self._on_accepted = on_accepted
+        self._socket: socket.socket | None = None
+
+    def start(self) -> None:
+        """Begin to connect; the callback is called now or from the loop. Do nothing while an attempt is under way."""
+        if self._socket is not None:
+            return
+        if isinstance(self._address, str):
+            family = socket.AF_UNIX
+        else:
+            family = socket.AF_INET6 if ":" in self._address[0] else socket.AF_INET
+        try:
+            self._socket = socket.socket(family, socket.SOCK_STREAM)
+        except OSError:  # no descriptors left, so nothing is known of the peer
+            return
+        self._socket.setblocking(False)
+        error_number = self._socket.connect_ex(self._address)
+        if error_number == errno.EINPROGRESS:
+            self._loop.add_writer(self._socket.fileno(), self._on_writable)
+        else:
+            self._finish(error_number)
+
+    def _on_writable(self) -> None:
+        if self._socket is not None:
+            self._finish(self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+
+    def _finish(self, error_number: int) -> None:
+        self.close()
+        if has_no_listener(self._address, error_number):
+            self._on_refused()
+        elif error_number == 0:
+            self._on_accepted()
+
+    def close(self) -> None:
+        """End the attempt; no callback is called after this. Idempotent."""
+        if self._socket is not None:
+            self._loop.remove_writer(self._socket.fileno())
+            self._socket.close()
+            self._socket = None
+
+
+class RouterAnswer:
+    """The way back to a peer that only dials: that peer's own connection to the ROUTER, as a ``Dial``.
+
+    A ROUTER says neither whose connection has ended nor which one has room again. So a full connection is tried again
+    by a timer, and after any disconnection an empty frame finds the connections that are gone.
+    Closing this dial leaves the connection open.
+    """
+
+    endpoint = ACCEPTED
+
+    def __init__(
+        self,
+        router: RouterSocket,
+        source: bytes,
+        *,
+        on_event: Callable[[DialEvent], None],
+        on_closed: Callable[[RouterAnswer], object],
+    ) -> None:
+        self.frame_sender = SocketFrameSender(router.socket.handle, self._on_pushed, source)
+        self._loop = asyncio.get_running_loop()
+        self._router, self._source = router, source
+        self._on_event, self._on_closed = on_event, on_closed
+        self._timer: asyncio.Handle = self._loop.call_soon(on_event, DialEvent.CONNECTED)
+        self._retry_s = RETRY_S
+        self._is_closed = self._is_held = False
+
+    def hold(self) -> None:
+        """See ``SocketDial.hold``."""
+        self._is_held = True
+        self.frame_sender.detach()
+
+    def release(self) -> None:
+        if self._is_held and not self._is_closed:
+            self._is_held = False
+            self.frame_sender.attach(self._router.socket.handle)
+            self._on_event(DialEvent.WRITABLE)
+
+    def established(self, source: bytes = b"") -> None:
+        """Nothing to do."""
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._timer.cancel()
+            self.frame_sender.detach()
+            self._on_closed(self)
+
+    def check(self) -> None:
+        """End the dial if its connection is gone."""
+        if self._is_closed or not self._router.is_gone(self._source):
+            return
+        self._router.catch_up()  # its last frames may be unread, and a goodbye among them
+        self._end()
+
+    def _end(self) -> None:
+        if not self._is_closed:
+            self.close()
+            self._on_event(DialEvent.DISCONNECTED)
+
+    def _on_pushed(self) -> None:
+        self._router.drain_soon()
+        if self.frame_sender.blocked:
+            self._timer = self._loop.call_later(self._retry_s, self._retry)
+
+    def _retry(self) -> None:
+        self.check()
+        if not self._is_closed:
+            self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
+            self.frame_sender.unblock()
+            self._on_event(DialEvent.WRITABLE)
+            if not self.frame_sender.blocked:
+                self._retry_s = RETRY_S

@@ -22,15 +22,15 @@ from pathlib import Path
 import zmq
 import zmq.backend
 from zmq.utils import z85
+lazy from zmq.auth import load_certificate
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.frame_io import load_library
 from zmqcluster.network.transport.interface import GOSSIP_BYTES_MAX
-from zmqcluster.network.transport.listener.tcp_port import BACKLOG
-from zmqcluster.network.transport.listener.unix_socket import listen_privately
+from zmqcluster.network.transport.listener import BACKLOG, listen_privately
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
-from zmqcluster.network.transport.security.key_derivation import CookieKey
-from zmqcluster.network.transport.security.plain_login import make_login
+from zmqcluster.network.transport.security.keyring import CookieKey
+from zmqcluster.network.transport.security.login import make_login
 from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent
 from zmqcluster.support.constants import (
     LONG_ENVELOPE_BYTES,
@@ -43,7 +43,7 @@ from zmqcluster.support.system.threads import Thread
 log = logging.getLogger("zmqcluster.transport")
 
 Socket = zmq.Socket[bytes]
-DEALER, PUB, ROUTER, SUB, XSUB = zmq.DEALER, zmq.XPUB, zmq.ROUTER, zmq.SUB, zmq.XSUB  # see gossip_uplink.py
+DEALER, PUB, ROUTER, SUB, XSUB = zmq.DEALER, zmq.XPUB, zmq.ROUTER, zmq.SUB, zmq.XSUB  # see gossip_sockets.py
 PULL = zmq.PULL
 
 # In the queue of a DEALER. With fewer, the loop is woken too often to fill it. The limit on bytes is the window.
@@ -521,8 +521,6 @@ class GatewaySockets:
 
 def read_certificate(path: os.PathLike[str]) -> tuple[bytes, bytes | None]:
     """Return the public key of a certificate, and its secret key if it has one. Raises OSError or ValueError."""
-    from zmq.auth import load_certificate
-
     try:
         public, secret = load_certificate(path)
         if len(public) != Z85_KEY_LENGTH or (secret is not None and len(secret) != Z85_KEY_LENGTH):

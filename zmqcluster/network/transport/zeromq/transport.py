@@ -30,10 +30,8 @@ from zmqcluster.network.transport.addresses import (
     parse_listen_address,
     resolve,
 )
-from zmqcluster.network.transport.inherited_sockets import InheritedSockets
-from zmqcluster.network.transport.interface import Dial, DialEvent, Endpoints, TransportHandler
-from zmqcluster.network.transport.listener.connection_guard import ACCEPT_EVENTS
-from zmqcluster.network.transport.listener.fd_limit import (
+from zmqcluster.network.transport.connection_guard import ACCEPT_EVENTS
+from zmqcluster.network.transport.fd_limit import (
     OPENED_PER_S_MAX,
     has_room_for,
     raise_fd_limit,
@@ -41,11 +39,9 @@ from zmqcluster.network.transport.listener.fd_limit import (
     restore_fd_limit,
     spare_fds,
 )
-from zmqcluster.network.transport.listener.listener import ListenAddress
-from zmqcluster.network.transport.listener.own_host_name import ALL_ADDRESSES, listen_address
-from zmqcluster.network.transport.listener.tcp_port import BACKLOG
-from zmqcluster.network.transport.name_lock import acquire_name, read_loop_lag_ms
-from zmqcluster.network.transport.name_locks import KEEP_S, NameLocks
+from zmqcluster.network.transport.interface import Dial, DialEvent, Endpoints, TransportHandler
+from zmqcluster.network.transport.listener import ALL_ADDRESSES, BACKLOG, ListenAddress, listen_address
+from zmqcluster.network.transport.name_lock import KEEP_S, NameLocks, acquire_name, read_loop_lag_ms
 from zmqcluster.network.transport.run_directory import (
     RunDirectories,
     is_in_run_directory,
@@ -53,16 +49,15 @@ from zmqcluster.network.transport.run_directory import (
     usable_endpoint,
 )
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Encryption, Mechanism
-from zmqcluster.network.transport.security.authenticated_dial import AuthenticatedDial
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.network.transport.security.keyring import Keyring
-from zmqcluster.network.transport.security.mutual_auth import Identity
-from zmqcluster.network.transport.security.plain_login import make_login
+from zmqcluster.network.transport.security.login import make_login
+from zmqcluster.network.transport.security.mutual_auth import AuthenticatedDial, Identity
 from zmqcluster.network.transport.security.policy import SecurityPolicy
-from zmqcluster.network.transport.zeromq.answer import RouterAnswer
 from zmqcluster.network.transport.zeromq.builder import TransportBuilder, TransportParts
-from zmqcluster.network.transport.zeromq.dial import SocketDial
-from zmqcluster.network.transport.zeromq.gossip_uplink import GossipUplink
+from zmqcluster.network.transport.zeromq.connection_fds import InheritedSockets
+from zmqcluster.network.transport.zeromq.dial import RouterAnswer, SocketDial
+from zmqcluster.network.transport.zeromq.gossip_sockets import GossipUplink
 from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent
 from zmqcluster.network.transport.zeromq.sockets import (
     DEALER,
@@ -76,7 +71,8 @@ from zmqcluster.network.transport.zeromq.sockets import (
 )
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.forks import on_fork
-lazy from zmqcluster.network.transport.direct_ipc.dial import DirectDial
+lazy from zmqcluster.network.transport.direct_ipc import zmtp_handshake
+lazy from zmqcluster.network.transport.direct_ipc.connection import DirectDial
 
 DIAL_MS_MAX = 500  # for nodes of one host or data centre
 FLOOD_S = 30.0  # after too many handshakes at once, more such bursts are expected for this long
@@ -386,10 +382,6 @@ class ZmqTransport:
         on_event: Callable[[DialEvent], None],
         on_reply: Callable[[bytes], None],
     ) -> DirectDial:
-        # Few nodes have ``direct_ipc``, and the others are spared these imports.
-        from zmqcluster.network.transport.direct_ipc import zmtp_handshake
-        from zmqcluster.network.transport.direct_ipc.dial import DirectDial
-
         dial = DirectDial(
             self._opened().loop,
             endpoint,

@@ -20,9 +20,9 @@ from collections.abc import Callable, Sequence
 
 from zmqcluster.errors import DatagramRefused
 from zmqcluster.network.transport.addresses import tcp_address, tcp_endpoint
-from zmqcluster.network.transport.listener.allowed_networks import IpNetwork
-from zmqcluster.network.transport.listener.refusal_reports import RefusalReports
+from zmqcluster.network.transport.connection_guard import RefusalReports
 from zmqcluster.network.transport.security.datagram_crypto import OVERHEAD_BYTES, DatagramCrypto
+from zmqcluster.network.transport.security.policy import IpNetwork
 
 DATAGRAM_BYTES_MAX = 512  # a name and a few numbers
 RECEIVED_BYTES_MAX = DATAGRAM_BYTES_MAX + OVERHEAD_BYTES

@@ -6,6 +6,8 @@ from typing import Any
 from zmqcluster.network.protocol.effects import Core, Effect, Emit, Send
 from zmqcluster.network.protocol.failure_detector.detector import FailureDetector
 from zmqcluster.network.protocol.failure_detector.detector_events import (
+    Ack,
+    Alive,
     DetectorLimits,
     PeerHung,
     PeerRefuted,
@@ -13,8 +15,10 @@ from zmqcluster.network.protocol.failure_detector.detector_events import (
     PeerSilent,
     PeerStalled,
     PeerSuspected,
+    Ping,
+    PingRequest,
+    Suspect,
 )
-from zmqcluster.network.protocol.failure_detector.probes import Ack, Alive, Ping, PingRequest, Suspect
 
 LIMITS = DetectorLimits(
     all_to_all_max=20,

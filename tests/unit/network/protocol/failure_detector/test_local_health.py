@@ -1,6 +1,6 @@
 """Local health score."""
 
-from zmqcluster.network.protocol.failure_detector.local_health import LocalHealth
+from zmqcluster.network.protocol.failure_detector.detector import LocalHealth
 
 
 def test_score_then_it_rises_with_each_pause_and_falls_without() -> None:

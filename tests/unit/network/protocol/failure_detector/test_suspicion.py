@@ -1,7 +1,6 @@
 """Timeout of a suspicion, answers of helpers, and ping requests."""
 
-from zmqcluster.network.protocol.failure_detector.detector import PingRequests
-from zmqcluster.network.protocol.failure_detector.suspicion import Suspicion, suspicion_timeout_ms
+from zmqcluster.network.protocol.failure_detector.detector import PingRequests, Suspicion, suspicion_timeout_ms
 
 
 def is_reliable(_: str) -> bool:

@@ -10,12 +10,12 @@ import pytest
 from tests.support.loops import eventually, on_loop
 from tests.support.transport import zmtp
 from zmqcluster.native.frame_io import CallableFrameReceiver
+from zmqcluster.network.transport.connection_guard import REPORTS_MAX
 from zmqcluster.network.transport.direct_ipc import acceptor as acceptor_module
-from zmqcluster.network.transport.direct_ipc import handshake_thread
+from zmqcluster.network.transport.direct_ipc import acceptor as handshake_thread
 from zmqcluster.network.transport.direct_ipc.acceptor import DirectAcceptor
 from zmqcluster.network.transport.direct_ipc.zmtp_handshake import accept
-from zmqcluster.network.transport.listener.refusal_reports import REPORTS_MAX
-from zmqcluster.network.transport.security.plain_login import Login
+from zmqcluster.network.transport.security.login import Login
 
 LOGIN = Login(b"user", b"the password")
 GREETING = zmtp.greeting(b"PLAIN")

@@ -9,11 +9,11 @@ import pytest
 
 from tests.support.loops import eventually, on_loop
 from tests.support.transport import zmtp
-from zmqcluster.network.transport.direct_ipc import dial as dial_module
-from zmqcluster.network.transport.direct_ipc.dial import DirectDial
+from zmqcluster.network.transport.direct_ipc import connection as dial_module
+from zmqcluster.network.transport.direct_ipc.connection import DirectDial
 from zmqcluster.network.transport.direct_ipc.zmtp_handshake import dial
 from zmqcluster.network.transport.interface import DialEvent
-from zmqcluster.network.transport.security.plain_login import Login
+from zmqcluster.network.transport.security.login import Login
 
 GREETING = zmtp.greeting(b"PLAIN", as_server=True)
 ADMITTED = GREETING + zmtp.command(b"WELCOME") + zmtp.ready(b"ROUTER")

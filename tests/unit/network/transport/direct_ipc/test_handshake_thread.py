@@ -7,7 +7,7 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from tests.support.transport import zmtp
-from zmqcluster.network.transport.direct_ipc.handshake_thread import HandshakeThread
+from zmqcluster.network.transport.direct_ipc.acceptor import HandshakeThread
 from zmqcluster.network.transport.direct_ipc.zmtp_handshake import Handshake, accept
 
 GREETING = zmtp.greeting(b"NULL")

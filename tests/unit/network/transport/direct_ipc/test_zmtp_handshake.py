@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.transport import zmtp
 from zmqcluster.network.transport.direct_ipc.zmtp_handshake import COMMAND_BYTES_MAX, Handshake, accept, dial
-from zmqcluster.network.transport.security.plain_login import Login
+from zmqcluster.network.transport.security.login import Login
 
 LOGIN = Login(b"user", b"the password")
 

@@ -3,7 +3,7 @@
 import pytest
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.transport.listener.allowed_networks import accept_filters, parse_networks
+from zmqcluster.network.transport.security.policy import accept_filters, parse_networks
 
 
 def filters(allow: list[str], bound: str) -> list[str]:

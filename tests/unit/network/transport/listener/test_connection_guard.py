@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from tests.support.transport.fake_sockets import FakeMonitor
-from zmqcluster.network.transport.listener import connection_guard
-from zmqcluster.network.transport.listener.connection_guard import (
+from zmqcluster.network.transport import connection_guard
+from zmqcluster.network.transport.connection_guard import (
     HANDSHAKE_FAILED,
     NOT_ALLOWED,
     ConnectionGuard,

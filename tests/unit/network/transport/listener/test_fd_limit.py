@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from zmqcluster.network.transport.listener import fd_limit
-from zmqcluster.network.transport.listener.fd_limit import (
+from zmqcluster.network.transport import fd_limit
+from zmqcluster.network.transport.fd_limit import (
     raise_fd_limit,
     release_fd_limit,
     restore_fd_limit,

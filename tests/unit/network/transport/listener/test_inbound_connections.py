@@ -1,6 +1,6 @@
 """Inbound connections: limits on handshakes, on early bytes, and on connections per address."""
 
-from zmqcluster.network.transport.listener.inbound_connections import (
+from zmqcluster.network.transport.connection_guard import (
     CONNECTIONS_PER_ADDRESS_MAX,
     EARLY_BYTES_MAX,
     InboundConnections,

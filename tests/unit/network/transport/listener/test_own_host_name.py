@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.node_process import free_port
 from zmqcluster.ids import NodeName
-from zmqcluster.network.transport.listener.own_host_name import listen_address
+from zmqcluster.network.transport.listener import listen_address
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,6 @@
 """Refusal reports: they name the address, and their rate is limited."""
 
-from zmqcluster.network.transport.listener.refusal_reports import REPORTS_MAX, WINDOW_S, RefusalReports
+from zmqcluster.network.transport.connection_guard import REPORTS_MAX, REPORTS_WINDOW_S, RefusalReports
 
 PEER = "10.0.0.7:40312"
 
@@ -57,7 +57,7 @@ def test_reports_above_the_rate_are_counted_in_the_next_one() -> None:
     for _ in range(REPORTS_MAX + 25):
         log.fail_handshake("peer")
     assert len(log.entries) == REPORTS_MAX
-    log.now_s += WINDOW_S
+    log.now_s += REPORTS_WINDOW_S
     log.fail_handshake("peer")
     log.fail_handshake("peer")
     assert log.entries[REPORTS_MAX:] == [

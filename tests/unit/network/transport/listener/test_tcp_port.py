@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.node_process import free_port
-from zmqcluster.network.transport.listener.tcp_port import TcpPort
+from zmqcluster.network.transport.listener import TcpPort
 
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="only Linux can renew a port")
 

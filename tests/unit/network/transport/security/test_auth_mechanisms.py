@@ -13,7 +13,7 @@ from zmqcluster.network.transport.security.auth_mechanisms import (
     client_credentials,
     server_credentials,
 )
-from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import derive_key
 
 STEPS: list[Encryption] = ["none", "listen_none", "listen_curve", "curve"]
 KEY, OTHER = derive_key("monster"), derive_key("another")

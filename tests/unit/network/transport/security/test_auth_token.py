@@ -2,9 +2,8 @@
 
 import pytest
 
-from zmqcluster.network.transport.security.auth_token import WINDOW_MS, TokenVerifier, make_token
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
+from zmqcluster.network.transport.security.login import WINDOW_MS, TokenVerifier, make_token
 
 NOW_MS = 1_700_000_000_000
 DOMAIN = b"links"

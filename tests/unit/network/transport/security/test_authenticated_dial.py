@@ -8,10 +8,8 @@ import pytest
 from zmqcluster.native.frame_io import CallableFrameSender
 from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
-from zmqcluster.network.transport.security.authenticated_dial import AuthenticatedDial
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
-from zmqcluster.network.transport.security.mutual_auth import Identity, Verifier
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
+from zmqcluster.network.transport.security.mutual_auth import AuthenticatedDial, Identity, Verifier
 
 A, B = Identity("a@10.0.0.5", 17), Identity("b@10.0.0.6", 18)
 SOURCE = b"\x00\x00\x00\x00\x01"

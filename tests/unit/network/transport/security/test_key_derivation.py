@@ -6,7 +6,7 @@ import hmac
 import pytest
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.transport.security.key_derivation import derive_key
+from zmqcluster.network.transport.security.keyring import derive_key
 
 
 def test_key_of_a_cookie_never_changes() -> None:

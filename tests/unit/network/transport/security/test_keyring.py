@@ -3,8 +3,7 @@
 import pytest
 
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import KEYS_MAX, Keyring
+from zmqcluster.network.transport.security.keyring import KEYS_MAX, Keyring, derive_key
 
 OLD, NEW = "old", "new"
 

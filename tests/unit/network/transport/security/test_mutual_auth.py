@@ -5,8 +5,7 @@ from dataclasses import dataclass
 import pytest
 
 from zmqcluster.network.transport.security import mutual_auth
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.security.keyring import Keyring
+from zmqcluster.network.transport.security.keyring import Keyring, derive_key
 from zmqcluster.network.transport.security.mutual_auth import AUTHENTICATED_MAX, Identity, Prover, Verifier
 
 A, B, C = Identity("a@10.0.0.5", 17), Identity("b@10.0.0.6", 18), Identity("c@10.0.0.7", 19)

@@ -5,9 +5,8 @@ import time
 import pytest
 
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
-from zmqcluster.network.transport.security.auth_token import TokenVerifier
 from zmqcluster.network.transport.security.keyring import Keyring
-from zmqcluster.network.transport.security.plain_login import Login, login_refusal, make_login
+from zmqcluster.network.transport.security.login import Login, TokenVerifier, login_refusal, make_login
 
 OURS, OTHERS = Keyring("ours", "the next one"), Keyring("another")
 DOMAIN = b"frames"

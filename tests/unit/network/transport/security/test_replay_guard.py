@@ -1,6 +1,6 @@
 """Replay protection: a nonce is accepted once, within a time window; the memory is bounded."""
 
-from zmqcluster.network.transport.security.replay_guard import ReplayGuard
+from zmqcluster.network.transport.security.login import ReplayGuard
 
 WINDOW_MS = 1_000
 

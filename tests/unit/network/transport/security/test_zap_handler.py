@@ -2,9 +2,15 @@
 
 import pytest
 
-from zmqcluster.network.transport.security.auth_token import TOKEN_USER, TokenVerifier, make_token
 from zmqcluster.network.transport.security.keyring import Keyring
-from zmqcluster.network.transport.security.zap_handler import key_refusal, token_refusal, zap_reply
+from zmqcluster.network.transport.security.login import (
+    TOKEN_USER,
+    TokenVerifier,
+    key_refusal,
+    make_token,
+    token_refusal,
+    zap_reply,
+)
 
 KEY, OTHER = bytes(range(32)), bytes(range(32, 64))
 KEYS = frozenset((KEY, OTHER))

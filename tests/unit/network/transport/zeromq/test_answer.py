@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from zmqcluster.network.transport.zeromq.answer import RETRY_S, RETRY_S_MAX, RouterAnswer
+from zmqcluster.network.transport.zeromq.dial import RETRY_S, RETRY_S_MAX, RouterAnswer
 
 
 def test_retries_back_off_until_the_connection_has_room(monkeypatch: pytest.MonkeyPatch, connection) -> None:

@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.transport.fake_sockets import ReadableFd
 from zmqcluster.network.transport.security.auth_mechanisms import Credentials, Mechanism
-from zmqcluster.network.transport.security.key_derivation import derive_key
-from zmqcluster.network.transport.zeromq import gossip_subscriptions
-from zmqcluster.network.transport.zeromq.gossip_subscriptions import GossipSubscriptions
+from zmqcluster.network.transport.security.keyring import derive_key
+from zmqcluster.network.transport.zeromq import gossip_sockets
+from zmqcluster.network.transport.zeromq.gossip_sockets import GossipSubscriptions
 from zmqcluster.network.transport.zeromq.socket_protocols import MonitorEvent
 
 OLD, NEW = (Credentials(Mechanism.CURVE, derive_key(cookie)) for cookie in ("old", "new"))
@@ -80,7 +80,7 @@ def on_loop(test: Callable[[FakeSubscriber], Awaitable[None]]) -> Callable[[pyte
                 subscriber.subscriptions.close()
                 subscriber.monitor.close()
 
-        monkeypatch.setattr(gossip_subscriptions, "RETRY_S", 0)
+        monkeypatch.setattr(gossip_sockets, "RETRY_S", 0)
         asyncio.run(with_subscriber())
 
     del run.__wrapped__  # type: ignore[attr-defined]  # pytest would look for a fixture "subscriber"

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.node_process import free_port
-from zmqcluster.network.transport.zeromq.refusal_check import RefusalCheck
+from zmqcluster.network.transport.zeromq.dial import RefusalCheck
 
 
 def answers(endpoint: str, *, starts: int = 1, closes: bool = False) -> list[str]:

@@ -11,20 +11,31 @@ A client, a command and a node without a cookie have no tcp port.
 
 import contextlib
 import errno
+import logging
 import os
+import socket
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Protocol
 
 from zmqcluster.errors import ConfigError, NameInUse
 from zmqcluster.ids import NodeName
-from zmqcluster.network.transport.addresses import published_ports_advice, tcp_endpoint
-from zmqcluster.network.transport.listener.tcp_port import TcpPort
+from zmqcluster.network.transport.addresses import is_loopback, published_ports_advice, tcp_endpoint
 from zmqcluster.network.transport.run_directory import socket_path
+from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.support.frozen import frozen
+from zmqcluster.support.system.sockets import CAN_CHOOSE_LISTENER, choose_listener
+
+log = logging.getLogger("zmqcluster.transport")
 
 HIDDEN_SUFFIX = ".hidden"
 REBOUND_MAX = 100  # paths that are bound again; each costs a descriptor. After that, only a tcp port is left
+
+BACKLOG = 512  # connections that the kernel holds until they are accepted
+
+ALL_ADDRESSES = ("0.0.0.0", "::")
+DEBIAN_ADDRESS = "127.0.1.1"
+LOOPBACK_NAMES = ("localhost", "ip6-localhost", "ip6-loopback")
 
 
 class Bindable(Protocol):
@@ -60,7 +71,7 @@ class SocketListener:
         self._tcp_endpoint = ""
         self._tcp_port: TcpPort | None = None
         self._is_hidden = False
-        self.port = 0  # its number, once it is open
+        self.port = 0  # the number of the tcp port, once it is open
 
     def open(self, ports: Iterable[int] | None) -> tuple[str, ...]:
         """Listen at the first free port and in the run directories; return an ipc and the advertised tcp endpoint.
@@ -157,3 +168,138 @@ class SocketListener:
         self.hide(False)
         if self._tcp_port:
             self._tcp_port.close()
+
+
+# --- listening sockets
+
+
+class TcpPort:
+    """One bound port. Its sockets are opened here, so that libzmq can change its key and keep its connections.
+
+    A duplicate of ``socket`` is for libzmq, which closes it.
+
+        port 7101 ──> listening socket for key 1 ──> its connections stay open
+            └─renew─> listening socket for key 2 ──> all new connections
+
+    libzmq fixes the key when it begins to listen, and closes the accepted connections when it stops. A new key
+    therefore needs a second listening socket at the same port. Both are in one SO_REUSEPORT group of the kernel, and a
+    filter gives all new connections to the latest. Linux only: other systems cannot choose the socket that gets a
+    connection.
+
+    Rule: the first socket of a port is bound without SO_REUSEPORT, so two nodes never share a port by mistake.
+
+    Args:
+        address: an IP address of this machine.
+    Raises:
+        OSError: EADDRINUSE, or the address cannot be bound.
+    """
+
+    def __init__(self, address: str, port: int) -> None:
+        self._family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        self._address = (address, port)
+        self._sockets_count = 1
+        self.socket = self._open_socket(shares_port=False)
+
+    def renew(self) -> None:
+        """Replace ``socket`` by a new one that gets all new connections.
+
+        Raises:
+            ConfigError: this system cannot do it.
+        """
+        if not CAN_CHOOSE_LISTENER:
+            raise ConfigError("only Linux can change the key of an open port: restart the nodes one by one instead")
+        try:
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            with contextlib.ExitStack() as undo:
+                renewed = undo.enter_context(self._open_socket(shares_port=True))
+                choose_listener(renewed, self._sockets_count)
+                undo.pop_all()
+        except OSError as error:
+            raise ConfigError(f"the key of port {self._address[1]} cannot be changed: {error.strerror}") from error
+        self._sockets_count += 1
+        self.socket.close()
+        self.socket = renewed
+
+    def close(self) -> None:
+        self.socket.close()
+
+    def _open_socket(self, *, shares_port: bool) -> socket.socket:
+        opened = socket.socket(self._family, socket.SOCK_STREAM)
+        try:
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if self._family == socket.AF_INET6:
+                opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+            if shares_port:
+                opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            opened.bind(self._address)
+            opened.listen(BACKLOG)
+        except BaseException:
+            opened.close()
+            raise
+        return opened
+
+
+def listen_privately(path: Path) -> socket.socket:
+    """Return a socket that listens at ``path``, and to which only this user can connect. Raises OSError.
+
+    Without a cookie, the mode of the file is all that keeps other users out.
+    """
+    with contextlib.ExitStack() as undo:
+        listener = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        path.unlink(missing_ok=True)  # the node holds its name, so this is its own socket or that of a killed process
+        listener.bind(str(path))
+        path.chmod(0o600)  # before ``listen``, because until now the umask decides who may connect
+        listener.listen(BACKLOG)
+        undo.pop_all()
+    return listener
+
+
+# --- the address to listen at
+
+
+def listen_address(name: NodeName, address: str, port: int | None, *, has_cookie: bool) -> str:
+    """Return the address to listen at. Log a warning if other hosts cannot reach it, although the name says so.
+
+    A node that is named after its host is reachable, even if that name is a loopback address there:
+
+        /etc/hosts of box1        127.0.1.1 box1        written by Debian and Ubuntu
+        a@box1 listens at         0.0.0.0               and not at 127.0.1.1, which other hosts cannot reach
+        it advertises to a peer   the address from which it dials that peer
+
+    Rules: this applies only to a host's own name. Another name with a loopback address, as ``127.0.0.1 orders.local``
+    for tests, is meant to be one. Without a cookie a node listens at no address. If other hosts cannot reach the node,
+    a warning at its start says why.
+    Source: hostname(1) of Debian; 127.0.1.1 stands for a host without a permanent address.
+
+    Args:
+        address: what the host in ``name`` resolves to here.
+        port: None: any free one.
+    """
+    if not is_loopback(address) or name.host in (address, *LOOPBACK_NAMES) or name.host.endswith(".localhost"):
+        return address
+    everywhere = ALL_ADDRESSES[":" in address]
+    if not has_cookie:
+        problem = f"without a cookie it opens no port: {GENERATE_ADVICE}"
+    elif address != DEBIAN_ADDRESS and not _is_own_name(name.host):
+        problem = "name it by an address or, if the name is right elsewhere, use listen='0.0.0.0'"
+    elif port is not None and not _is_free(everywhere, port):
+        problem = f"port {port} of the other addresses is taken by another process"
+    else:
+        log.info("%s listens at all addresses, because %s is %s here", name, name.host, address)
+        return everywhere
+    text = "%s: other hosts cannot reach this node: %s is the loopback address %s here, see /etc/hosts; %s"
+    log.warning(text, name, name.host, address, problem)
+    return address
+
+
+def _is_own_name(host: str) -> bool:
+    """Return whether ``host`` is the name of this host, with or without its domain."""
+    return host.partition(".")[0].lower() == socket.gethostname().partition(".")[0].lower()
+
+
+def _is_free(address: str, port: int) -> bool:
+    try:
+        TcpPort(address, port).close()
+    except OSError:
+        return False
+    return True
