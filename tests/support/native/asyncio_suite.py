@@ -54,6 +54,9 @@ REPEATED = {
     "SubprocessSafeWatcherTests",
 }
 
+# These tests count the turns of the event loop. A Process may take several steps in one turn.
+COUNTS_TURNS = {"test.test_asyncio.test_staggered.StaggeredTests.test_cancelled"}
+
 HANG_S = 300.0
 
 CreateTask = Callable[..., Any]
@@ -116,7 +119,8 @@ def replaces(loop: Any, coro: Any) -> bool:
 
 def run_module(name: str) -> Count:
     classes = unittest.defaultTestLoader.loadTestsFromName(f"test.test_asyncio.{name}")
-    suite = unittest.TestSuite(each for each in classes if not {type(test).__name__ for test in each} & REPEATED)
+    tests = [test for each in classes for test in each if type(test).__name__ not in REPEATED]
+    suite = unittest.TestSuite(test for test in tests if test.id() not in COUNTS_TURNS)
     result = unittest.TestResult()
     suite.run(result)
     bad = [*result.failures, *result.errors, *((test, "unexpected success") for test in result.unexpectedSuccesses)]
