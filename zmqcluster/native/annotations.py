@@ -1,6 +1,6 @@
 """The classes that annotations name: ``list[Order] | None`` names ``list`` and ``Order``.
 
-Nothing is evaluated. An annotation that is text is parsed, and its names are looked up.
+Nothing is evaluated. An annotation that is text is parsed, and its names are looked up, which performs lazy imports.
 """
 
 import ast
@@ -10,8 +10,11 @@ import sys
 from annotationlib import Format, get_annotations
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import InitVar
 from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin
+
+from zmqcluster.support.lazy_imports import resolved
 
 Scope = Mapping[str, Any]
 
@@ -127,7 +130,10 @@ def _subscripted(node: ast.Subscript, origin: object) -> list[ast.AST]:
 
 def _look_up(node: ast.AST, scope: Scope) -> object:
     if isinstance(node, ast.Name):
-        return scope.get(node.id, _Undefined(node.id))
+        undefined = _Undefined(node.id)
+        return resolved(scope.get(node.id, undefined), undefined)
     if isinstance(node, ast.Attribute):
-        return getattr(_look_up(node.value, scope), node.attr, _Undefined(node.attr))
+        with suppress(AttributeError, ImportError):  # the attribute of a module may be a lazy import
+            return getattr(_look_up(node.value, scope), node.attr)
+        return _Undefined(node.attr)
     return None

@@ -22,6 +22,7 @@ import threading
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from datetime import date
+from functools import partial
 from itertools import chain
 from typing import Any
 
@@ -44,7 +45,7 @@ from zmqcluster.native.shapes.library_shape import LibraryShape
 from zmqcluster.native.shapes.numpy_shapes import NUMPY_PREFIX
 from zmqcluster.native.shapes.shape import is_in_optional_part
 from zmqcluster.native.wire_names import imported_module, wire_name
-from zmqcluster.support.lazy_imports import import_all, import_common
+from zmqcluster.support.lazy_imports import find_lazily_imported, import_all, import_common, import_if_lazy
 
 STORED_UNDECLARED = (
     "a stored value has the class {}, which this program does not declare. It can be read only while the class has "
@@ -143,11 +144,19 @@ def find_by_tag(tag: str) -> MessageType | None:
         import_common()  # what the program has not used of this package
         if tag not in MESSAGE_TYPES_BY_TAG:
             import_all()
+        if tag not in MESSAGE_TYPES_BY_TAG:
+            return find_lazily_imported(tag.partition(":")[0], partial(MESSAGE_TYPES_BY_TAG.get, tag))
+    elif import_if_lazy(tag.partition(":")[0]):  # only that module, because a Bus often gets classes that it lacks
+        return find_by_tag(tag)
     return MESSAGE_TYPES_BY_TAG.get(tag)
 
 
 def find_stored(tag: str) -> MessageType | None:
     """As ``find_by_tag``, but an undeclared class of an imported module is found too, and before a moved one."""
+    return _find_stored(tag) or find_lazily_imported(tag.partition(":")[0], partial(_find_stored, tag))
+
+
+def _find_stored(tag: str) -> MessageType | None:
     cls = _class_named(tag)
     with _lock:
         is_undeclared = cls is not None and can_register(cls) and not _is_declared(cls)

@@ -20,6 +20,7 @@ from zmqcluster.native.message_types import (
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import is_attrs, record_fields
 from zmqcluster.native.wire_names import wire_name
+from zmqcluster.support.lazy_imports import resolved
 
 MOVED_MAX = 1_000
 # A field of one of their classes, such as BaseModel or Enum, does not declare all its subclasses.
@@ -170,8 +171,8 @@ class DeclaredClasses:
 
 
 def class_in(module: object, name: str) -> type[Any] | None:
-    """Return the class with a qualified name. No code of the module runs."""
+    """Return the class with a qualified name. No code of the module runs, other than a lazy import."""
     found = module
     for part in name.split("."):
-        found = getattr(found, "__dict__", {}).get(part)
+        found = resolved(getattr(found, "__dict__", {}).get(part))
     return found if isinstance(found, type) else None

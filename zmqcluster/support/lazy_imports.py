@@ -3,12 +3,20 @@
 The public names of the package are lazy, so a program that uses no durable workers never imports their code.
 ``import_common`` and ``import_all`` import them early, so that no first use blocks an event loop.
 
+A program's own lazy imports must not change what the package does. The dict of a module may hold a placeholder, so
+read a program's names through ``resolved``. A module may be missing from ``sys.modules`` although the program imports
+it, so search for a program's classes and functions through ``find_lazily_imported``.
+
 Source: PEP 810.
 """
 
 import sys
-from collections.abc import Callable, Mapping
-from types import LazyImportType
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from importlib import import_module
+from itertools import accumulate
+from types import LazyImportType, ModuleType
+from typing import Any
 
 PACKAGE = "zmqcluster"
 DURABLE_PACKAGE = "zmqcluster.durable"
@@ -22,6 +30,9 @@ RARE = (
     "zmqcluster.network.etcd",
     "zmqcluster.program",
 )
+
+# The numbers of modules and of lazy imports when the program had no lazy import left, so that a search is needless.
+_counts_when_complete = (0, 0)
 
 
 def is_durable(module: str) -> bool:
@@ -50,11 +61,74 @@ def placeholders_in(names: Mapping[str, object]) -> dict[str, str]:
     return {name: repr(value).split("'")[1] for name, value in dict(names).items() if type(value) is LazyImportType}
 
 
+def resolved(value: Any, default: Any = None) -> Any:
+    """Return ``value``, or import and return what a placeholder stands for. Return ``default`` if that import fails."""
+    if type(value) is not LazyImportType:
+        return value
+    try:
+        return value.resolve()
+    except Exception:  # the program gets this error at its own first use of the name
+        return default
+
+
+def import_if_lazy(module: str) -> bool:
+    """Import ``module`` and its packages, as far as a lazy import names them. Return whether any was imported."""
+    has_imported = False
+    for name in accumulate(module.split("."), "{}.{}".format):
+        if name in sys.lazy_modules and name not in sys.modules and not _is_within(name, PACKAGE):
+            with suppress(Exception):  # as in ``resolved``
+                import_module(name)
+                has_imported = True
+    return has_imported
+
+
+def find_lazily_imported[T](module: str, find: Callable[[], T | None]) -> T | None:
+    """Perform the program's lazy imports, that of ``module`` first, until ``find`` returns something or none is left.
+
+    Only what an import statement names is imported, so stored or received data cannot choose other code to run.
+    """
+    global _counts_when_complete
+    if import_if_lazy(module) and (found := find()) is not None:
+        return found
+    while _counts_when_complete != (counts := (len(sys.modules), len(sys.lazy_modules))):
+        for owner, name in _lazy_names_of_program():
+            with suppress(Exception):  # as in ``resolved``
+                getattr(owner, name)
+            if (found := find()) is not None:
+                return found
+        _counts_when_complete = counts
+    return None
+
+
+def _lazy_names_of_program() -> Iterator[tuple[ModuleType, str]]:
+    """Yield each placeholder of the modules that are not libraries, as its module and its name."""
+    for module_name, module in sys.modules.copy().items():
+        package = module_name.partition(".")[0]
+        # A subclass of ModuleType may load its module when it is read.
+        if type(module) is ModuleType and package != PACKAGE and package not in sys.stdlib_module_names:
+            file = str(vars(module).get("__file__"))
+            if "/site-packages/" not in file and "/dist-packages/" not in file:
+                yield from ((module, name) for name in placeholders_in(vars(module)))
+
+
 def _import_public_names(is_wanted: Callable[[str], bool]) -> None:
     package = sys.modules[PACKAGE]
     for name, target in placeholders_in(vars(package)).items():
         if is_wanted(target):
             getattr(package, name)
+    if sys.get_lazy_imports() == "all":
+        _import_inner_modules(is_wanted)
+
+
+def _import_inner_modules(is_wanted: Callable[[str], bool]) -> None:
+    """Import what the loaded modules would have imported without ``-X lazy_imports=all``. These register messages."""
+    done: set[str] = set()
+    while modules := sorted(name for name in sys.modules.copy() if _is_within(name, PACKAGE) and name not in done):
+        done.update(modules)
+        for names in (vars(sys.modules[module]) for module in modules):
+            for name, target in placeholders_in(names).items():
+                if _is_within(target, PACKAGE) and is_wanted(target):
+                    resolved(names[name])  # one that needs a missing extra fails at its use
 
 
 def _is_within(module: str, *packages: str) -> bool:

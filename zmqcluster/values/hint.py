@@ -6,24 +6,27 @@ An annotation that is text is evaluated, as by ``typing.get_type_hints``, but a 
 import collections.abc
 import dataclasses
 import datetime
+import decimal
+import pathlib
 import sys
 import typing
+import uuid
 from collections.abc import Mapping
 from decimal import Decimal
 from pathlib import Path
 from types import MappingProxyType, UnionType
-from typing import Annotated, Any, LiteralString, NamedTuple, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, LiteralString, NamedTuple, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
 from zmqcluster.native.annotations import Scope, annotations_of, scope_of
 from zmqcluster.native.declarations import find_by_name
+from zmqcluster.support.lazy_imports import resolved
 
 # What a name stands for that a module imports only ``if TYPE_CHECKING``, unless a declared class has it.
 STANDARD_NAMES: dict[str, Any] = {
     **{name: getattr(module, name) for module in (typing, datetime) for name in module.__all__ if name in vars(module)},
     **{name: cls for name, cls in vars(collections.abc).items() if isinstance(cls, type)},
-    **{cls.__name__: cls for cls in (Decimal, Path, UUID)},
-    **{name: sys.modules[name] for name in ("collections", "decimal", "pathlib", "typing", "uuid")},
+    **{each.__name__: each for each in (Decimal, Path, UUID, collections, decimal, pathlib, typing, uuid)},
 }
 QUALIFIERS = (".Required", ".NotRequired", ".ReadOnly", ".Final", ".ClassVar")  # typing_extensions has its own
 NOTHING: Mapping[Any, Any] = MappingProxyType({})
@@ -76,6 +79,8 @@ class Hint(NamedTuple):
         hint = inner.annotation
         if isinstance(hint, TypeVar):
             return Union, [inner._of(each) for each in hint.__constraints__ or [hint.__bound__ or Any]]
+        if isinstance(hint, sentinel):  # as in ``int | MISSING``
+            return Literal, [inner]
         origin = get_origin(hint) or hint
         arguments = [inner._of(each) for each in get_args(hint)]
         if origin is Annotated:
@@ -128,8 +133,8 @@ class _Names(dict[str, Any]):
         self._scope = scope
 
     def __missing__(self, name: str) -> Any:
-        if name in self._scope:
-            return self._scope[name]
+        if (found := resolved(self._scope.get(name, Undefined), Undefined)) is not Undefined:
+            return found
         if (declared := find_by_name(name)) is not None:
             return declared
         return STANDARD_NAMES.get(name) or type(name, (Undefined,), {})

@@ -1,8 +1,9 @@
 """Release: tells the code that this process runs from that of another deploy.
 
 Its digest covers the Python files of the program and its libraries. It depends neither on their paths nor on their
-times, so it is the same on each host. It covers the imported modules, and the other files in the folder of each
-imported package: Django imports an app's tasks.py only for its first task. It does not cover the environment.
+times, so it is the same on each host. It covers the imported modules, the lazily imported top-level ones, and the other
+files in the folder of each such package: Django imports an app's tasks.py only for its first task. It does not cover
+the environment.
 
 A *mark* stands for a release and the code of one job, which a notebook or a test may change without changing a file.
 """
@@ -12,6 +13,7 @@ import inspect
 import sys
 from collections.abc import Callable, Iterable
 from functools import cache, cached_property
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -49,11 +51,13 @@ class Release:
 @cache
 def running_release() -> Release:
     """Return the release with the modules that were imported at the first call."""
-    return Release(sys.modules)
+    return Release({*sys.modules, *sys.lazy_modules})
 
 
 def _files_of(module_name: str) -> list[Path]:
     file = inspect.getattr_static(sys.modules.get(module_name), "__file__", None)  # getattr would load a lazy module
+    if module_name not in sys.modules and "." not in module_name:  # ``find_spec`` would import a module's package
+        file = getattr(find_spec(module_name), "origin", None)
     if not isinstance(file, str) or not file.endswith(".py"):
         return []
     path = Path(file)

@@ -31,8 +31,9 @@ from zmqcluster.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, heads_
 from zmqcluster.durable.rows.table import Table
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.native.annotations import Scope, named_by
+from zmqcluster.native.annotations import Scope, annotations_of, named_by
 from zmqcluster.stores.row_store import Stage
+from zmqcluster.support.lazy_imports import resolved
 
 ORDERED_KEYS = (str, bytes, int, tuple)  # a prefix or a bound of another type would match nothing
 CLASSES: dict[str, type[Collection]] = {Log._TYPE: Log, Table._TYPE: Table}
@@ -90,7 +91,7 @@ def _is_one_type(hint: Any, scope: Scope, depth: int = 0) -> bool:
     if hasattr(outer, "__supertype__"):  # a NewType
         return _is_one_type(outer.__supertype__, scope, depth + 1)
     if isinstance(outer, type) and issubclass(outer, tuple):  # a NamedTuple
-        return _is_one_type(GenericAlias(tuple, (*getattr(outer, "__annotations__", {}).values(),)), scope, depth + 1)
+        return _is_one_type(GenericAlias(tuple, (*annotations_of(outer).values(),)), scope, depth + 1)
     return outer is ... or (isinstance(outer, type) and issubclass(outer, str | bytes | int | UUID | date))
 
 
@@ -127,7 +128,7 @@ def _split_text(text: str, extra_names: dict[str, Any], scope: Scope, depth: int
     if not isinstance(node, ast.Name | ast.Attribute):
         return None, []
     first, *others = ast.unparse(node).split(".")
-    outer = extra_names.get(first, scope.get(first))
+    outer = resolved(extra_names.get(first, scope.get(first)))
     if outer is None and first in ("zc", "zmqcluster"):  # imported in a function, or only for type checkers
         outer = SimpleNamespace(Log=Log, Table=Table)
     for name in others:

@@ -30,7 +30,7 @@ def base64_pairs(annotations: Mapping[str, object]) -> tuple[object, ...]:
 
 def annotations_of_fields(cls: type[Any]) -> dict[str, Any]:
     """Return those of a dataclass, an attrs class or a Struct. Texts are evaluated only if one names such a type."""
-    if "pydantic.types" not in sys.modules:
+    if "pydantic.types" not in sys.modules and sys.lazy_modules.isdisjoint(("pydantic", "pydantic.types")):
         return {}
     annotations = {name: each for base in reversed(cls.__mro__) for name, each in annotations_of(base).items()}
     if any(isinstance(each, str) and "Base64" in each for each in annotations.values()):

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from zmqcluster.native.annotations import annotations_of
 from zmqcluster.native.shapes.shape import Shape
 
 
@@ -21,7 +22,7 @@ class TupleShape(Shape):
         return name in self.defaults
 
     def annotation(self, name: str) -> object:
-        hint = getattr(self.cls, "__annotations__", {}).get(name)
+        hint = annotations_of(self.cls).get(name)
         return getattr(hint, "__forward_arg__", hint)
 
     def assemble(self, fields: dict[str, Any], others: dict[str, Any], must_derive: bool) -> Any:

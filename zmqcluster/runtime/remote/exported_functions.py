@@ -18,7 +18,7 @@ from typing import Any, overload
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
-from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
+from zmqcluster.support.lazy_imports import find_lazily_imported, import_all, import_common, uses_durable
 
 Function = Callable[..., Any] | str  # the function, or the name under which it is exported
 
@@ -99,7 +99,7 @@ def exported_function(name: str, allowed: Sequence[str] = ()) -> Callable[..., A
     module, _, qualname = name.partition(":")
     if qualname and any(module == prefix or module.startswith(f"{prefix}.") for prefix in allowed):
         return _function_of(module, qualname)
-    return None
+    return find_lazily_imported(module, lambda: _exported.get(name))
 
 
 def _function_of(module: str, qualname: str) -> Callable[..., Any] | None:

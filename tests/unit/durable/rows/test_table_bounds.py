@@ -105,3 +105,21 @@ async def test_errors_have_no_value_of_a_bound(name: str, key: Any, bounds: dict
 async def test_a_union_allows_a_type_that_no_key_has_yet_except_in_a_view() -> None:
     *in_handler, in_view = await results("mixed", [(1, 1)], {"prefix": ("a",)})
     assert in_handler == [[], []] and "prefix has a str" in in_view
+
+
+async def test_key_may_have_a_field_whose_type_is_imported_only_for_type_checkers() -> None:
+    class Place(NamedTuple):
+        row: Row  # noqa: F821
+        number: int
+
+    class Hall(zc.GenServer, durable="test hall"):
+        places: zc.Table[Place, int]
+
+        @zc.call
+        async def book(self) -> int:
+            self.places[Place("a", 1)] = 5
+            return await self.places.count()
+
+    hall = await Hall.start(name="main")
+    assert await hall.book() == 1
+    await zc.stop(hall)

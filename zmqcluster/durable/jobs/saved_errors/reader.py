@@ -23,7 +23,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from enum import EnumType
-from functools import lru_cache, reduce
+from functools import lru_cache, partial, reduce
 from inspect import getattr_static
 from pathlib import Path
 from types import GetSetDescriptorType, MemberDescriptorType
@@ -35,7 +35,8 @@ from zmqcluster.durable.jobs.saved_errors.secrets import text_of
 from zmqcluster.durable.jobs.saved_errors.writer import DETAILS, LINE_ERRORS, Part
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.codec import decode_stored
-from zmqcluster.native.wire_names import present_module, wire_name
+from zmqcluster.native.wire_names import imported_module, present_module, wire_name
+from zmqcluster.support.lazy_imports import find_lazily_imported
 
 NO_CLASS = "its class is not loaded"
 LOST = (
@@ -111,9 +112,12 @@ def _enum(module: str, qualname: str, name: str) -> Any:
 def find_class(module: str, qualname: str) -> object:
     """Return a class of a loaded module, or one that a loaded package above it exports, perhaps lazily; else None.
 
-    An ``except`` can name no other. Nothing is imported here: stored data must not choose code to run.
+    An ``except`` can name no other. Only the program's lazy imports are performed: stored data must not choose code to
+    run.
     """
     module = present_module(module)
+    if imported_module(module) is None:
+        find_lazily_imported(module, partial(imported_module, module))
     names = qualname.split(".")
     while module and all(each.lstrip("_")[:1].isupper() for each in names):  # not the name of a lazy submodule
         with suppress(Exception):  # it is not loaded, or lacks the class
