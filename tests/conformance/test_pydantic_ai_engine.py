@@ -11,7 +11,7 @@ from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 import zmqcluster as zc
 from zmqcluster.durable.jobs.api import current_steps
 from zmqcluster.pydantic_ai import JobDurability
-from zmqcluster.tools.commands.readable_jobs import jobs_with_steps
+from zmqcluster.tools.commands.workers.readable import jobs_with_steps
 
 
 class Cell(zc.GenServer, durable="engine cells"):

@@ -13,7 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.running import run
 from zmqcluster.__main__ import main as command
-from zmqcluster.tools.commands.export_edits import check_unedited
+from zmqcluster.tools.commands.workers.export_file import check_unedited
 
 EXPORT = Path(__file__).with_name("saved_formats") / "format_2_repaired_jobs.jsonl"
 INFO_0_2 = "c7230b99ab64757261626c652e6a6f62a161a3706179a772756e6e696e670102c0a0c7010190"

@@ -17,8 +17,7 @@ import zmqcluster as zc
 from tests.support.durable.accounts import Entry
 from tests.support.running import run
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.tools.commands.state_export import export_states
-from zmqcluster.tools.commands.state_import import import_states
+from zmqcluster.tools.commands.workers.states import export_states, import_states
 
 KIND = "edited"
 TEXTS = st.sampled_from(["", "19 EUR", "{name} pays 19", "{1, 2}", "frozenset({1, 2})", "it's", "\u2028\x1b", "NaN"])

@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 from zmqcluster.durable.indexes.keys import TYPE_NAMES, encode_value, first_value
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.declarations import declare
-from zmqcluster.tools.commands.printed_values import readings_of
+from zmqcluster.tools.commands.workers.find import readings_of
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 

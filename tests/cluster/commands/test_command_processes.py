@@ -10,7 +10,7 @@ import pytest
 from tests.support.command_line.commands import READY_S_MAX, CommandHost, command_host
 from tests.support.node_process import ROOT, free_port
 from zmqcluster.errors import ConfigError
-from zmqcluster.tools.commands.node_processes import count_of, names_of
+from zmqcluster.tools.commands.node import count_of, names_of
 
 pytestmark = pytest.mark.cluster
 

@@ -32,8 +32,7 @@ from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import SimulatedStore, Simulation
-from zmqcluster.tools.commands.job_repairs import JobRepairs
-from zmqcluster.tools.commands.job_selection import JobSelection
+from zmqcluster.tools.commands.workers.jobs import JobRepairs, JobSelection
 from zmqcluster.tools.monitoring.open_work.unasked_backlog import UnaskedBacklog
 from zmqcluster.tools.monitoring.saved_worker import shown_letter
 from zmqcluster.tools.monitoring.shown_values import ShownValues

@@ -23,7 +23,7 @@ from tests.support.node_process import ROOT
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.core import split_enum_values
 from zmqcluster.native.codec import encode_noted
-from zmqcluster.tools.commands.shell_values import typed_value
+from zmqcluster.tools.commands.arguments import typed_value
 from zmqcluster.tools.monitoring.readable_state import readable_value
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 

@@ -11,27 +11,27 @@ from zmqcluster.tools.commands.cookie import COOKIE
 from zmqcluster.tools.commands.dashboard import DASHBOARD
 from zmqcluster.tools.commands.demo import DEMO
 from zmqcluster.tools.commands.doctor import DOCTOR
-from zmqcluster.tools.commands.find import FIND
-from zmqcluster.tools.commands.forget import FORGET
 from zmqcluster.tools.commands.gateway import GATEWAY
-from zmqcluster.tools.commands.indexes import INDEXES
-from zmqcluster.tools.commands.jobs import JOBS
 from zmqcluster.tools.commands.lab import LAB
-from zmqcluster.tools.commands.limits import LIMITS
 from zmqcluster.tools.commands.ls import LS
-from zmqcluster.tools.commands.mail import MAIL
 from zmqcluster.tools.commands.node import NODE
 from zmqcluster.tools.commands.ping import PING
 from zmqcluster.tools.commands.pub import PUB
 from zmqcluster.tools.commands.queues import QUEUES
 from zmqcluster.tools.commands.request import REQUEST
 from zmqcluster.tools.commands.spawn import SPAWN
-from zmqcluster.tools.commands.states import STATES
 from zmqcluster.tools.commands.tap import TAP
 from zmqcluster.tools.commands.top import TOP
 from zmqcluster.tools.commands.topics import TOPICS
 from zmqcluster.tools.commands.up import UP
 from zmqcluster.tools.commands.upgrade import UPGRADE
+from zmqcluster.tools.commands.workers.find import FIND
+from zmqcluster.tools.commands.workers.forget import FORGET
+from zmqcluster.tools.commands.workers.indexes import INDEXES
+from zmqcluster.tools.commands.workers.jobs import JOBS
+from zmqcluster.tools.commands.workers.limits import LIMITS
+from zmqcluster.tools.commands.workers.mail import MAIL
+from zmqcluster.tools.commands.workers.states import STATES
 
 GROUPS: Mapping[str, Mapping[str, Command]] = {
     "running programs": {"up": UP, "node": NODE, "config": CONFIG, "cookie": COOKIE, "demo": DEMO},

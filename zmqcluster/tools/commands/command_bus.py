@@ -23,8 +23,8 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.topologies import Topology
+from zmqcluster.tools.commands.chosen_cluster import check_scope, nodes_of_this_host
 from zmqcluster.tools.commands.command import Options, add_security, print_remark, security_of
-from zmqcluster.tools.commands.running_scopes import check_scope, nodes_of_this_host
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import TIMEOUT_S, full_name_of
 

@@ -19,8 +19,8 @@ from dataclasses import replace
 from zmqcluster.errors import ConfigError, ConnectionFailed, NoProcessError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name
+from zmqcluster.tools.commands.chosen_cluster import required_nodes_of_this_host
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_text, security_of
-from zmqcluster.tools.commands.running_scopes import required_nodes_of_this_host
 from zmqcluster.tools.dashboard.checkup import check_up
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.connection_diagnosis import CAUSES, FIREWALL, PORT, Diagnosis

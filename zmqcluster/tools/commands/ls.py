@@ -17,6 +17,7 @@ from dataclasses import asdict
 from zmqcluster.network.protocol.session.handshake import OTHER_CLUSTER
 from zmqcluster.network.transport.run_directory import RunDirectories
 from zmqcluster.runtime.current_node import node
+from zmqcluster.tools.commands.chosen_cluster import security_to_watch
 from zmqcluster.tools.commands.command import (
     EVERY_S,
     Command,
@@ -27,7 +28,6 @@ from zmqcluster.tools.commands.command import (
     print_text,
     security_of,
 )
-from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.monitoring.cluster_nodes import MemberRow, list_members, members_table, overviews
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.host_nodes import HostRow, list_nodes, nodes_table

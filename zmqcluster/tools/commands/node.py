@@ -9,12 +9,15 @@ As with ``zc.run``, it shuts down gracefully on SIGTERM and SIGINT, and when the
 import argparse
 import asyncio
 import logging
+import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Any, Unpack
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.discovery import Discovery
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.discovery.static import Static
@@ -24,28 +27,47 @@ from zmqcluster.program.run import is_children, run
 from zmqcluster.program.running_node import SERVICES
 from zmqcluster.program.settings import TIMINGS, find_settings
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.first_process import ON_OWN_END
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
+from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.own_command import python_arguments
-from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, print_text, security_of
-from zmqcluster.tools.commands.node_processes import (
-    Service,
-    claim_child_role,
-    count_of,
-    names_of,
-    run_child,
-    run_parent,
+from zmqcluster.support.system.processes import usable_cores_count
+from zmqcluster.support.up_channel import is_under_up
+from zmqcluster.tools.commands.command import (
+    DONE,
+    WRONG,
+    Command,
+    Options,
+    add_security,
+    print_remark,
+    print_text,
+    security_of,
 )
+from zmqcluster.tools.launcher.guardian import Guardian
+from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
+from zmqcluster.tools.launcher.program_run import ProgramSpec
+from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
 from zmqcluster.values.converter import Misfit
 
+log = logging.getLogger("zmqcluster.node")
+
 NAMELESS = "the node needs a name: write it after `node`, or set ZMQCLUSTER_NAME"
 REPLACED = "zmqcluster: {0} is not run, because only the last --app counts. To run it with {1}, name a list of both"
 
+FINISHED = 113  # a child's exit code if its program has finished; it exits with 0 also after a stray SIGTERM
+CHILD_VARIABLE = "_ZMQCLUSTER_CHILD"
+
+type Service = Callable[[], Coroutine[Any, Any, None]]
+
+
+# --- the command
+
 
 class StoreLast(argparse.Action):
-    """Keeps the last value, so that a script can override an earlier one, and warns that this is not run."""
+    """Keeps the last value, so that a script can override an earlier one, and warns that the earlier one is not run."""
 
     def __call__(self, parser: argparse.ArgumentParser, options: Options, value: Any, flag: str | None = None) -> None:
         earlier = getattr(options, self.dest, None)
@@ -189,3 +211,88 @@ async def _announce() -> None:
 
 
 NODE = Command("run a node until SIGTERM or SIGINT", _configure, _perform, is_endless=lambda _: True)
+
+
+# --- --processes and --reload: nodes as the children of the launcher
+#
+#     parent ──> shop@10.0.0.5:7100, shop@10.0.0.5:7101, ...    each with the arguments of the command
+#            <── its program has finished, or a setting is wrong: not restarted
+#            <── any other exit, also with code 0: restarted, however often it fails
+#     SIGTERM, SIGINT ──> all of them shut down gracefully
+#
+# The parent never imports the program. The children know each other's names, and share the parent's streams.
+
+
+def count_of(text: str) -> int:
+    """Return the number of processes: ``auto`` is the number of cores that this process may use."""
+    if text == "auto":
+        return usable_cores_count()
+    if not text.isdecimal() or not 1 <= int(text) <= 1000:
+        raise ConfigError(f"--processes is a number from 1 to 1000, or auto, not {text!r}")
+    return int(text)
+
+
+def names_of(first: str, count: int, *, any_port: bool = False) -> list[str]:
+    """Return the names of the nodes: with the next ports, or with numbers if the first has no port and needs none.
+
+    Args:
+        any_port: a topology, such as ``Local``, finds nodes at any port.
+    """
+    name = NodeName.parse(first)
+    if name.port is None and not any_port:
+        return [first, *(f"{first}:{DEFAULT_PORT + number}" for number in range(1, count))]
+    if name.port is None:
+        return [first, *(f"{name.name}-{number}@{first.partition('@')[2]}" for number in range(2, count + 1))]
+    return [NodeName.parse(f"{first.rpartition(':')[0]}:{name.port + number}") for number in range(count)]
+
+
+def run_parent(command: Sequence[str], names: Sequence[str], health: str | None, *, reloads: bool) -> int:
+    """Run the command again for each name, or once if there are no names. Return the greatest final exit code."""
+    specs = [_sibling(command, names, number, health) for number in range(len(names))]
+    specs = specs or [ProgramSpec("the node", command, {CHILD_VARIABLE: "1"})]
+    policy = LaunchPolicy(stop_ms=stop_time_ms(), done_code=FINISHED, fatal_code=WRONG, reloads=reloads)
+    if reloads:
+        log.info("watching the Python files in %s", os.getcwd())
+    # When ``up`` kills this process, it cannot reach the nodes. They must be gone before it exits or starts new ones.
+    grace_s = 0 if is_under_up() else policy.stop_ms / 1000
+    with closing(Guardian(grace_s)) as guardian:
+        launcher = Launcher([specs], policy, guardian, _log_note)
+        asyncio.run(launcher.run())
+    return max(map(abs, launcher.supervision.final_codes), default=DONE)
+
+
+def _sibling(command: Sequence[str], names: Sequence[str], number: int, health: str | None) -> ProgramSpec:
+    environment = {CHILD_VARIABLE: "1"}
+    if health:
+        host, _, port = health.rpartition(":")
+        environment["ZMQCLUSTER_HEALTH"] = f"{host}:{int(port) + number}"
+    return ProgramSpec(names[number], [*command, "--siblings", ",".join(names), "--number", str(number)], environment)
+
+
+def _log_note(note: ProgramNote) -> None:
+    text = note.text if note.name is None else f"{note.name} {note.text}"
+    log.log(logging.WARNING if note.is_failure else logging.INFO, "%s", text)
+
+
+def claim_child_role() -> bool:
+    """Return whether ``run_parent`` has started this process. Its own children do not inherit the role."""
+    return os.environ.pop(CHILD_VARIABLE, None) is not None
+
+
+def run_child(run_node: Callable[[Service], object]) -> int:
+    """Run the node of a child with this further service. Return the exit code for the parent."""
+    code = DONE
+
+    def on_own_end() -> None:
+        nonlocal code
+        code = FINISHED
+
+    async def watch_program() -> None:
+        node().scheduler.node_local[ON_OWN_END] = on_own_end
+
+    try:
+        run_node(watch_program)
+    except SystemExit as end:
+        if end.code not in (None, DONE):
+            raise
+    return code

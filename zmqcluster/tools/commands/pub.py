@@ -15,10 +15,10 @@ from typing import TextIO
 from zmqcluster.bus.checks import checked_topic
 from zmqcluster.errors import ConfigError, FrameTooLarge, UsageError
 from zmqcluster.native.notes import Undecoded
+from zmqcluster.tools.commands.arguments import typed_value
 from zmqcluster.tools.commands.command import Command, Options, print_remark, utf_8_text
 from zmqcluster.tools.commands.command_bus import CommandBus, add_bus_options
-from zmqcluster.tools.commands.recording import RecordedLine, read_lines
-from zmqcluster.tools.commands.shell_values import typed_value
+from zmqcluster.tools.commands.tap_lines import RecordedLine, read_lines
 
 SLEEP_S_MAX = 3600.0  # ``time.sleep`` refuses centuries
 CHECKED_TOPICS_MAX = 20  # of a recording

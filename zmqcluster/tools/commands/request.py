@@ -12,9 +12,9 @@ from zmqcluster.bus.checks import checked_service_name
 from zmqcluster.core import split_enum_values
 from zmqcluster.errors import ConfigError, NoMember, RemoteError, UsageError
 from zmqcluster.native.codec import encode
+from zmqcluster.tools.commands.arguments import typed_value
 from zmqcluster.tools.commands.command import Command, Options, non_negative, to_json, utf_8_text
 from zmqcluster.tools.commands.command_bus import CommandBus, add_bus_options
-from zmqcluster.tools.commands.shell_values import typed_value
 from zmqcluster.tools.commands.tap_lines import UNREADABLE, readable_message
 from zmqcluster.tools.monitoring.readable_state import shown
 

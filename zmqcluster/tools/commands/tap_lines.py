@@ -1,4 +1,4 @@
-"""The three forms of a line of ``tap``. recording.py reads the last two.
+"""The three forms of a line of ``tap``. A *recording* has lines of the last two, which ``pub`` reads and replays.
 
     text     09:30:00.250  ticks.gold  Tick(price="2450.10")  from feed@127.0.0.1
     JSON     {"time": "...", "topic": "ticks.gold", "publisher": "...", "message": {"$class": "market:Tick", ...}}
@@ -7,15 +7,23 @@
 Invariant: each broadcast becomes one line, whatever its bytes are.
 """
 
+import json
 import struct
-from base64 import b64encode
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, TextIO
 
-from zmqcluster.errors import DecodeError
+from zmqcluster.bus.checks import checked_topic
+from zmqcluster.bus.headers import checked_headers
+from zmqcluster.errors import ClusterError, ConfigError, DecodeError
+from zmqcluster.native.codec import ENUM_HEADER, encode, split_parts
+from zmqcluster.support.constants import MASK, MESSAGE_BYTES_MAX
 from zmqcluster.support.shown_text import printable
+from zmqcluster.tools.commands.arguments import STRICT_JSON
 from zmqcluster.tools.commands.command import to_json
 from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
@@ -29,6 +37,15 @@ UNREADABLE = (DecodeError, TypeError, ValueError, RecursionError)
 FIRST_COUNT = 6
 DTYPES = ("b1", "f2", "f4", "f8", "i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8")  # without their byte order
 STRUCT_CODES: dict[str, str] = dict(zip(DTYPES, "?efdbhiqBHIQ", strict=True))
+
+LINE_CHARS_MAX = 2 * MESSAGE_BYTES_MAX
+CONTENTS = ("message", "payload", "lost", "unreadable")
+EXAMPLE = '{"topic": "ticks.gold", "message": 2650}'
+USE_EXACT = "record with tap --exact"
+LIST_OF_ONE = b"\x91"
+
+
+# --- writing
 
 
 @dataclass(slots=True)
@@ -141,3 +158,117 @@ def _first_items(dtype: object, content: bytes) -> list[Any]:
     item = struct.Struct(f"{'>' if dtype[0] == '>' else '<'}{code}")
     count = min(FIRST_COUNT, len(content) // item.size)
     return [number for (number,) in item.iter_unpack(content[: count * item.size])]
+
+
+# --- reading a recording
+#
+# Rule: a line that lacks a part of its message is refused. The content tells, so that also holds for the recordings of
+# earlier releases, and a person can fill in what was masked.
+
+
+@dataclass(frozen=True, slots=True)
+class RecordedLine:
+    """One line of a recording.
+
+    Attributes:
+        payload: None where the tap has lost broadcasts.
+        time_s: 0 unless the times were asked for.
+        is_inexact: a tap has turned its message into JSON.
+        headers: those that the payload needs.
+    """
+
+    number: int
+    topic: str = ""
+    payload: bytes | None = None
+    time_s: float = 0.0
+    is_inexact: bool = False
+    headers: dict[str, str] | None = None
+
+
+def read_lines(file: TextIO, *, needs_time: bool) -> Iterator[RecordedLine]:
+    """Yield the lines that are not empty. Raises ConfigError with the number of the first bad one."""
+    for number, text in enumerate(iter(partial(file.readline, LINE_CHARS_MAX), ""), 1):
+        if len(text) == LINE_CHARS_MAX:
+            raise ConfigError(f"line {number}: it is longer than any message")
+        bare = text.removeprefix("\ufeff").strip()  # files that were joined have a byte order mark each
+        if not bare:
+            continue
+        try:
+            yield _line_of(number, _fields_of(bare), needs_time)
+        except ClusterError as error:
+            raise ConfigError(f"line {number}: {error}") from None
+        except RecursionError:
+            raise ConfigError(f"line {number}: it is nested too deeply") from None
+
+
+def _fields_of(text: str) -> dict[str, Any]:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ConfigError("it is not UTF-8 text: save the recording as UTF-8") from None
+    if not text.startswith("{"):
+        raise ConfigError(f"it is not an object of JSON such as {EXAMPLE}, which tap writes to a file or a pipe")
+    try:
+        fields: dict[str, Any] = STRICT_JSON.decode(text)
+    except json.JSONDecodeError as error:
+        raise ConfigError(f"it is not one complete object of JSON ({error.msg}: column {error.colno})") from None
+    return fields
+
+
+def _line_of(number: int, fields: dict[str, Any], needs_time: bool) -> RecordedLine:
+    if "topic" not in fields or sum(name in fields for name in CONTENTS) != 1:
+        raise ConfigError(f"it needs a 'topic', and either a 'message' or a 'payload', but has {list(fields)!r:.200}")
+    if "lost" in fields:
+        return RecordedLine(number)
+    if "unreadable" in fields:
+        raise ConfigError(f"tap could not show this message: {USE_EXACT}")
+    topic = checked_topic(fields["topic"])
+    time_s = 0.0
+    if needs_time:
+        time_s = _time_s(fields.get("time"))
+    if "payload" in fields:
+        headers = checked_headers({ENUM_HEADER: fields["enums"]}) if "enums" in fields else None
+        return RecordedLine(number, topic, _payload_of(fields["payload"]), time_s, headers=headers)
+    return RecordedLine(number, topic, encode(_value_of(fields["message"])), time_s, is_inexact="time" in fields)
+
+
+def _time_s(text: Any) -> float:
+    try:
+        moment = datetime.fromisoformat(text)
+    except (TypeError, ValueError):
+        raise ConfigError(f"--pace needs a 'time' such as 2030-01-31T09:00:00.250Z, not {text!r:.80}") from None
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+
+
+def _payload_of(text: Any) -> bytes:
+    try:
+        payload = b64decode(text, validate=True)
+        split_parts(LIST_OF_ONE + payload)  # checks that it is one whole value, without building it
+    except (TypeError, ValueError, DecodeError):
+        raise ConfigError("its 'payload' is cut or damaged. A value in JSON belongs under 'message'") from None
+    return payload
+
+
+def _value_of(shown: Any) -> Any:
+    """Return the value to publish, in which an object of a class is the dict of its fields."""
+    match shown:
+        case str() if MASK in shown:
+            raise ConfigError(f"tap has masked a part of this message: replace the {MASK}, or {USE_EXACT}")
+        case str() if shown.startswith(("b'", 'b"')) and shown.endswith(shown[1]):
+            raise ConfigError(f"tap has turned the bytes in this message into text: {USE_EXACT}")
+        case {"$class": str(tag)} if tag.startswith("numpy."):
+            raise ConfigError(f"tap has cut the array in this message: {USE_EXACT}")
+        case {"$class": "int", "hex": str(digits)}:
+            return _long_integer(digits)
+        case dict():
+            return {_value_of(name): _value_of(part) for name, part in shown.items() if name != CLASS}
+        case list():
+            return [_value_of(part) for part in shown]
+    return shown
+
+
+def _long_integer(digits: str) -> int:
+    try:
+        return int(digits, 16)
+    except ValueError:
+        raise ConfigError(f"{digits!r:.40} is not a hexadecimal number") from None

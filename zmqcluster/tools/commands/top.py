@@ -5,8 +5,8 @@ import sys
 from importlib.util import find_spec
 
 from zmqcluster.errors import ConfigError
+from zmqcluster.tools.commands.chosen_cluster import security_to_watch
 from zmqcluster.tools.commands.command import EVERY_S, Command, Options, add_security, print_text
-from zmqcluster.tools.commands.host_cluster import security_to_watch
 from zmqcluster.tools.monitoring.hidden_node import full_name_of
 from zmqcluster.tools.monitoring.top import top
 

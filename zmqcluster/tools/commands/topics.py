@@ -8,6 +8,7 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.queues.summary import UnmatchedMessages
+from zmqcluster.tools.commands.chosen_cluster import required_nodes_of_this_host, security_to_watch
 from zmqcluster.tools.commands.command import (
     Command,
     Options,
@@ -16,8 +17,6 @@ from zmqcluster.tools.commands.command import (
     print_text,
     to_json,
 )
-from zmqcluster.tools.commands.host_cluster import security_to_watch
-from zmqcluster.tools.commands.running_scopes import required_nodes_of_this_host
 from zmqcluster.tools.dashboard.checkup import check_up
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.text_table import columns, count, listed, short_duration, size

@@ -40,7 +40,7 @@ if zc.__version__ == "0.4.0":  # a test runs this campaign on that release
     from zmqcluster.commands import repair_letters  # noqa: I001  ruff does not know the old paths
     from zmqcluster.dashboard import watch
 else:
-    from zmqcluster.tools.commands import repair_letters
+    from zmqcluster.tools.commands.workers import repair_letters
     from zmqcluster.tools.dashboard import watch
 
 ACTIONS = ("scale_out", "scale_in", "cancel", "cancel_all", "retry", "rename_limits", "hold_jobs", "crash_loop")

@@ -14,8 +14,8 @@ from zmqcluster.durable.server import server_state
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
-from zmqcluster.tools.commands import job_repairs, repair_letters
-from zmqcluster.tools.commands.job_selection import JobSelection
+from zmqcluster.tools.commands.workers import jobs, repair_letters
+from zmqcluster.tools.commands.workers.jobs import JobSelection
 
 pytestmark = both_layouts
 
@@ -192,7 +192,7 @@ def test_an_enqueued_cancellation_spares_the_starts_after_it():
 def test_the_command_cancels_starts_that_the_worker_has_read_and_repeats_no_step(starts_count, monkeypatch):
     async def act(trial):
         writer = current_writer()
-        for module in (job_repairs, repair_letters):
+        for module in (jobs, repair_letters):
             monkeypatch.setattr(module, "now_ms", writer.clock.unix_ms)
         await trial.export.start("running")
         letters = [trial.dawdle.enqueue() for _ in range(10)]
@@ -200,7 +200,7 @@ def test_the_command_cancels_starts_that_the_worker_has_read_and_repeats_no_step
         await asyncio.sleep(2)
         options = argparse.Namespace(kind=KIND, key="a", id=None, repair="cancel", value=None, timeout=20, json=False)
         selection = JobSelection(writer.row_store, JobFilter.of(None, "charge", None), options, writer.clock.unix_ms())
-        assert await job_repairs.JobRepairs(writer.row_store, options).run(selection) == 0
+        assert await jobs.JobRepairs(writer.row_store, options).run(selection) == 0
 
     serve(act)
     assert STEPS == ["running"]
@@ -283,7 +283,7 @@ def test_a_handlers_cancellation_holds_if_its_node_ends_before_the_sweep(sweeps_
 def test_the_command_cancels_a_start_that_is_new_or_has_just_become_due(is_delayed, monkeypatch):
     async def act(trial):
         writer = current_writer()
-        for module in (job_repairs, repair_letters):
+        for module in (jobs, repair_letters):
             monkeypatch.setattr(module, "now_ms", writer.clock.unix_ms)
         await trial.export.start("running")
         options = argparse.Namespace(kind=KIND, key="a", id=None, repair="cancel", value=None, timeout=20, json=False)
@@ -294,7 +294,7 @@ def test_the_command_cancels_a_start_that_is_new_or_has_just_become_due(is_delay
             await asyncio.sleep(7)
         else:
             await asyncio.gather(trial.dawdle.enqueue(), trial.charge.start.enqueue("new"))
-        assert await job_repairs.JobRepairs(writer.row_store, options).run(selection) == 0
+        assert await jobs.JobRepairs(writer.row_store, options).run(selection) == 0
 
     serve(act)
     assert STEPS == ["running"]
@@ -329,7 +329,7 @@ def test_a_cancellation_is_found_after_a_brief_rest(rest, monkeypatch):
 def test_the_command_repeats_no_step_of_a_job_that_begins_after_it(is_enqueued, monkeypatch):
     async def act(trial):
         writer = current_writer()
-        for module in (job_repairs, repair_letters):
+        for module in (jobs, repair_letters):
             monkeypatch.setattr(module, "now_ms", writer.clock.unix_ms)
         letters = [trial.dawdle.enqueue()]
         if is_enqueued:
@@ -339,7 +339,7 @@ def test_the_command_repeats_no_step_of_a_job_that_begins_after_it(is_enqueued, 
         await asyncio.sleep(0.1)
         options = argparse.Namespace(kind=KIND, key="a", id=None, repair="cancel", value=None, timeout=20, json=False)
         selection = JobSelection(writer.row_store, JobFilter.of(None, "charge", None), options, writer.clock.unix_ms())
-        assert await job_repairs.JobRepairs(writer.row_store, options).run(selection) == 0
+        assert await jobs.JobRepairs(writer.row_store, options).run(selection) == 0
         if not is_enqueued:
             await trial.export.start("other")
 

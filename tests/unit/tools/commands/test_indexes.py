@@ -14,8 +14,8 @@ from tests.support.running import run
 from tests.unit.tools.commands.stored_business import Terminal
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.stores.sqlite import SqliteStore
-from zmqcluster.tools.commands import find, indexes
-from zmqcluster.tools.commands.printed_values import parse_value
+from zmqcluster.tools.commands.workers import find, indexes
+from zmqcluster.tools.commands.workers.find import parse_value
 
 KIND = "test found orders"
 

@@ -14,8 +14,9 @@ from zmqcluster.durable.jobs import host
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.tools.commands import chosen_store, job_repairs, jobs
-from zmqcluster.tools.commands.readable_jobs import ended_fields
+from zmqcluster.tools.commands import chosen_store
+from zmqcluster.tools.commands.workers import jobs
+from zmqcluster.tools.commands.workers.readable import ended_fields
 
 
 @pytest.fixture
@@ -33,8 +34,7 @@ def shop(terminal, monkeypatch):
         return terminal.run("jobs", KIND, *arguments, store="shop")
 
     world.reset()
-    for module in (jobs, job_repairs):
-        monkeypatch.setattr(module, "now_ms", lambda: wall_clock().unix_ms())
+    monkeypatch.setattr(jobs, "now_ms", lambda: wall_clock().unix_ms())
     return SimpleNamespace(
         jobs=command,
         start=lambda *plans, **key: run_checkouts(store, lambda: start(*plans, **key)),
@@ -94,7 +94,7 @@ def test_one_command_retries_more_jobs_than_a_worker_may_have(shop, terminal, mo
     shop.start(*["failed"] * 7, "sleeping", key="busy")
     world.is_down = False
     for limit, outcome in ((1, "7 skipped"), (3, "7 delivered")):
-        for module in (host, job_repairs):
+        for module in (host, jobs):
             monkeypatch.setattr(module, "JOBS_MAX", limit)
         assert shop.jobs("--retry") == (limit == 1) and outcome in terminal.err
     assert shop.serve() == [("busy", "sleeping")] and len(world.charges) == 14
@@ -186,7 +186,7 @@ def test_a_start_that_its_worker_takes_first_is_cancelled_as_a_job(shop, termina
         return await cancel_unstarted(*arguments)
 
     run(lambda: checkouts["quick"].pay.start.enqueue.after(60)("sleeping"), store=terminal.stores["shop"])
-    monkeypatch.setattr(job_repairs, "cancel_unstarted", cancel_late)
+    monkeypatch.setattr(jobs, "cancel_unstarted", cancel_late)
     assert shop.jobs("--status", "delayed", "--cancel", "--all") == 0 and "cancel delivered" in terminal.out
     assert shop.serve() == []
 

@@ -12,7 +12,8 @@ from tests.support.postgres_server import new_database
 from tests.support.running import run
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.tools.commands import chosen_store, forget, limits, repair_letters
+from zmqcluster.tools.commands import chosen_store
+from zmqcluster.tools.commands.workers import forget, limits, repair_letters
 from zmqcluster.tools.monitoring.open_work import unasked_backlog
 
 

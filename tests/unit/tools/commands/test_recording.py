@@ -14,9 +14,16 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.native.codec import encode, encode_declaring
 from zmqcluster.support import secret_text
 from zmqcluster.tools.commands import pub
-from zmqcluster.tools.commands.recording import RecordedLine, read_lines
-from zmqcluster.tools.commands.shell_values import typed_value
-from zmqcluster.tools.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
+from zmqcluster.tools.commands.arguments import typed_value
+from zmqcluster.tools.commands.tap_lines import (
+    RecordedLine,
+    TappedBroadcast,
+    TappedGap,
+    exact_line,
+    json_line,
+    read_lines,
+    text_line,
+)
 
 
 def arrival(value: object) -> TappedBroadcast:

@@ -21,7 +21,7 @@ from tests.unit.tools.commands.stored_business import Terminal
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.tools.commands import state_import
+from zmqcluster.tools.commands.workers import states
 
 Lines = list[dict[str, Any]]
 ADA = Key(KIND, "ada")
@@ -176,7 +176,7 @@ def test_an_import_that_fails_at_any_commit_leaves_whole_workers(
     def ada_in(lines: Lines) -> Lines:
         return [line for line in contents(lines) if line["name"] == "ada"]
 
-    monkeypatch.setattr(state_import, "ROWS_MAX", 3)
+    monkeypatch.setattr(states, "ROWS_MAX", 3)
     lines = terminal.export()
     for commits_count in count(1):
         store = terminal.stores["new"] = Failing()
@@ -200,7 +200,7 @@ def test_an_import_does_not_overwrite_a_commit_between_its_steps(
             await super().save([Change(ADA, "worker", self.rows[ADA][1].revision, 1, zc.encode({"balance": 1}))])
             return accepted
 
-    monkeypatch.setattr(state_import, "ROWS_MAX", 3)
+    monkeypatch.setattr(states, "ROWS_MAX", 3)
     terminal.stores["new"] = InUse()
     assert terminal.load(terminal.export()) == 1 and "in use, such as 'ada'" in terminal.err
     assert [line["state"] for line in terminal.lines("states", KIND, store="new")] == [{"balance": 1}]

@@ -31,8 +31,8 @@ from zmqcluster.tools.commands.command import (
     to_json,
     utf_8_text,
 )
-from zmqcluster.tools.commands.readable_jobs import job_lines
-from zmqcluster.tools.commands.repair_letters import POLL_S, WAIT_S, RepairLetters
+from zmqcluster.tools.commands.workers.readable import job_lines
+from zmqcluster.tools.commands.workers.repair_letters import POLL_S, WAIT_S, RepairLetters
 from zmqcluster.tools.monitoring.open_work.saved_holder import SavedHolder, read_holders, read_reservations
 from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
 from zmqcluster.tools.monitoring.open_work.unasked_backlog import READ_MAX, UnaskedBacklog

@@ -34,8 +34,8 @@ from zmqcluster.tools.commands.command import (
     to_json,
     utf_8_text,
 )
-from zmqcluster.tools.commands.readable_letter import readable_letter
 from zmqcluster.tools.commands.selection import check_selection
+from zmqcluster.tools.commands.workers.readable import readable_letter
 
 ALL = "all"
 STATUSES = ("pending", "delayed", "retrying", "waiting", "parked")
