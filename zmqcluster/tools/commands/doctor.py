@@ -6,7 +6,7 @@
     cause: port. start the node, or give its port in the name                                       (exit code 11)
 
 With one node as argument, a hidden node tries to connect to it from here; with two, the first one tries.
-Without any, it checks the programs of this host, and their peers: see tools/dashboard/checkup.py.
+Without any, it checks the programs of this host, and their peers: see tools/dashboard/watch.py.
 
 Rule: with a node as argument, only the connection decides the exit code, because scripts wait for it.
 """
@@ -21,7 +21,7 @@ from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.tools.commands.chosen_cluster import required_nodes_of_this_host
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_text, security_of
-from zmqcluster.tools.dashboard.checkup import check_up
+from zmqcluster.tools.dashboard.watch import check_up
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.connection_diagnosis import CAUSES, FIREWALL, PORT, Diagnosis
 from zmqcluster.tools.monitoring.hidden_node import PATIENT_TIMING, connect_to, full_name_of, run_hidden_node

@@ -17,7 +17,7 @@ from zmqcluster.tools.commands.command import (
     print_text,
     to_json,
 )
-from zmqcluster.tools.dashboard.checkup import check_up
+from zmqcluster.tools.dashboard.watch import check_up
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.text_table import columns, count, listed, short_duration, size
 from zmqcluster.tools.monitoring.traffic.checks.finding import Finding

@@ -8,18 +8,11 @@
 It is read-only, and needs the extra ``zmqcluster[dashboard]``.
 
     application.py      the dashboard's page and endpoints
-    watch.py            polls the nodes for their reports
-    checkup.py          one such poll, for the commands ``topics`` and ``doctor``
-    open_work.py        asks for the jobs and the mail of each kind of workers
-    unattended_stores.py  counts the queues of the stores that no running program has
-    workers.py          asks the nodes for one worker
+    watch.py            polls the nodes and the stores; also once, for the commands ``topics`` and ``doctor``
 
     cluster_history.py  the last two minutes of the cluster
     bus_history.py      the last two minutes of topics, services and gaps
-    call_history.py     the last two minutes of calls
-    kind_history.py     the last two minutes of each kind of workers
-    last_counts.py      the last count of the stored queues that no program counts any more
-    lost_programs.py    which lost programs have not been restarted, and which keep going down
+    worker_history.py   the recent calls, and the counts of each kind of workers
     merged_events.py    the events of all nodes, in one list
 
     view.py             all that the page shows at one moment

@@ -27,7 +27,6 @@ from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.errors import ClusterError, ConnectionFailed, UsageError
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.tools.dashboard.watch import ANSWER_S_MAX, ClusterWatch
-from zmqcluster.tools.dashboard.workers import STORE_S_MAX, saved_keys, worker_page
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import Branch, ProcessInfo
 from zmqcluster.tools.web.pages import page_app
@@ -38,6 +37,9 @@ STREAM_S = 5.0  # length of one stream; a web server's graceful shutdown waits f
 RECONNECT_MS = 100
 SCOPE = SUPERVISORS.prefix  # of the name of a cluster supervisor's process
 NOT_BUFFERED = {"x-accel-buffering": "no"}  # disables buffering in nginx
+
+type Fields = dict[str, Any]
+STORE_S_MAX = 4.0  # longer than a node waits for its store
 
 
 def dashboard_app(targets: Sequence[str] | None = None) -> Starlette:
@@ -188,3 +190,67 @@ def _process(process: ProcessInfo) -> dict[str, Any]:
         "queued": process.queued,
         "current": process.current or "",
     }
+
+
+# --- one worker: all nodes say whether it runs there, and one of them reads the store
+
+
+async def worker_page(members: Sequence[str], kind: str, key: str, *, reads_store: bool = True) -> Fields:
+    """Return all that the page of a worker shows. ``saved`` is the answer of tools/monitoring/saved_worker.py."""
+    answers, unasked = await _ask_all(members, "instance", kind, key)
+    hosts = {name: each for name, each in answers.items() if each["server"]}
+    if not hosts:
+        left_out = f" Not answering: {', '.join(unasked)}." if unasked else ""
+        return {"problem": f"No node runs workers of the kind {kind!r}.{left_out}"}
+    running = {name: each["process"] for name, each in hosts.items() if each["process"]}
+    running |= {each["found_on"]: None for each in hosts.values() if each["found_on"] in unasked}
+    crashes = [{**each["crash"], "node": name} for name, each in answers.items() if each["crash"]]
+    reader = max(hosts, key=lambda name: (hosts[name]["allows_values"], name in running))
+    try:
+        saved = await inspect.ask_about_workers(reader, ("saved", kind, key), STORE_S_MAX) if reads_store else {}
+    except ClusterError as error:
+        saved = {"problem": str(error)}
+    return {
+        "server": hosts[reader]["server"],
+        "clock_ms": time.time_ns() // 1_000_000,
+        "instances": [{"node": name, "process": process} for name, process in running.items()],
+        "shard": next((hosts[name]["shard"] for name in (*running, reader) if name in hosts), None),
+        "unasked": unasked,
+        "crash": max(crashes, key=lambda crash: crash["clock_ms"], default=None),
+        "saved": saved,
+    }
+
+
+async def saved_keys(members: Sequence[str], text: str) -> tuple[list[tuple[str, str, str]], str]:
+    """Return kind, key and scope of the workers that ``text`` names in full, and why there may be more."""
+    answers, _ = await _ask_all(members, "store")
+    readers = {each["kind"]: (name, each["scope"]) for name, answer in answers.items() for each in answer["kinds"]}
+    names = sorted({name for name, _ in readers.values()})
+    found, unasked = await _ask_all(names, "find", text, timeout_s=STORE_S_MAX, keeps_problems=True)
+    problems = [
+        *(each["problem"] for each in found.values() if "problem" in each),
+        *(f"{n} is silent." for n in unasked),
+    ]
+    keys = {(kind, key) for each in found.values() for kind, key in each.get("found", ()) if kind in readers}
+    sharded = {each["kind"] for answer in answers.values() for each in answer["kinds"] if each["shards"]}
+    for kind in sorted(sharded - {kind for kind, key in keys if key == text}):  # a worker may be awake and not saved
+        instances, _ = await _ask_all(list(answers), "instance", kind, text)
+        keys |= {(kind, text) for each in instances.values() if each["process"]}
+    return [(kind, key, readers[kind][1]) for kind, key in sorted(keys)], next(iter(problems), "")
+
+
+async def _ask_all(
+    names: Sequence[str], *request: Any, timeout_s: float = ANSWER_S_MAX, keeps_problems: bool = False
+) -> tuple[dict[str, Fields], list[str]]:
+    """Return the answers by node, and the nodes that gave none."""
+
+    async def ask(name: str) -> Fields | None:
+        try:
+            answer = await inspect.ask_about_workers(name, request, timeout_s)
+        except ClusterError:
+            return None
+        return answer if keeps_problems or "problem" not in answer else None
+
+    answers = dict(zip(names, await asyncio.gather(*map(ask, names)), strict=True))
+    found = {name: answer for name, answer in answers.items() if answer is not None}
+    return found, [name for name in names if name not in found]

@@ -9,11 +9,11 @@ A *flow* is a topic or a service, with the programs that send to it and those th
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
+from typing import NamedTuple
 
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 from zmqcluster.support.own_command import own_command
 from zmqcluster.support.shown_text import printable
-from zmqcluster.tools.dashboard.last_counts import LastCounts, UncountedQueue
 from zmqcluster.tools.dashboard.view import (
     SAMPLES_MAX,
     BusView,
@@ -31,7 +31,7 @@ from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.rows import Flow, Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow
+from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, StoredQueueRow
 from zmqcluster.tools.monitoring.traffic.summary import summarize
 
 SNAPSHOTS_MAX = 5
@@ -39,13 +39,15 @@ ROWS_PER_POLL = 1_000  # a larger snapshot serves for several polls, so that loo
 SKIPS_MAX = 14
 TRENDS_MAX = 200
 TOPICS_SHOWN = 10
-LINES_SHOWN = 10  # of the other tables
+LINES_SHOWN = 10  # in each of the other tables
 FLOWS_SHOWN = 16
 MESSAGE_BYTES = 100  # what a message weighs beside its value, which has no size unless it is encoded
 
 TOPICS_MAX = 3  # in the name of a subscription
 OF_STORES = ("failed_messages", "no_member", "unmatched_messages", "unknown_queues")
 FAILED_REQUESTS = ("hung_service", "timeouts", "no_server", "failing_service", "crashing_server", "server_down")
+
+STORES_MAX = 100
 
 
 class BusHistory:
@@ -319,3 +321,57 @@ def gap_lines(summary: Summary) -> list[SubscriptionLine]:
         if row.gaps
     ]
     return sorted(lines, key=lambda each: (each.age_s, each.scope, each.name))
+
+
+# --- the last count of each store's queues
+
+
+class UncountedQueue(NamedTuple):
+    """A queue as it was counted at ``clock_ms``, with the members that it has now."""
+
+    row: StoredQueueRow
+    clock_ms: int
+
+
+class LastCounts:
+    """Keeps the last counts, or a store that the dashboard cannot read would vanish with its last program.
+
+    A store is forgotten after ``UNKNOWN_S``, or once another store has its queues, unless it has failed messages.
+    """
+
+    def __init__(self) -> None:
+        self._stores: dict[str, list[UncountedQueue]] = {}  # by identity, the one that was counted last at the end
+
+    def add(self, clock_ms: int, snapshot: Snapshot, rows: list[StoredQueueRow]) -> None:
+        """Take the ``rows`` that were counted in ``snapshot``."""
+        counted = _counted_stores(snapshot)
+        for store in counted:
+            self._stores.pop(store, None)
+            self._stores[store] = [
+                UncountedQueue(row, clock_ms - round(1000 * row.age_s)) for row in rows if row.store == store
+            ]
+        names = {(row.queue.scope, row.queue.name) for row in rows}
+
+        def is_kept(queue: UncountedQueue) -> bool:
+            is_replaced = queue.row.store not in counted and (queue.row.queue.scope, queue.row.queue.name) in names
+            return bool(queue.row.queue.failed) or (clock_ms - queue.clock_ms < 1000 * UNKNOWN_S and not is_replaced)
+
+        latest = list(self._stores.items())[-STORES_MAX:]
+        self._stores = {store: queues for store, queues in latest if any(map(is_kept, queues))}
+
+    def missing_from(self, snapshot: Snapshot, running: Set[str]) -> list[UncountedQueue]:
+        """Return the queues of the stores that no node has counted. A member that still runs may be frozen."""
+        counted = _counted_stores(snapshot)
+        consumers: dict[tuple[str, str], set[str]] = {}
+        for node, reports in snapshot.consumers.items():
+            for each in reports:
+                consumers.setdefault((each.scope, each.queue), set()).add(node)
+        missing = []
+        for row, clock_ms in (each for store in sorted(self._stores.keys() - counted) for each in self._stores[store]):
+            members = consumers.get((row.queue.scope, row.queue.name), set()) | (set(row.members) & running)
+            missing.append(UncountedQueue(replace(row, members=sorted(members)), clock_ms))
+        return missing
+
+
+def _counted_stores(snapshot: Snapshot) -> set[str]:
+    return {report.counts.store for report in snapshot.queues.values() if report.counts is not None}

@@ -15,7 +15,7 @@ lost the old one. A frozen process is ``down`` then too, though its connections 
 """
 
 from collections import deque
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, fields, replace
 from itertools import combinations
 from typing import Any
@@ -23,17 +23,14 @@ from typing import Any
 from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.end_notes import KILLED, LEFT, ProgramEnd
 from zmqcluster.network.node_identity import INCARNATION_RANDOM_BITS, is_client_name
-from zmqcluster.tools.dashboard.bus_history import BusHistory
-from zmqcluster.tools.dashboard.call_history import CallHistory
-from zmqcluster.tools.dashboard.kind_history import KindHistory
-from zmqcluster.tools.dashboard.last_counts import LastCounts
-from zmqcluster.tools.dashboard.lost_programs import repeated_losses, successors
+from zmqcluster.tools.dashboard.bus_history import BusHistory, LastCounts
 from zmqcluster.tools.dashboard.merged_events import IS_UP, SAME_MS, MergedEvents, has_raised, join_nodes, out_of_reach
 from zmqcluster.tools.dashboard.sentences import sentences
 from zmqcluster.tools.dashboard.view import GONE_MS, SAMPLES_MAX, EventRow, NodeRow, QueueRow, StoreRow, View, WorkRow
+from zmqcluster.tools.dashboard.worker_history import CallHistory, KindHistory
 from zmqcluster.tools.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS, RAISED, Event
-from zmqcluster.tools.monitoring.server_faults import WINDOW_S
+from zmqcluster.tools.monitoring.server_faults import CRASHES_MIN, WINDOW_S
 from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.web.edge import Edge
@@ -48,14 +45,14 @@ CRASHES = ("gen_server.terminated", "process.crashed", "supervisor.child_failed"
 
 @dataclass(slots=True)
 class _Node:
-    report: NodeReport | None = None  # the last one
+    report: NodeReport | None = None  # the node's last report
     reported_ms: int = 0  # when that report has arrived
-    seen_ms: int | None = None  # when it was last known to run
-    missed_ms: int | None = None  # when its ``GONE_MS`` began: at ``seen_ms``, or at the end of a later pause
+    seen_ms: int | None = None  # when the node was last known to run
+    missed_ms: int | None = None  # when ``GONE_MS`` began: at ``seen_ms``, or at the end of a later pause
     incarnation: int | None = None
     started_ms: int | None = None
     last_event: int = 0
-    ahead_ms: int = 0  # how far its clock is ahead of the local one
+    ahead_ms: int = 0  # how far the node's clock is ahead of the local one
     state: str = "up"
     is_client: bool = False
     has_bus: bool = False
@@ -85,10 +82,10 @@ class ClusterHistory:
         self._earlier_starts_ms: dict[str, int] = {}  # of the successors of lost programs, from before a pause
         self._queues: dict[Pid, deque[int]] = {}
         self._calls = CallHistory()
-        self._work: list[WorkRow] = []  # of the last poll
+        self._work: list[WorkRow] = []  # the open work of the last poll
         self._kinds = KindHistory()
         self.bus = BusHistory(self._last_counts)
-        self._had_workers = False  # it stays set when their nodes are lost
+        self._had_workers = False  # stays true when the nodes of the workers are lost
         self._events = MergedEvents()
         self._unconnected: set[str] = set()  # nodes that only others see
         self._short: dict[str, str] = {}  # the name of each node on the page
@@ -168,7 +165,7 @@ class ClusterHistory:
             node.has_bus = node.has_bus or (node.is_client and name in noted)
             if name in reports or name in self._running_here:
                 node.missed_ms = None
-            if name in self._running_here:  # it need not have peers, and is not lost when they have given it up
+            if name in self._running_here:  # such a program needs no peers, and is not lost if they give it up
                 node.seen_ms = clock_ms
                 node.has_bus = True
                 node.add_sample(node.state if name in reports else "silent")
@@ -281,10 +278,10 @@ class ClusterHistory:
         has_restarted = node.incarnation is not None
         node.incarnation = report.overview.incarnation
         node.started_ms = (node.incarnation >> INCARNATION_RANDOM_BITS) - node.ahead_ms
-        if node.started_ms > (self._first_ms or 0):  # it may have no peer that reports its start
+        if node.started_ms > (self._first_ms or 0):  # the node may have no peer that reports its start
             self._events.add(OWN_NAME, Event(0, node.started_ms, "node.up", "good", name, IS_UP))
         if has_restarted:
-            node.last_event = 0  # it numbers its events from 1: the next report has all its events
+            node.last_event = 0  # a new node numbers its events from 1, so the next report has them all
             return ()
         return report.events
 
@@ -318,7 +315,7 @@ class ClusterHistory:
 
     def _has_left(self, name: str, since_ms: int = 0) -> bool:
         ends = [event for event in self._events.since(since_ms, "node.down") if event.about == name]
-        if is_client_name(name):  # it never starts again under this name
+        if is_client_name(name):  # a client never starts again under this name
             return any(event.level == "good" for event in ends) and not any(map(has_raised, ends))
         last = max(ends, key=lambda event: event.clock_ms + CLOCK_MS_MAX * has_raised(event), default=None)
         return last is not None and last.level == "good"
@@ -471,3 +468,39 @@ def _as_sentence(went_down: str) -> str:
     """Return the cause in the text of an event: ``went down: its process ended``."""
     why = went_down.removeprefix("went down: ")
     return f"{why[:1].upper()}{why[1:]}." if why else ""
+
+
+# --- successors of lost programs: a client has a new node name at each start, but keeps its ``name=``
+
+
+def successors(losses_ms: Mapping[str, int], starts_ms: Mapping[str, int]) -> dict[str, str | None]:
+    """Return for each lost client the later client with the same ``name=`` that has taken its place, if any.
+
+    Each client takes one place.
+
+    Args:
+        losses_ms: When each lost client was last known to run.
+        starts_ms: When each client that may be a successor has started.
+    """
+    unused = sorted(starts_ms, key=starts_ms.__getitem__)
+    found = {}
+    for lost in sorted(losses_ms, key=losses_ms.__getitem__):
+        later = (each for each in unused if each != lost and starts_ms[each] >= losses_ms[lost])
+        found[lost] = successor = next((each for each in later if label_of(each) == label_of(lost)), None)
+        if successor is not None:
+            unused.remove(successor)
+    return found
+
+
+def repeated_losses(losses: Iterable[EventRow], starts_ms: Mapping[str, int]) -> dict[str, list[EventRow]]:
+    """Return the losses of each program that goes down again after its restarts, the oldest first.
+
+    Programs that had started before the first of them was lost count as one: their host may have failed once.
+    """
+    by_program: dict[str, list[EventRow]] = {}
+    for loss in sorted(losses, key=lambda each: each.clock_ms):
+        if name := label_of(loss.about) if is_client_name(loss.about) else loss.about:
+            earlier = by_program.setdefault(name, [])
+            if not earlier or starts_ms.get(loss.about, loss.clock_ms) >= earlier[0].clock_ms:
+                earlier.append(loss)
+    return {name: each for name, each in by_program.items() if len(each) >= CRASHES_MIN}

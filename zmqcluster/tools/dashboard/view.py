@@ -17,7 +17,7 @@ UNTYPED = "services and untyped servers"  # in place of a method, for the calls 
 class Sentence:
     """A line of the summary: ``what`` is bold, and ``more`` continues it. A ``command`` is offered to copy.
 
-    ``kind`` is that of its finding in ``topics``: see checkup.py.
+    ``kind`` is that of its finding in ``topics``: see watch.py.
     """
 
     level: Level

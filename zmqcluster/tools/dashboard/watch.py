@@ -3,33 +3,58 @@
     first page ──> poll, poll, poll ... ──View──> all pages          last page closes ──> polling stops
 
 All pages share the polling. It continues for ``PAUSE_S`` without a page, because pages reconnect regularly.
+
+``check_up`` polls once, so that ``topics`` and ``doctor`` find what the dashboard's headline would say:
+
+    checks of the traffic    monitoring/traffic/findings.py  ──┬──> the headline, once a second
+    checks of the rest       sentences.py                    ──┴──> ``check_up``, once
 """
 
 import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import AsyncGenerator, Awaitable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import NodeName
 from zmqcluster.network.discovery.end_notes import read_ends
+from zmqcluster.network.discovery.store_notes import read_stores
 from zmqcluster.network.node_identity import is_client_name, is_command_name
 from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
 from zmqcluster.network.transport.run_directory import is_of_this_host
+from zmqcluster.program.real_store import check_store_of_subprocess
+from zmqcluster.program.settings import find_settings
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.node import Node
+from zmqcluster.stores.open_store import open_store
+from zmqcluster.stores.store import Store
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
-from zmqcluster.tools.dashboard.open_work import OpenWork
-from zmqcluster.tools.dashboard.unattended_stores import UnattendedStores
-from zmqcluster.tools.dashboard.view import View
+from zmqcluster.tools.dashboard.view import Sentence, View, WorkRow
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.inspect import NodeReport
 from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.tools.monitoring.queue_readings import QueueReadings
 from zmqcluster.tools.monitoring.recent_events import RecentEvents, record_events
 from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.collect import add_queues, add_server_faults, store_at, traffic_at
+from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
+from zmqcluster.tools.monitoring.traffic.collect import (
+    INTERVAL_S,
+    TIMEOUT_S,
+    add_queues,
+    add_server_faults,
+    measure,
+    store_at,
+    traffic_at,
+)
+from zmqcluster.tools.monitoring.traffic.findings import findings
+from zmqcluster.tools.monitoring.traffic.program_names import program_names
+from zmqcluster.tools.monitoring.traffic.rows import Summary
 from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, QueueReport, StoreCounts
 from zmqcluster.tools.monitoring.unconnected_programs import runs_on_this_host, with_unconnected_programs
 
 log = logging.getLogger("zmqcluster.dashboard")
@@ -38,6 +63,9 @@ POLL_S = 1.0
 ANSWER_S_MAX = 1.0
 PAUSE_S = 3.0
 FIRST_TRIES = 7  # a connection to a distant region takes seconds
+
+type Fields = dict[str, Any]
+AGE_S_MAX = 60.0  # an older count does not show that all is well
 
 
 class ClusterWatch:
@@ -205,11 +233,11 @@ class ClusterWatch:
             wanted = list(dict.fromkeys([*self._nodes_of_this_host(), *(self.targets or ())]))
             first = wanted.pop(0) if wanted else None
             if first is not None and await self.node.connect(first, timeout_s=ANSWER_S_MAX):
-                members = [first]  # it knows the ports of the others
+                members = [first]  # this node knows the ports of the others
         await asyncio.gather(*(self._connect(name, members[0] if members else None) for name in wanted))
 
     def _nodes_of_this_host(self) -> list[str]:
-        """Return those with the cluster's name, if the cluster has run here. Otherwise they are another system."""
+        """Return the nodes with the cluster's name, if the cluster has run here. Otherwise they are another system."""
         if not any(is_of_this_host(NodeName.parse(each), self.node.name.host) for each in self.targets or ()):
             return []
         running = [each for each in self._entries() if each.is_alive and not is_command_name(each.name)]
@@ -240,3 +268,158 @@ class ClusterWatch:
             return await inspect.at(name).report.within(timeout_s)(self._history.last_event(name))
         except ClusterError:
             return None
+
+
+async def check_up(
+    seeds: Sequence[str], interval_s: float = INTERVAL_S, timeout_s: float = TIMEOUT_S
+) -> tuple[Summary, list[Finding]]:
+    """Return the traffic of the cluster of ``seeds``, and all findings, the problems first."""
+    watch = ClusterWatch(node(), seeds)
+    summary = await measure(seeds, interval_s, timeout_s, watch.unattended_stores.add_to)
+    found = findings(summary)
+    if summary.peers:
+        view = await watch.look_without_traffic(list(summary.peers), timeout_s)
+        # The traffic says why a node does not answer, and unconnected seeds may be separate systems.
+        found += [_finding(each) for each in view.sentences if each.level != "good" and each.kind != "unreachable"]
+    return summary, sorted(found, key=lambda each: not each.is_problem)
+
+
+def _finding(sentence: Sentence) -> Finding:
+    text = f"{sentence.what} {sentence.more}".rstrip(". ")
+    return Finding(sentence.kind, text, is_problem=sentence.level == "bad", nodes=())
+
+
+# --- the jobs and the mail of each kind of workers
+
+
+class OpenWork:
+    """Asks for the open work. That is in the store, so one node answers for a kind: a host of the kind, or else any.
+
+    The kinds of a member that has stopped answering are remembered: their work is unknown, and not absent.
+    """
+
+    def __init__(self) -> None:
+        self._nodes: dict[str, Fields] = {}
+
+    def add(self, answers: Mapping[str, Fields]) -> None:
+        """Take the answer of each member to the request "store"; an empty one if it is silent."""
+        self._nodes = {name: each or {**self._nodes.get(name, {}), "trouble": True} for name, each in answers.items()}
+
+    async def rows(self, timeout_s: float) -> list[WorkRow]:
+        return [_row(each) for each in await self.ask("work counts", timeout_s)]
+
+    async def ask(self, request: str, timeout_s: float) -> list[Fields]:
+        """Return the answer for each kind: see tools/monitoring/open_work/answers.py."""
+        hosted = {each["kind"] for node in self._nodes.values() for each in node.get("kinds", ())}
+        hosted.update(kind for node in self._nodes.values() for kind in node.get("surveyed", ()))
+        readers = [name for name, each in self._nodes.items() if each.get("surveys_any")]
+        listing = await self._ask_one(readers, ("work kinds",), timeout_s) if readers else {}
+        kinds = sorted({*hosted, *listing.get("stored", ())})
+        answers = await asyncio.gather(*(self._ask(request, kind, readers, timeout_s) for kind in kinds))
+        found = [{"kind": kind, "is_hosted": kind in hosted, **each} for kind, each in zip(kinds, answers, strict=True)]
+        if problem := _problem_of(listing):
+            found.append({"kind": "", "is_hosted": False, "problem": problem})
+        return found
+
+    async def _ask(self, request: str, kind: str, readers: list[str], timeout_s: float) -> Fields:
+        hosts = [name for name, each in self._nodes.items() if kind in each.get("surveyed", ())]
+        incidents = sum(self._nodes[name]["surveyed"][kind] for name in hosts)
+        # A host is no reader if its store cannot list letters.
+        able = [name for name in hosts if name in readers] or readers or hosts
+        if not able:
+            return {"problem": "its nodes have no store"}
+        return await self._ask_one(able, (request, kind, incidents), timeout_s)
+
+    async def _ask_one(self, names: list[str], request: tuple[Any, ...], timeout_s: float) -> Fields:
+        def rank(name: str) -> tuple[bool, ...]:
+            node = self._nodes[name]
+            return bool(node.get("trouble")), not node.get("surveyed"), not node.get("allows_values")
+
+        name = min(sorted(names), key=rank)
+        try:
+            return await inspect.ask_about_workers(name, request, timeout_s)
+        except ClusterError:
+            return {"problem": f"{name} does not answer"}
+
+
+def _problem_of(answer: Fields) -> str:
+    age_s = answer.get("age_s", 0.0)
+    return str(answer.get("problem", f"they were last counted {age_s / 60:.0f} min ago" if age_s > AGE_S_MAX else ""))
+
+
+def _row(answer: Fields) -> WorkRow:
+    return WorkRow(
+        answer["kind"],
+        answer.get("counts", {}),
+        answer.get("tries", 0),
+        _problem_of(answer),
+        answer.get("limit"),
+        answer.get("lower_bounds", []),
+        answer["is_hosted"],
+        answer.get("killers", {}),
+    )
+
+
+# --- the stores whose queues no running program counts
+
+
+class UnattendedStores:
+    """Reads such stores through ``node``, or reports that a store cannot be read.
+
+    A tool knows of the store in its own settings, and of those in the notes of its host: see discovery/store_notes.py.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._of_settings = _store_of_settings() if node.run_directories() else None  # not in a simulation
+        self._readings: dict[str, QueueReadings] = {}  # by the name of the store
+
+    async def add_to(self, snapshot: Snapshot, timeout_s: float) -> None:
+        """Call this when ``snapshot`` has the counts of the nodes. Further counts are under the name of their store."""
+        node = self._node
+        is_here = node.run_directories() and runs_on_this_host([*snapshot.reports, *snapshot.silent])
+        notes = read_stores(node.run_directories(), node.cluster) if is_here else []
+        notes = [each for each in notes if each.identity not in _attended(snapshot)]
+        stores = [open_store(Path(each.file)) for each in notes if each.file and Path(each.file).exists()]
+        named = {repr(each): each for each in (*stores, self._of_settings) if each is not None}
+        self._readings = {name: self._readings.get(name) or QueueReadings(node, each) for name, each in named.items()}
+        await asyncio.gather(*(self._count(name, each, snapshot, timeout_s) for name, each in named.items()))
+        for note in notes:
+            if note.file and not Path(note.file).exists():  # its queues are gone, whatever was counted earlier
+                snapshot.queues[note.file] = QueueReport(StoreCounts(note.identity, (), 0, ()), 0.0, "", "", ())
+            elif not note.file and note.identity not in _attended(snapshot) and time.time() - note.used_s < UNKNOWN_S:
+                snapshot.unknown_stores[note.identity] = (
+                    f"no program that answers has the PostgreSQL store that {program_names([note.node])[note.node]} "
+                    "has used, so its queues cannot be counted. Run this tool with the ZMQCLUSTER_STORE of that program"
+                )
+
+    async def _count(self, name: str, store: Store, snapshot: Snapshot, timeout_s: float) -> None:
+        readings = self._readings[name]
+        if readings.last is not None and readings.last.store in _attended(snapshot):
+            readings.expire()  # the next count must be newer than those of the nodes
+            return
+        report = await readings.report(timeout_s / 2)
+        if report.counts is None:
+            problem = report.problem or "the store has not answered yet"
+            snapshot.unknown_stores[name] = f"the queues of {name} cannot be counted: {problem}"
+        elif report.counts.store not in _attended(snapshot):
+            snapshot.queues[name] = report
+            snapshot.delayed[name] = readings.delayed
+            if isinstance(path := getattr(store, "path", None), Path):
+                snapshot.store_files[name] = str(path)
+
+
+def _attended(snapshot: Snapshot) -> set[str]:
+    """Return the identities of the stores that are counted, or that a node has tried to count."""
+    reports = snapshot.queues.values()
+    return {each.counts.store if each.counts else each.store for each in reports} - {""}
+
+
+def _store_of_settings() -> Store | None:
+    """Return None unless the settings name a store that can have queues."""
+    with suppress(ClusterError):
+        if (setting := find_settings().get("store")) is not None:
+            check_store_of_subprocess(setting.value)
+            store = open_store(setting.value)
+            return store if hasattr(store, "queue_database") else None
+    return None

@@ -16,7 +16,7 @@ from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands import chosen_store
-from zmqcluster.tools.dashboard.open_work import OpenWork
+from zmqcluster.tools.dashboard.watch import OpenWork
 from zmqcluster.tools.monitoring import inspect, top
 from zmqcluster.tools.monitoring.metrics import METRICS
 from zmqcluster.tools.monitoring.open_work import survey, surveys

@@ -1,17 +1,28 @@
-"""Calls of the last minute, computed from cumulative counters."""
+"""The recent calls and the kinds of workers in a cluster, computed from the cumulative counters of its nodes.
+
+It has no clock and no I/O.
+"""
 
 import math
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from zmqcluster.core import CALL_DURATIONS_S
-from zmqcluster.tools.dashboard.view import UNTYPED, CallRow
+from zmqcluster.tools.dashboard.view import UNTYPED, CallRow, KindRow
 from zmqcluster.tools.monitoring.inspect import CallInfo
 
-SPAN_MS = 60_000
+SPAN_MS = 60_000  # of the samples of calls
 FAILURES = ("error", "exited", "noproc", "noconnection")
-Counts = dict[str, CallInfo]  # by method
+CallCounts = dict[str, CallInfo]  # by method
+
+SAMPLES_MAX = 11  # of the counts of kinds
+
+Counts = Mapping[str, Any]  # the fields of a KindCounts
+
+
+# --- calls
 
 
 @dataclass(slots=True)
@@ -37,7 +48,7 @@ class CallHistory:
     """The samples of the last minute of the call counters, for each incarnation of a node."""
 
     def __init__(self) -> None:
-        self._nodes: dict[tuple[str, int], deque[tuple[int, Counts]]] = {}  # by name and incarnation
+        self._nodes: dict[tuple[str, int], deque[tuple[int, CallCounts]]] = {}  # by name and incarnation
 
     def add(self, at_ms: int, calls: Mapping[tuple[str, int], Sequence[CallInfo]]) -> None:
         """Add the counters reported at ``at_ms``. A node that did not respond keeps its samples of the last minute."""
@@ -88,3 +99,49 @@ def _text(limit_s: float) -> str:
     seconds = CALL_DURATIONS_S[-1] if is_above else limit_s
     number, unit = (seconds, "s") if seconds >= 1 else (1000 * seconds, "ms")
     return f"{'> ' if is_above else ''}{float(f'{number:.2g}'):g} {unit}"
+
+
+# --- kinds of workers
+
+
+class KindHistory:
+    """The counts of each kind in the last polls: see tools/monitoring/worker_counts.py."""
+
+    def __init__(self) -> None:
+        self._polls: deque[tuple[int, dict[str, dict[str, Counts]]]] = deque(maxlen=SAMPLES_MAX)  # by kind and node
+
+    def add(self, clock_ms: int, answers: Mapping[str, Mapping[str, Any]]) -> None:
+        """Add the answer of each node to the request "store"."""
+        kinds: dict[str, dict[str, Counts]] = {}
+        for node, answer in answers.items():
+            for counts in answer["kinds"]:
+                kinds.setdefault(counts["kind"], {})[node] = counts
+        self._polls.append((clock_ms, kinds))
+
+    def rows(self, short: Callable[[str], str]) -> list[KindRow]:
+        """Return a row for each kind. ``short`` returns the name of a node on the page."""
+        kinds = self._polls[-1][1] if self._polls else {}
+        return [self._row(kind, kinds[kind], short) for kind in sorted(kinds)]
+
+    def _row(self, kind: str, nodes: dict[str, Counts], short: Callable[[str], str]) -> KindRow:
+        def by_node(name: str) -> dict[str, int]:
+            return {short(node): counts[name] for node, counts in nodes.items()}
+
+        first = next(iter(nodes.values()))
+        heard = {short(peer): n for each in nodes.values() for peer, n in each["differing"].items() if n is not None}
+        return KindRow(
+            kind,
+            first["scope"],
+            first["server"],
+            list(dict.fromkeys(count for each in nodes.values() for count in (*each["former"], each["in_use"]))),
+            dict(sorted({**heard, **by_node("configured")}.items())),
+            by_node("shards"),
+            by_node("awake"),
+            sorted({each["max_awake"] for each in nodes.values()} - {None}),
+            sum(self._evicted_per_s(kind, node) for node in nodes),
+        )
+
+    def _evicted_per_s(self, kind: str, node: str) -> float:
+        then = [(ms, kinds[kind][node]["evicted"]) for ms, kinds in self._polls if node in kinds.get(kind, ())]
+        (first_ms, first), (last_ms, last) = then[0], then[-1]
+        return float(1000 * max(0, last - first) / max(1, last_ms - first_ms))  # a restart resets the count
