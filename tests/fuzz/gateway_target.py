@@ -9,9 +9,8 @@ from zmqcluster.errors import EncodeError
 from zmqcluster.native.json_number import Number
 from zmqcluster.runtime.broadcasts.protocol.patterns import ONE, REST, check_pattern, matches
 from zmqcluster.tools.gateway.counts import MessageRefused
-from zmqcluster.tools.gateway.formats import FORMATS
-from zmqcluster.tools.gateway.frames import FRAMINGS, Framing
-from zmqcluster.tools.gateway.meter import Meter
+from zmqcluster.tools.gateway.frames import FORMATS, FRAMINGS, Framing
+from zmqcluster.tools.gateway.relay import Meter
 
 ALLOWED = (">", "a.>", "a.*.c", "a.b")
 GREETING = (b"\xff" + bytes(8) + b"\x7f\x03").ljust(64, b"\0")

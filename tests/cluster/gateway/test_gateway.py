@@ -14,8 +14,7 @@ import zmq
 from tests.support.gateway.site import NODE_MODULES, Site, with_and_without_curve
 from tests.support.node_process import ROOT, await_text
 from tests.support.platforms import needs_descriptors
-from zmqcluster.tools.gateway.outbound import PEER_PREFIXES_MAX, PREFIXES_MAX
-from zmqcluster.tools.gateway.requests import PEER_SLOTS_MAX
+from zmqcluster.tools.gateway.bridges import PEER_PREFIXES_MAX, PEER_SLOTS_MAX, PREFIXES_MAX
 
 needs_node = pytest.mark.skipif(
     not (NODE_MODULES / "zeromq").exists() or shutil.which("node") is None,

@@ -6,7 +6,7 @@ from contextvars import copy_context
 from typing import Any
 
 from zmqcluster.bus.values import Decoder, encode_value
-from zmqcluster.tools.gateway.formats import FORMATS
+from zmqcluster.tools.gateway.frames import FORMATS
 from zmqcluster.values.plain import IS_EXPORTING
 from zmqcluster.values.rules import BUS, GATEWAY_JSON
 

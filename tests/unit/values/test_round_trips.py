@@ -22,7 +22,7 @@ from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.support.constants import MASK
 from zmqcluster.tools.commands.tap_lines import TappedBroadcast, json_line, text_line
 from zmqcluster.tools.gateway.counts import MessageRefused
-from zmqcluster.tools.gateway.formats import Json
+from zmqcluster.tools.gateway.frames import Json
 from zmqcluster.tools.monitoring.shown_values import ShownValues
 from zmqcluster.values.plain import IS_EXPORTING
 

@@ -26,14 +26,11 @@ from zmqcluster.tools.commands.command import (
     to_json,
     utf_8_text,
 )
-from zmqcluster.tools.gateway.addresses import CONNECT
-from zmqcluster.tools.gateway.bridge import GatewaySettings
-from zmqcluster.tools.gateway.curve import load_curve
-from zmqcluster.tools.gateway.dialing import Dialer
-from zmqcluster.tools.gateway.formats import FORMATS
-from zmqcluster.tools.gateway.frames import FRAMINGS
-from zmqcluster.tools.gateway.listening import GatewayListener
+from zmqcluster.tools.gateway.bridges import GatewaySettings
+from zmqcluster.tools.gateway.endpoints import CONNECT, Dialer, GatewayListener
+from zmqcluster.tools.gateway.frames import FORMATS, FRAMINGS
 from zmqcluster.tools.gateway.server import Gateway, GatewayEndpoint
+from zmqcluster.tools.gateway.sockets import load_curve
 from zmqcluster.tools.monitoring.hidden_node import full_name_of
 
 PAYLOAD_BYTES = 1024 * 1024

@@ -11,15 +11,11 @@ from zmqcluster.bus.asynchronous import AsyncBus
 from zmqcluster.errors import UsageError
 from zmqcluster.network.transport.run_directory import TEMPORARY_DIRECTORY
 from zmqcluster.network.transport.zeromq.sockets import PUB, PULL, ROUTER, SUB, GatewaySockets
-from zmqcluster.tools.gateway.async_socket import AsyncSocket
-from zmqcluster.tools.gateway.bridge import Bridge, GatewaySettings
+from zmqcluster.tools.gateway.bridges import Bridge, GatewayRequests, GatewaySettings, Inbound, Outbound
 from zmqcluster.tools.gateway.counts import Counts
-from zmqcluster.tools.gateway.dialing import Dialer
-from zmqcluster.tools.gateway.inbound import Inbound
-from zmqcluster.tools.gateway.listening import GatewayListener
-from zmqcluster.tools.gateway.outbound import Outbound
+from zmqcluster.tools.gateway.endpoints import Dialer, GatewayListener
 from zmqcluster.tools.gateway.relay import Relay, RelayLimits
-from zmqcluster.tools.gateway.requests import GatewayRequests
+from zmqcluster.tools.gateway.sockets import AsyncSocket
 from zmqcluster.values.plain import IS_EXPORTING
 
 CONNECTIONS_MAX = 1_024  # of an endpoint

@@ -15,7 +15,7 @@ from zmqcluster.network.transport.direct_ipc import connection
 from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.network.transport.zeromq.dial import RefusalCheck
 from zmqcluster.support.system.sockets import has_no_listener
-from zmqcluster.tools.gateway.listening import GatewayListener
+from zmqcluster.tools.gateway.endpoints import GatewayListener
 
 
 @pytest.fixture

@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.tools.gateway import dialing
+from zmqcluster.tools.gateway import endpoints
 from zmqcluster.tools.gateway.counts import Counts
-from zmqcluster.tools.gateway.dialing import Dialer
+from zmqcluster.tools.gateway.endpoints import Dialer
 from zmqcluster.tools.gateway.relay import Relay
 
 
@@ -37,8 +37,8 @@ def test_wrong_or_unsafe_endpoint_is_refused(endpoint: str, error: str) -> None:
 
 def test_host_is_resolved_for_each_attempt_and_an_outage_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     unknown = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-    monkeypatch.setattr(dialing, "look_up", mock.AsyncMock(side_effect=[unknown, unknown, ["127.0.0.1"]]))
-    monkeypatch.setattr(dialing, "RECONNECT_S", 0)
+    monkeypatch.setattr(endpoints, "look_up", mock.AsyncMock(side_effect=[unknown, unknown, ["127.0.0.1"]]))
+    monkeypatch.setattr(endpoints, "RECONNECT_S", 0)
     relay = mock.AsyncMock(Relay, counts=Counts())
     relay.admit.side_effect = lambda outer, *_: outer.close()
     relay.wait_for_connections.side_effect = EOFError  # ends the test

@@ -9,11 +9,10 @@ import pytest
 
 from tests.fuzz.gateway_target import GREETING
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.tools.gateway.bridges import TOPICS_MAX, Sequences
 from zmqcluster.tools.gateway.counts import MessageRefused
-from zmqcluster.tools.gateway.formats import FORMATS
-from zmqcluster.tools.gateway.frames import FRAMINGS
-from zmqcluster.tools.gateway.meter import Meter
-from zmqcluster.tools.gateway.outbound import TOPICS_MAX, Sequences
+from zmqcluster.tools.gateway.frames import FORMATS, FRAMINGS
+from zmqcluster.tools.gateway.relay import Meter
 
 TOPICS = [".".join(tokens) for count in (1, 2, 3) for tokens in product(("a", "aé", "b", ""), repeat=count)]
 
