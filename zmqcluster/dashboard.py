@@ -41,7 +41,7 @@ def app(token: str | EllipsisType | None = ...) -> ASGIApp:
         raise ConfigError("an empty token would let everybody in; pass token=None if that is intended")
     with needs_extra("dashboard"):
         from zmqcluster.tools.dashboard.application import dashboard_app
-        from zmqcluster.tools.web.access import TokenRequired
+        from zmqcluster.tools.web.pages import TokenRequired
     page = dashboard_app()
     if token is None:
         log.warning("the dashboard requires no token: put it behind your own authentication")

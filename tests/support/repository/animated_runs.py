@@ -18,8 +18,7 @@ from pathlib import Path
 from zmqcluster.program.load import load
 from zmqcluster.testing.simulation import Simulation
 from zmqcluster.tools.lab.frame import LabFrame
-from zmqcluster.tools.lab.programs import PROGRAMS
-from zmqcluster.tools.lab.script import DOWN, UP, Action, Script
+from zmqcluster.tools.lab.script import DOWN, PROGRAMS, UP, Action, Script
 from zmqcluster.tools.lab.sentences import describe
 from zmqcluster.tools.lab.simulated_run import SimulatedRun, run_script
 from zmqcluster.tools.lab.story import story

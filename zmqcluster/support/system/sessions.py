@@ -13,7 +13,7 @@
 
 No process gets SIGTERM twice, because many programs abandon their work at the second signal.
 
-This file also runs as the script of tools/launcher/guardian.py, so it imports only the standard library.
+This file also runs as the script of the launcher's ``Guardian``, so it imports only the standard library.
 """
 
 import json

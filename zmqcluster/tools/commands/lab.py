@@ -14,8 +14,7 @@ from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import check_module, search_current_folder
 from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.tools.commands.command import Command, Options, print_text
-from zmqcluster.tools.lab.programs import PROGRAMS, SHARDED, Program
-from zmqcluster.tools.lab.script import NODES_MAX
+from zmqcluster.tools.lab.script import NODES_MAX, PROGRAMS, SHARDED, Program
 
 NODES = 5
 

@@ -44,9 +44,8 @@ from zmqcluster.tools.commands.command import (
     print_text,
     security_of,
 )
-from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
-from zmqcluster.tools.launcher.program_run import ProgramSpec
+from zmqcluster.tools.launcher.program_run import Guardian, ProgramSpec
 from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 from zmqcluster.tools.monitoring.typed_arguments import typed_arguments
@@ -213,7 +212,7 @@ async def _announce() -> None:
 NODE = Command("run a node until SIGTERM or SIGINT", _configure, _perform, is_endless=lambda _: True)
 
 
-# --- --processes and --reload: nodes as the children of the launcher
+# --- nodes as the children of the launcher, for --processes and --reload
 #
 #     parent ──> shop@10.0.0.5:7100, shop@10.0.0.5:7101, ...    each with the arguments of the command
 #            <── its program has finished, or a setting is wrong: not restarted

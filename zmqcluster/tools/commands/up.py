@@ -18,13 +18,11 @@ from pathlib import Path
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.up_channel import CHANNEL_VARIABLE, UpChannel
 from zmqcluster.tools.commands.command import DONE, FAILED, INTERRUPTED, Command, Options, print_remark
-from zmqcluster.tools.launcher.guardian import Guardian
 from zmqcluster.tools.launcher.launcher import Launcher, stop_time_ms
 from zmqcluster.tools.launcher.output import MergedOutput
-from zmqcluster.tools.launcher.procfile import read_procfile
-from zmqcluster.tools.launcher.program_run import ProgramSpec
+from zmqcluster.tools.launcher.procfile import read_procfile, search_path, shell_arguments
+from zmqcluster.tools.launcher.program_run import Guardian, ProgramSpec
 from zmqcluster.tools.launcher.protocol.supervision import LaunchPolicy, ProgramNote
-from zmqcluster.tools.launcher.shell import search_path, shell_arguments
 from zmqcluster.tools.launcher.source_files import wait_for_valid_settings
 
 FAILURES_MAX = 5

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.network.transport.security.zap_handler import key_refusal, zap_reply
+from zmqcluster.network.transport.security.login import key_refusal, zap_reply
 from zmqcluster.network.transport.zeromq.sockets import MultipartSocket, read_certificate
 
 BATCH_COUNT_MAX = 128

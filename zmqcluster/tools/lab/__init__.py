@@ -1,26 +1,20 @@
 """Partition lab of ``python -m zmqcluster lab``: fault injection into a simulated cluster, in the browser.
 
-    page ──script of faults──> app ──> run_process ──> answer, in a process of its own ──> simulated_run
+    page ──script of faults──> app ──> watched_run, in a process of its own ──> simulated_run
          <──────────────────── frames, story, pytest file ───┘
 
 A run has no state: an action at 2.5 s adds a line to the script, which then reruns from the seed. Moving through time
 only moves through the frames.
 
-    app.py              the web application
-    page/               the lab's HTML, styles and scripts
-    programs.py         the programs that the lab offers
-    script.py           the faults of a run, and their times
-    run_process.py      starts the OS process of a run
+    app.py            the web application, which starts an OS process for each run
+    page/             the lab's HTML, styles and scripts
+    script.py         the program and the faults of a run, and their times
 
-    answer.py           what the process of a run returns to the page
-    own_program.py      loads the user's program
-    watched_run.py      reports the progress of a run, and stops the run at its limits
-    simulated_run.py    executes a script in virtual time
-    recording_store.py  the store of a run, which records the commits that it refuses
-    code_place.py       a place in the program's code
+    watched_run.py    loads the program, reports the progress of the run, and stops the run at its limits
+    simulated_run.py  executes a script in virtual time
+    answer.py         what the process of a run returns to the page, with a test that repeats the run
 
-    frame.py            the state of all nodes at one moment
-    sentences.py        says what has become of workers and names at one moment of a run
-    story.py            the events of a run, in order of time
-    pytest_file.py      writes a test that repeats a run
+    frame.py          the state of all nodes at one moment
+    sentences.py      says what has become of workers and names at one moment of a run
+    story.py          the events of a run, in order of time
 """

@@ -45,7 +45,7 @@ class Faults:
     """What the actions so far have broken, and none has repaired."""
 
     def __init__(self, actions: Iterable[Action] = ()) -> None:
-        self.cuts: list[tuple[str, ...]] = []  # the two sides of each
+        self.cuts: list[tuple[str, ...]] = []  # the two sides of each cut
         self.nodes: dict[str, str] = {}  # the state of each node that is not up
         for action in actions:
             self.add(action)
@@ -108,3 +108,23 @@ def _number(given: Mapping[str, Any], name: str, highest: int) -> int:
     if type(value) is not int or not 0 <= value <= highest:
         raise ConfigError(f"{name} is a whole number from 0 to {highest}, not {value!r}")
     return value
+
+
+# --- the programs of the demo; the user may name one more on the command line
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """``path`` is its main function as ``module:name``; ``choice`` is what makes it behave so."""
+
+    path: str
+    title: str
+    choice: str
+
+
+PROGRAMS: Mapping[str, Program] = {
+    "available": Program("zmqcluster.demo.partition.available:main", "Always available", "ClusterRegistry"),
+    "unique": Program("zmqcluster.demo.partition.unique:main", "Never twice", "StrongRegistry"),
+    "majority": Program("zmqcluster.demo.partition.majority:main", "Only the larger side", "UniformQuorum"),
+}
+SHARDED = "zmqcluster.demo.partition.sharded:main"

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from zmqcluster.tools.lab.frame import LabFrame, noun_for
-from zmqcluster.tools.lab.recording_store import RefusedRequest
 from zmqcluster.tools.lab.script import DOWN, FROZEN, HANGS, UP
+from zmqcluster.tools.lab.simulated_run import RefusedRequest
 from zmqcluster.tools.monitoring.text_table import listed
 
 FIRST_STEP = "Draw a line through the picture to cut the network. Click a node to kill or freeze it."

@@ -10,10 +10,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from zmqcluster.core import current_scheduler
+from zmqcluster.stores.memory import MemoryStore
+from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.testing.simulation import Main, Simulation
 from zmqcluster.testing.trace import TraceEntry
 from zmqcluster.tools.lab.frame import LabFrame, read_frame
-from zmqcluster.tools.lab.recording_store import RecordingStore
 from zmqcluster.tools.lab.script import STEP_MS, Faults, Script
 
 START_MS = 3_000  # until the workers run; a StrongRegistry grants no name for the first 1.8 s
@@ -35,7 +37,7 @@ class SimulatedRun:
     """What a run has shown so far. All times count from the first frame.
 
     Attributes:
-        workers: the ids of those that ran before the first action.
+        workers: the ids of the workers that ran before the first action.
         simulation: None until the run has begun.
     """
 
@@ -89,3 +91,46 @@ def _run_actions(simulation: Simulation, run: SimulatedRun) -> None:
         if not run.frames or run.frames[-1][1] != frame:
             run.frames.append((now_ms, frame))
         simulation.run_ms(START_MS + now_ms + STEP_MS - simulation.loop.now_ms)
+
+
+# --- the store of a run
+
+
+class RefusedRequest(NamedTuple):
+    """A request of a stale instance of ``worker`` on ``node``: a change, or else a check of its revision."""
+
+    at_ms: float
+    node: str
+    worker: str
+    is_change: bool
+
+
+class RecordingStore(MemoryStore):
+    """A store in memory that records what it refuses. ``is_used``: the program has started a durable server."""
+
+    def __init__(self, now_ms: Callable[[], float]) -> None:
+        super().__init__()
+        self._now_ms = now_ms
+        self.is_used = False
+        self.refused: list[RefusedRequest] = []
+
+    async def load(self, keys: list[Key]) -> list[Saved]:
+        self.is_used = self.is_used or any(map(_is_of_program, keys))
+        return await super().load(keys)
+
+    async def save(self, changes: list[Change]) -> list[bool]:
+        return self._record(changes, await super().save(changes), is_change=True)
+
+    async def check(self, changes: list[Change]) -> list[bool]:
+        return self._record(changes, await super().check(changes), is_change=False)
+
+    def _record(self, changes: list[Change], answers: list[bool], *, is_change: bool) -> list[bool]:
+        node = current_scheduler().node.partition("@")[0]
+        for change, is_accepted in zip(changes, answers, strict=True):
+            if not is_accepted and _is_of_program(change.key):
+                self.refused.append(RefusedRequest(self._now_ms(), node, "/".join(change.key), is_change))
+        return answers
+
+
+def _is_of_program(key: Key) -> bool:
+    return not key.kind.startswith("zc.")

@@ -10,8 +10,7 @@ from typing import NamedTuple
 
 from zmqcluster.testing.trace import TraceEntry
 from zmqcluster.tools.lab.frame import LabFrame, noun_for
-from zmqcluster.tools.lab.recording_store import RefusedRequest
-from zmqcluster.tools.lab.simulated_run import PrintedLine, SimulatedRun
+from zmqcluster.tools.lab.simulated_run import PrintedLine, RefusedRequest, SimulatedRun
 from zmqcluster.tools.monitoring.text_table import listed
 
 EARLY_LINES = 3

@@ -11,29 +11,41 @@ import json
 import logging
 import os
 import re
+import resource
+import signal
+import sys
+import sysconfig
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, redirect_stdout
 from io import TextIOBase
 from multiprocessing.connection import Connection
+from pathlib import Path
+from types import CodeType
+from typing import Any
 
-from zmqcluster.errors import ConfigError
+import zmqcluster
+from zmqcluster.errors import ConfigError, UsageError
+from zmqcluster.program.load import load
+from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.system.threads import Thread
 from zmqcluster.testing.virtual_loop import CELL
 from zmqcluster.tools.lab.answer import answer
-from zmqcluster.tools.lab.code_place import described, place_of_thread, with_place
-from zmqcluster.tools.lab.own_program import load_program
 from zmqcluster.tools.lab.script import Script
 from zmqcluster.tools.lab.simulated_run import START_MS, PrintedLine, SimulatedRun, run_script
 
 CPU_S_MAX = 15
 SECONDS_MAX = 60  # for a program that waits in real time; the processor may be busy with others too
+LATE_S = 5  # the process ends itself at its limits, unless compiled code blocks it
 REPORT_S = 0.25
 
 LINES_MAX = 200
 MORE = f"… the lab shows the first {LINES_MAX} lines"
 PID = re.compile(r" <(Process <)?[^<> ]+@[^<>]+>(?(1)>)")  # says nothing to a reader of the page
+
+INSTALLED = (str(Path(__file__).parents[2]), *(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")))
+COMPILED = "zmqcluster/"  # a traceback names our compiled files by relative paths
 
 
 @contextmanager
@@ -86,7 +98,10 @@ class ErrorLines(logging.Handler):
 
 
 def run_watched(sender: Connection, path: str, script: Script) -> None:
-    """Run the program ``path``. Send pairs ``(is_last, JSON)``: its progress, and finally the answer."""
+    """Run the program ``path`` in this new process. Send pairs ``(is_last, JSON)``: its progress, then the answer."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C ends the server, and that ends this process
+    seconds = CPU_S_MAX + LATE_S
+    resource.setrlimit(resource.RLIMIT_CPU, (seconds, seconds + 1))  # first SIGXCPU, then SIGKILL
     run = SimulatedRun(script)
     watch = RunGuard(sender, path, run)
     watch.start()
@@ -144,3 +159,84 @@ class RunGuard(Thread):
         where = f" The program blocks at {at}, without await." if at else ""
         self.finish(f"The run was stopped because it took more than {limit}.{where}")
         os._exit(0)
+
+
+# --- loading the program, which never starts a real node: the lab alone starts nodes
+#
+# Many modules call ``zc.run`` at their end. While the module is imported, such a call does nothing.
+
+
+def load_program(path: str) -> Any:
+    """Return ``module:name``, in a process of its own.
+
+    Raises:
+        ConfigError: it cannot be imported; the message names the line.
+    """
+    stand_in = StandIn()
+    setattr(zmqcluster, "run", stand_in)  # noqa: B010  type checkers refuse an assignment to a function
+    try:
+        return load(path)
+    except ConfigError:
+        raise
+    except (Exception, SystemExit) as error:
+        raise ConfigError(f"cannot import {path.partition(':')[0]}: {described(error)}") from error
+    finally:
+        stand_in.is_importing = False
+
+
+class StandIn:
+    """Takes the place of ``zc.run``."""
+
+    def __init__(self) -> None:
+        self.is_importing = True
+
+    def __call__(self, main: Any, *arguments: Any, **options: Any) -> None:
+        name = f"{getattr(main, '__module__', '?')}:{getattr(main, '__qualname__', '?')}"
+        if not self.is_importing:
+            raise UsageError(f"the lab starts the nodes itself. Give it what zc.run gets: lab {name}")
+        caller = sys._getframe(1).f_lineno
+        print(f'zc.run in line {caller} is skipped. Put it under: if __name__ == "__main__":')
+
+
+# --- the place in the user's code where a program is, or has raised an error
+#
+#     shop.py, line 8, in main
+#     KeyError('DATABASE_URL') (shop.py, line 2)
+#
+# It is the innermost line of a stack that is neither ours nor of an installed package.
+
+
+def place_of_thread(thread: int) -> str:
+    """Return where a thread is in the user's code; empty if it is not there."""
+    return _innermost((frame.f_code, line) for frame, line in calls_of(thread))
+
+
+def described(error: BaseException) -> str:
+    """Return an error in a line, with the place that has raised it."""
+    text = error.msg if isinstance(error, SyntaxError) else f"{type(error).__name__}: {error}"
+    return with_place(text, error)
+
+
+def with_place(text: str, error: BaseException | None) -> str:
+    """Return ``text`` with the place where the user's code has raised ``error``, if it is known."""
+    place = _place_of_error(error)
+    return f"{text} ({place})" if place else text
+
+
+def _place_of_error(error: BaseException | None) -> str:
+    if isinstance(error, SyntaxError) and error.filename:
+        return f"{Path(error.filename).name}, line {error.lineno}"
+    calls: list[tuple[CodeType, int]] = []
+    trace = error.__traceback__ if error else None
+    while trace is not None:
+        calls.insert(0, (trace.tb_frame.f_code, trace.tb_lineno))
+        trace = trace.tb_next
+    return _innermost(calls)
+
+
+def _innermost(calls: Iterable[tuple[CodeType, int]]) -> str:
+    for code, line in calls:
+        if code.co_filename.endswith(".py") and not code.co_filename.startswith((*INSTALLED, COMPILED)):
+            function = "" if code.co_name == "<module>" else f", in {code.co_name}"
+            return f"{Path(code.co_filename).name}, line {line}{function}"
+    return ""

@@ -10,8 +10,7 @@ from zmqcluster.program.settings import find_settings
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.support.system.sessions import members_of
 from zmqcluster.support.up_channel import ChannelEvent, UpChannel
-from zmqcluster.tools.launcher.guardian import Guardian
-from zmqcluster.tools.launcher.program_run import STOP_SIGNALS, ProgramRun, ProgramSpec
+from zmqcluster.tools.launcher.program_run import STOP_SIGNALS, Guardian, ProgramRun, ProgramSpec
 from zmqcluster.tools.launcher.protocol.supervision import (
     DrainProgram,
     KillProgram,

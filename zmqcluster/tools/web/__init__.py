@@ -3,8 +3,7 @@
 The extra ``zmqcluster[dashboard]``.
 
     server.py  the HTTP server on loopback
-    access.py  the access control of the HTTP server: a token, then a cookie
-    pages.py   the ASGI application of a page
+    pages.py   the ASGI application of a page, and its access control: a token, then a cookie
     edge.py    an edge in the picture of a cluster
     shared/    the scripts and styles of all pages
 """

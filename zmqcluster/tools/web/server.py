@@ -24,7 +24,7 @@ from starlette.middleware.trustedhost import TrustedHostMiddleware
 from starlette.types import ASGIApp
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.tools.web.access import TokenRequired
+from zmqcluster.tools.web.pages import TokenRequired
 
 HOST = "127.0.0.1"
 PORT = 8571

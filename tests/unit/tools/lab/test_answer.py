@@ -13,8 +13,7 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.program.load import load
 from zmqcluster.tools.lab.answer import answer
-from zmqcluster.tools.lab.programs import PROGRAMS, SHARDED
-from zmqcluster.tools.lab.script import parse_script
+from zmqcluster.tools.lab.script import PROGRAMS, SHARDED, parse_script
 from zmqcluster.tools.lab.simulated_run import SimulatedRun, run_script
 from zmqcluster.tools.lab.watched_run import LINES_MAX, collect_output
 

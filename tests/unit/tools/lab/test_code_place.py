@@ -4,7 +4,7 @@ import pytest
 
 import zmqcluster as zc
 from zmqcluster.durable.mail.letter import encode_arguments
-from zmqcluster.tools.lab.code_place import with_place
+from zmqcluster.tools.lab.watched_run import with_place
 
 
 def test_our_compiled_files_are_not_the_users_code() -> None:

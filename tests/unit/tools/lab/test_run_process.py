@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.tools.lab.run_process import run_in_process
+from zmqcluster.tools.lab.app import run_in_process
 from zmqcluster.tools.lab.script import Script
 
 SCRIPT = Script("own", 1, 2, 100)

@@ -9,8 +9,7 @@ import pytest
 
 from zmqcluster.__main__ import main
 from zmqcluster.errors import ConfigError
-from zmqcluster.tools.launcher.procfile import read_procfile
-from zmqcluster.tools.launcher.shell import search_path, shell_arguments
+from zmqcluster.tools.launcher.procfile import read_procfile, search_path, shell_arguments
 
 PLAIN = "web: python -m uvicorn shop:app\nwork-2: python work.py é\n"
 
