@@ -153,12 +153,12 @@ lazy from zmqcluster.otp.partition_supervisor import PartitionSupervisor
 lazy from zmqcluster.otp.registry import Registered, Registry, Unregistered
 lazy from zmqcluster.otp.requests import Request, Requests, abcast, multi_call, send_request
 lazy from zmqcluster.otp.server.callback_arguments import Alarm, Undelivered
+lazy from zmqcluster.otp.server.handler_calls import time_left_s
 lazy from zmqcluster.otp.server.job_info import JobInfo
-lazy from zmqcluster.otp.server.timed_calls import time_left_s
 lazy from zmqcluster.otp.shared import Shared, shared
 lazy from zmqcluster.otp.state_machine import StateMachine
 lazy from zmqcluster.otp.streams.method import stream
-lazy from zmqcluster.otp.streams.stream import Stream
+lazy from zmqcluster.otp.streams.reading import Stream
 lazy from zmqcluster.otp.supervision.child_table import Strategy
 lazy from zmqcluster.otp.supervisor import Supervisor
 lazy from zmqcluster.otp.task import Exited, Finished, Task, TaskResult

@@ -19,8 +19,8 @@ from zmqcluster.errors import (
 from zmqcluster.exits import Kill, Killed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer
-from zmqcluster.otp.key_lock import LockScope
 from zmqcluster.otp.registry import Entry, Registered, Registry, Row, Unregistered
+from zmqcluster.otp.registry_table import LockScope
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.otp.sys import resume, suspend
 from zmqcluster.otp.task import Task

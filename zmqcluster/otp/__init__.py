@@ -8,7 +8,6 @@
     agent.py                   ``Agent``: a server that keeps one value
     state_machine.py           ``StateMachine``: a server whose states are methods
     state_machine_events.py    the events, actions and timers of a state machine
-    postponed_events.py        the events that a state machine has postponed
 
     supervisor.py              ``Supervisor``: starts its children in order, and restarts them
     dynamic_supervisor.py      ``DynamicSupervisor``: children that are started on request
@@ -17,17 +16,13 @@
     child_spec.py              how a child is started, restarted and stopped
     backoff.py                 the delay before a restart
     application.py             ``Application``: a supervision tree with a name and dependencies
-    application_controller.py  starts and stops the applications of a node
 
     task.py                    ``Task``: one function in a process of its own
     task_supervisor.py         ``TaskSupervisor``: a supervisor of tasks
     task_stream.py             applies a function to many items in parallel
-    task_stream_server.py      owns the tasks of a task stream
     erpc.py                    runs a function on another node
 
     registry.py                ``Registry``: keys for the processes of this node
-    registry_table.py          the table of a ``Registry``
-    registry_tree.py           the processes of a ``Registry``
-    key_lock.py                a mutex for each key
+    registry_table.py          the table of a ``Registry``, and the locks of its keys
     shared.py                  ``@shared``: a resource that exists once on each node
 """

@@ -8,15 +8,32 @@ Children are independent: the exit of one stops no other, and they have neither 
 not wait for an ``init``, so a slow one delays no other request, and many run concurrently. A child that is starting or
 restarting counts toward ``max_children``. All children are stopped concurrently, each within its own time limit. The
 arguments of temporary children are not kept.
+
+    StartChildren(specs) ──> StartRequest: the results by position ──> one reply, when the last result is known
+                                  └── StartingChild: a child whose init has not returned, with its position
+
+Invariant: a request is replied to exactly once, when ``finished_count`` has reached the number of its children.
 Source: Elixir DynamicSupervisor, which runs the inits one at a time.
 """
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Any, ClassVar, Literal, NamedTuple
 
-from zmqcluster.core import Call, Exit, NoReply, Stop, call, cast, current_scheduler, hide_from_collector
+from zmqcluster.core import (
+    Call,
+    Exit,
+    LocalMessage,
+    NoReply,
+    Stop,
+    call,
+    cast,
+    current_scheduler,
+    hide_from_collector,
+    message,
+)
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import (
     AlreadyStarted,
@@ -29,23 +46,34 @@ from zmqcluster.errors import (
 )
 from zmqcluster.exits import Shutdown, is_expected
 from zmqcluster.ids import Pid
+from zmqcluster.native.message_types import register_stand_in
 from zmqcluster.network.protocol import restart_policy
 from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, is_restarted
 from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.otp.supervision.child_processes import (
+    STEP_CHILDREN_MAX,
+    NotStarted,
+    Started,
+    start_child_nowait,
+    stop_child,
+    stop_children,
+)
 from zmqcluster.otp.supervision.child_table import ChildEntry, ChildInfo, list_in_steps, report_error, report_stop
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
-from zmqcluster.otp.supervision.start_child import NotStarted, Started, start_child_nowait
-from zmqcluster.otp.supervision.start_requests import StartChildren, StartingChild, StartRequest, StartResult
-from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX, stop_child, stop_children
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
+from zmqcluster.runtime.remote.remote_errors import portable_reason
 
 UNDEFINED = "undefined"  # the id of every child. Source: DynamicSupervisor.which_children/1
 NO_REPLY = NoReply()
 STARTS_MAX = 64  # children of one request that are started before the next message is handled
 AT_ONCE_MAX = 500  # children that are checked in one step, which takes some milliseconds
+
+StartResult = Pid | None | SupervisionError  # None: init returned Ignore
+
+ERRORS = {cls.__name__: cls for cls in (AlreadyStarted, MaxChildren, StartFailed)}
 
 
 class DynamicSupervisor(SystemServer):
@@ -103,7 +131,7 @@ class DynamicSupervisor(SystemServer):
         check_backoff(self._backoff)
         self._running: dict[Pid, ChildSpec] = {}
         self._starting: dict[Pid, StartingChild] = {}
-        self._waiting: dict[Pid, StartingChild] = {}  # by previous_pid: they have no process until the next attempt
+        self._waiting: dict[Pid, StartingChild] = {}  # children between two attempts to restart, by previous_pid
         self._backoffs: dict[Pid, LastBackoff] = {}  # for running children that were restarted after a backoff
         self._first_pids: dict[Pid, Pid] = {}  # for restarted children, by their pid or previous_pid
         self._specs_without_arguments: dict[tuple[Any, ...], ChildSpec] = {}
@@ -292,7 +320,7 @@ class DynamicSupervisor(SystemServer):
             case Exit(pid) if pid in self._starting:
                 self._starting[pid].on_exited(message)
             case Started() | NotStarted() | Exit():
-                pass  # from a child that was stopped in the meantime
+                pass  # the message is from a child that was stopped in the meantime
             case _:
                 super().handle_info(message)
         return None
@@ -417,3 +445,126 @@ def _state(entry: StartingChild) -> Literal["running", "restarting"]:
 
 def _shutdown_s(spec: ChildSpec) -> float | None:
     return None if isinstance(spec.shutdown_s, str) else spec.shutdown_s
+
+
+# --- requests to start children
+
+
+@message(tag="dynamic_supervisor.order")
+@dataclass(frozen=True, slots=True)
+class StartChildren(LocalMessage):
+    """A request to start children; from another node, with a RemoteChildSpec for each."""
+
+    specs: tuple[ChildSpec, ...]
+    is_batch: bool
+
+
+@dataclass(slots=True)
+class StartRequest(LocalMessage):
+    """The state of one ``StartChildren``.
+
+    ``launched_count`` children were started or refused, and the results of ``finished_count`` are known.
+    """
+
+    caller: Call
+    specs: tuple[ChildSpec, ...]
+    is_batch: bool
+    results: list[StartResult]
+    launched_count: int = 0
+    finished_count: int = 0
+
+    def launch(self, count_max: int) -> range:
+        """Count the next children as launched, and return their positions."""
+        first = self.launched_count
+        self.launched_count = min(first + count_max, len(self.specs))
+        return range(first, self.launched_count)
+
+    def finish(self, position: int, result: StartResult) -> None:
+        """Note the result of one child; the last one sends the reply."""
+        self.results[position] = result
+        self.finished_count += 1
+        if self.finished_count < len(self.results):
+            return
+        if self.is_batch:
+            self.caller.reply(StartResults(self.results))
+        elif isinstance(result, SupervisionError):
+            self.caller.fail(result)
+        else:
+            self.caller.reply(result)
+
+
+@dataclass(slots=True, eq=False)
+class StartingChild(ChildEntry):
+    """A child whose init has not returned, or whose restart is to be retried.
+
+    Attributes:
+        request: waits for the result of the first start; None in a restart.
+        previous_pid: in a restart, the pid with which the child last ran. Its clients know the child by it.
+        exited: its Exit, if that arrived before Started.
+    """
+
+    request: StartRequest | None = None
+    position: int = 0
+    previous_pid: Pid | None = None
+    exited: Exit | None = None
+
+    def on_exited(self, message: Exit) -> None:
+        """Keep an Exit until Started or NotStarted follows."""
+        self.exited = message
+
+    def on_restart_failed(self) -> None:
+        """The child has no process until the retry."""
+        self.pid = None
+
+    def finish(self, result: StartResult) -> None:
+        if self.request is not None:
+            self.request.finish(self.position, result)
+
+
+# --- the reply to a batch
+
+
+@dataclass(frozen=True, slots=True)
+class StartResults(LocalMessage):
+    """The result of each child of a batch."""
+
+    results: list[StartResult]
+
+    @property
+    def rows(self) -> list[Any]:
+        """The results as they are sent to another node."""
+        return [
+            RemoteSupervisionError.of(each) if isinstance(each, SupervisionError) else each for each in self.results
+        ]
+
+
+@message(tag="dynamic_supervisor.results")
+@dataclass(frozen=True, slots=True)
+class RemoteStartResults:
+    """``StartResults`` as another node receives them."""
+
+    rows: list[Any]
+
+    @property
+    def results(self) -> list[StartResult]:
+        return [each.error() if isinstance(each, RemoteSupervisionError) else each for each in self.rows]
+
+
+register_stand_in(StartResults, RemoteStartResults)
+
+
+@message(tag="child_spec.failure")
+@dataclass(frozen=True, slots=True)
+class RemoteSupervisionError:
+    """A SupervisionError as a value that can be sent: the name of its class, and its fields."""
+
+    kind: str
+    fields: tuple[Any, ...]
+
+    @classmethod
+    def of(cls, error: SupervisionError) -> RemoteSupervisionError:
+        return cls(type(error).__name__, tuple(map(portable_reason, error.args)))
+
+    def error(self) -> SupervisionError:
+        """The error. Raises KeyError if ``kind`` is not the name of a known one."""
+        return ERRORS[self.kind](*self.fields)

@@ -27,20 +27,20 @@ from zmqcluster.exits import Normal
 from zmqcluster.ids import Destination, Pid, Ref, Via
 from zmqcluster.native.annotations import local_names
 from zmqcluster.native.brief_text import brief_call, outline
-from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callback_arguments import Undelivered
-from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, handle_exception
+from zmqcluster.otp.server.callbacks import apply_action, behaviour_of, handle_exception, maybe_await
+from zmqcluster.otp.server.crash_report import message_text
 from zmqcluster.otp.server.durability import OF_HANDLES, Durability, durability_of
-from zmqcluster.otp.server.maybe_await import maybe_await
-from zmqcluster.otp.server.near_misses import warn_of_near_misses
-from zmqcluster.otp.server.overridable import callback, untyped
-from zmqcluster.otp.server.reported_values import message_text
 from zmqcluster.otp.server.server_classes import (
+    attributes_of,
+    callback,
     check_methods,
     check_settings,
     declare_methods,
     misspelt,
     register_server_class,
+    untyped,
+    warn_of_near_misses,
 )
 from zmqcluster.otp.server.start import start_server, start_server_on
 from zmqcluster.runtime.remote.callers import Caller

@@ -16,16 +16,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 from zmqcluster import core
+from zmqcluster.core import Exit, Stop, current_scheduler
+from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyRegistered, ConfigError, NoMeta, NotHeld, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.key_lock import LockScope
 from zmqcluster.otp.registry_table import (
     ENTRIES,
     TABLES,
     Entry,
     Keys,
+    LockScope,
     PartitionBy,
     PartitionTable,
     Registered,
@@ -36,10 +38,11 @@ from zmqcluster.otp.registry_table import (
     accepts,
     call_plain,
 )
-from zmqcluster.otp.registry_tree import RegistryTree
 from zmqcluster.otp.server.start import start_server
+from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.otp.task import Task
-from zmqcluster.runtime.process import link, unlink
+from zmqcluster.runtime.process import link, trap_exits, unlink
 from zmqcluster.support.frozen import frozen
 
 __all__ = ["Entry", "LocalRegistryVia", "Registered", "Registry", "Row", "Unregistered"]
@@ -445,3 +448,53 @@ class Registry(core.TableLookup):
             core.at_end(owner, partition.pid, None)
         if table.listeners:
             table.notify(Unregistered(self.name, key, owner))
+
+
+# --- the processes of a registry; registry_table.py has a diagram
+
+
+class Partition(SystemServer):
+    """Owner of one partition. It is linked to each process that holds a key there, so these end if it crashes."""
+
+    def init(self, name: str, position: int, partitions: int) -> None:
+        trap_exits(True)
+        self._registry: RegistryTable = current_scheduler().node_local[TABLES[name]]
+        self._table = PartitionTable(current_pid(), self._on_holder_ended)
+        self._registry.set_partition(position, self._table, partitions)
+
+    def _on_holder_ended(self, pid: Pid) -> None:
+        """Remove the keys of a process; called in the turn in which it exits."""
+        for key in list(self._table.owned.get(pid, ())):
+            self._table.remove(key, pid)
+            if self._registry.listeners:
+                self._registry.notify(Unregistered(self._registry.name, decode_key(key), pid))
+        self._table.owned.pop(pid, None)
+
+    def handle_info(self, message: Any) -> None:
+        """Ignore the Exit of a holder, whose keys are already removed."""
+        if not isinstance(message, Exit):
+            super().handle_info(message)
+
+    def format_status(self) -> Any:
+        return {"registry": self._registry.name, "processes": len(self._table.owned)}
+
+
+class RegistryTree(Supervisor):
+    """Supervisor of the partitions of a registry. While it runs, the table is in the node_local of the node."""
+
+    async def init(self, settings: RegistrySettings) -> Stop | None:  # type: ignore[override]
+        self._name = settings.name
+        current_scheduler().node_local[TABLES[settings.name]] = RegistryTable(settings)
+        return await super().init(self.partition_specs(settings), strategy="one_for_all")
+
+    def partition_specs(self, settings: RegistrySettings) -> list[ChildSpec]:
+        return [
+            ChildSpec(f"partition {position}", Partition, (settings.name, position, settings.partitions))
+            for position in range(settings.partitions)
+        ]
+
+    async def terminate(self, reason: Any) -> None:
+        await super().terminate(reason)
+        node_local = current_scheduler().node_local
+        node_local.pop(TABLES[self._name], None)
+        node_local.pop(ENTRIES[self._name], None)

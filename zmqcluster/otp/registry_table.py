@@ -1,4 +1,4 @@
-"""The table of one local registry, which is divided into partitions. registry_tree.py has their processes.
+"""The table of one local registry, which is divided into partitions. registry.py has their processes.
 
     RegistryTree (one_for_all) ── Partition 0, 1, ..         node_local: RegistryTable ── PartitionTable 0, 1, ..
                                      ^                                       entries, bags: key -> Entry, Entries
@@ -8,19 +8,31 @@ The registering process writes the table itself. One thread runs all processes o
 needs no message. The keys of a process are removed in the turn in which it exits, before anyone is notified.
 Invariant: ``key in owned[pid]`` exactly while an entry of that key has that pid, or the pid is exiting. In that case
 its unique keys can be registered again at once, and the later removal keeps the new entries.
+
+A key also has a *lock*, which one process holds while the others wait in FIFO order:
+
+    locks: key ──> KeyLock(holder, waiting: promise, promise, ..)        absent while no process holds the lock
+
+There is no lock process and no timeout. When a holder exits for any reason, the core unwinds its coroutine, which
+leaves the ``async with`` and releases the lock. Invariant: a lock in the table has a holder; the last release removes
+the lock. Source: Registry.lock/3 of Elixir 1.18.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import field
 from inspect import iscoroutine
 from itertools import count
+from types import TracebackType
 from typing import Any, Literal, NamedTuple
 
-from zmqcluster.core import current_scheduler, hash64, matches, message
-from zmqcluster.errors import ConfigError
+from zmqcluster.core import Call, current_scheduler, hash64, matches, message
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ConfigError, NotInProcess, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.otp.key_lock import KeyLock
+from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.subscribers import publish_locally
 from zmqcluster.support.frozen import frozen, mutable
 from zmqcluster.support.node_local import ScopedKeys
@@ -238,3 +250,67 @@ def call_plain(function: Callable[..., Any], *arguments: Any) -> Any:
 def accepts(pattern: Any, where: Callable[[Any], object] | None, value: Any) -> bool:
     """Whether ``value`` matches both conditions of ``match``."""
     return matches(pattern, value) and (where is None or bool(where(value)))
+
+
+# --- the lock of a key
+
+
+class KeyLock:
+    """The holder of one lock, and the processes that wait for it."""
+
+    __slots__ = ("holder", "waiting")
+
+    def __init__(self, holder: Pid | None) -> None:
+        self.holder = holder  # None if the holder is a plain asyncio task
+        self.waiting: OrderedDict[Call, Pid | None] = OrderedDict()
+
+
+class LockScope:
+    """Context manager for ``async with``: holds the lock of the key inside the block."""
+
+    __slots__ = ("_key", "_locks")
+
+    def __init__(self, locks: dict[Key, KeyLock], key: Key) -> None:
+        self._locks = locks
+        self._key = key
+
+    async def __aenter__(self) -> None:
+        await let_others_run(current_scheduler())  # before the lock is taken: this await may raise
+        caller = _self_or_none()
+        lock = self._locks.get(self._key)
+        if lock is None:
+            self._locks[self._key] = KeyLock(caller)
+            return
+        if caller is not None and lock.holder == caller:
+            raise UsageError(f"{caller!r} already holds the lock of {self._key!r}: it would wait for itself")
+        granted = current_scheduler().promise()
+        lock.waiting[granted] = caller
+        try:
+            await granted
+        except BaseException:
+            lock.waiting.pop(granted, None)  # otherwise cancelled waiters would pile up behind a slow holder
+            if granted.done() and not granted.cancelled():  # the lock was granted, but this process ends before it runs
+                self._release()
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._release()
+
+    def _release(self) -> None:
+        """Grant the lock to the first waiter. This must not await, because it may run in a process that is exiting."""
+        lock = self._locks[self._key]
+        while lock.waiting:
+            granted, caller = lock.waiting.popitem(last=False)
+            if not granted.done():
+                lock.holder = caller
+                granted.reply(None)
+                return
+        del self._locks[self._key]
+
+
+def _self_or_none() -> Pid | None:
+    with suppress(NotInProcess):
+        return current_pid()
+    return None

@@ -21,6 +21,12 @@ A class that defines ``handle_event(event, state)`` has one method for all state
 
 Order of events: inserted by an action, postponed before the state changed, zero timeouts, the mailbox.
 A reply commits the state of a durable machine. Such a machine therefore answers when the inserted events are done.
+
+Postponed events have left the mailbox, so they need a bound of their own. Above ``POSTPONED_PERCENT`` of the node's
+budget for mailboxes, a further call fails with ``MailboxFull``, and a further cast or message is dropped. Both are
+reported. As in a mailbox, signals, alarms and timeouts are never dropped. For the dropped broadcasts of each
+subscription, one ``Lagged`` follows the events that were kept.
+
 Source: OTP gen_statem, callback modes state_functions and handle_event_function.
 """
 
@@ -30,16 +36,30 @@ import logging
 from collections import deque
 from typing import Any, ClassVar
 
-from zmqcluster.core import Call, Continue, Ignore, NoReply, ServerAction, Stop, copy_value
-from zmqcluster.errors import ConfigError, Refusal, UsageError
+from zmqcluster.core import (
+    Call,
+    Continue,
+    Down,
+    Exit,
+    Gap,
+    Ignore,
+    NoReply,
+    ServerAction,
+    Stop,
+    UndroppableMessage,
+    copy_value,
+    current_scheduler,
+    keep_origins,
+    message_bytes,
+    taken_origin,
+)
+from zmqcluster.core import self as current_pid
+from zmqcluster.errors import ConfigError, MailboxFull, Refusal, UsageError
 from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.gen_server import GenServer, reply
-from zmqcluster.otp.postponed_events import PostponedEvents
-from zmqcluster.otp.server.attributes import attributes_of
 from zmqcluster.otp.server.callback_arguments import Alarm
-from zmqcluster.otp.server.callbacks import apply_action, end_with_error
-from zmqcluster.otp.server.maybe_await import maybe_await
-from zmqcluster.otp.server.overridable import callback
+from zmqcluster.otp.server.callbacks import apply_action, end_with_error, maybe_await
+from zmqcluster.otp.server.server_classes import attributes_of, callback
 from zmqcluster.otp.state_machine_events import (
     Action,
     Answer,
@@ -62,6 +82,9 @@ from zmqcluster.otp.state_machine_events import (
     TimeoutFired,
     Told,
 )
+from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.subscribers import Lagged, Subscription, gap_notice
+from zmqcluster.support.constants import STATE_BYTES_MAX
 
 __all__ = [
     "Answer",
@@ -89,6 +112,12 @@ _log = logging.getLogger("zmqcluster.gen_server")
 
 EVENTS_MAX = 16  # handled before other processes run, because a chain of inserted events may be endless
 
+POSTPONED_PERCENT = 80  # the same limit as for one mailbox
+SAVED_BYTES_MAX = STATE_BYTES_MAX // 2  # for the postponed casts that a durable machine saves in its state
+EVENT_BYTES, CALL_BYTES = 56, 256  # overhead in addition to the request
+
+UNDROPPABLE = (Exit, Down, Alarm, UndroppableMessage)
+
 
 class StateMachine(GenServer):
     """The base class of servers whose current state decides how a message is handled.
@@ -115,7 +144,7 @@ class StateMachine(GenServer):
             False.
     """
 
-    __slots__ = ("__answers", "__event", "__postponed", "__queue", "__saved_events", "__timers")  # the rest is data
+    __slots__ = ("__answers", "__event", "__postponed", "__queue", "__saved_events", "__timers")  # all others are data
 
     state_enter: ClassVar[bool] = False
 
@@ -171,7 +200,7 @@ class StateMachine(GenServer):
     # --- callbacks of GenServer: each message becomes an event
     async def init(self, *arguments: Any, **keywords: Any) -> Any:
         self.__queue: deque[Event | TimeoutFired | list[Answer]] = deque()
-        self.__answers: list[Answer] | None = None  # in the queue too, behind the inserted events that they wait for
+        self.__answers: list[Answer] | None = None  # also queued, behind the inserted events that they wait for
         self.__postponed = PostponedEvents(type(self).__name__, is_saved=self._durable is not None)
         self.__saved_events = None if self._durable is None else self._durable.events_of(self)
         self.__event: Event | None = None  # the event being handled
@@ -185,7 +214,7 @@ class StateMachine(GenServer):
             return first
         if "_state" in vars(self) and not has_state:
             _log.warning("%s: self._state is the state of the machine, and replaces yours", type(self).__name__)
-        if has_state:  # an earlier process has already entered it
+        if has_state:  # an earlier process has already entered the saved state
             self.__check_state()
             for state, event in self.__saved_events.resume() if self.__saved_events is not None else ():
                 if _is_other_state(state, self._state) or not self.__postponed.add(event):
@@ -196,7 +225,7 @@ class StateMachine(GenServer):
         self._state = self.__state_of(result)
         if self._durable is None:
             return Continue(result.actions)
-        return await self.__begin(result.actions) or Continue(None)  # it is saved when it has entered its first state
+        return await self.__begin(result.actions) or Continue(None)  # the machine is saved after entering its state
 
     async def _change_code(self, old_version: Any, extra: Any) -> None:
         result = await maybe_await(self.code_change(old_version, extra))
@@ -218,7 +247,7 @@ class StateMachine(GenServer):
 
     async def _init_again(self) -> Any:
         first = await maybe_await(self.initial())
-        return first if isinstance(first, Stop | Ignore) else Continue(None)  # with the events that are left
+        return first if isinstance(first, Stop | Ignore) else Continue(None)  # handle_continue takes the remaining events
 
     @property
     def __has_methods(self) -> bool:
@@ -311,7 +340,7 @@ class StateMachine(GenServer):
 
     async def __call_state(self, event: Event) -> Keep | Stop:
         if self._durable is not None and self._durable.roll_back_refusals and isinstance(event, Called):
-            self._durable.settle(self)  # its refusal must not undo the events before a postponed call
+            self._durable.settle(self)  # refusing a postponed call must not undo the events before it
         try:
             result = await maybe_await(self.handle_event(event, self._state))
         except Refusal as refusal:
@@ -387,7 +416,7 @@ class StateMachine(GenServer):
         for action in actions:
             if not isinstance(action, Answer):
                 continue
-            if self.__answers is None or isinstance(action.value, Refusal):  # which must undo only its own event
+            if self.__answers is None or isinstance(action.value, Refusal):  # a refusal undoes only its own event
                 reply(action.caller, action.value)
             else:
                 self.__answers.append(Answer(action.caller, copy_value(action.value)))
@@ -437,3 +466,95 @@ def _is_hiding_state(name: str, method: object) -> bool:
         return False
     is_callback = inspect.isfunction(inspect.getattr_static(StateMachine, name))  # ``start`` and ``pid`` are not
     return not is_callback or method.__code__.co_varnames[1].lstrip("_") == "event"
+
+
+# --- postponed events
+
+
+class PostponedEvents:
+    """The postponed events of one machine of the class ``subject``, the oldest first."""
+
+    __slots__ = ("_is_saved", "_losses", "_origins", "_saved_bytes", "_size_bytes", "_subject", "events")
+
+    def __init__(self, subject: str, *, is_saved: bool = False) -> None:
+        self.events: list[Event] = []
+        self._subject = subject
+        self._is_saved = is_saved
+        self._size_bytes = 0
+        self._saved_bytes = 0  # the size of the casts, if the machine saves them
+        self._origins: dict[int, Subscription] = {}  # by the id of an event that is not handled yet
+        self._losses: dict[Subscription, int] = {}
+        keep_origins()
+
+    def receive(self, message: object) -> Received:
+        """Return the event for the message that the machine has just taken from its mailbox."""
+        return self._event_of(message, taken_origin())
+
+    def forget(self, event: Event) -> None:
+        """Call this when ``event`` was handled, and not postponed."""
+        self._origins.pop(id(event), None)
+
+    def add(self, event: Event) -> bool:
+        """Keep ``event``, or refuse it if too much is postponed already. Return whether it is kept."""
+        scheduler = current_scheduler()
+        size_bytes = _droppable_bytes(event)
+        is_full = self._size_bytes * 100 > scheduler.mailbox_bytes_max * POSTPONED_PERCENT
+        if self._is_saved and isinstance(event, Told):
+            is_full = is_full or self._saved_bytes + size_bytes > SAVED_BYTES_MAX
+            self._saved_bytes += 0 if is_full else size_bytes
+        if is_full and id(event) in self._origins:
+            self._count_loss(event)
+        elif not is_full or not size_bytes:
+            self.events.append(event)
+            self._size_bytes += size_bytes
+            return True
+        else:
+            report_overload(scheduler, "mailbox_full", self._subject)
+            if isinstance(event, Called):
+                event.caller.fail(MailboxFull(current_pid(), len(self.events)))
+        return False
+
+    def take(self) -> list[Event]:
+        """Remove and return all events."""
+        events = self.events
+        for subscription, count in self._losses.items():
+            events.append(self._event_of(gap_notice(subscription, Gap(count, "slow")), subscription))
+        self.events = []
+        self._size_bytes = self._saved_bytes = 0
+        self._losses.clear()
+        return events
+
+    def _event_of(self, message: object, origin: Subscription | None) -> Received:
+        event = Received(message)
+        if origin is not None:
+            self._origins[id(event)] = origin
+        return event
+
+    def _count_loss(self, event: Event) -> None:
+        """Count a broadcast as lost. A ``Lagged`` that is postponed again becomes a part of the next one."""
+        subscription = self._origins.pop(id(event))
+        lagged = _lagged_in(event)
+        if lagged is None:
+            count = 1
+            report_overload(current_scheduler(), "mailbox_full", self._subject)
+        else:
+            count = lagged.count
+        self._losses[subscription] = self._losses.get(subscription, 0) + count
+
+
+def _lagged_in(event: Event) -> Lagged | None:
+    match event:
+        case Received(Lagged() as lagged) | Received(tuple((str(), Lagged() as lagged))):
+            return lagged
+    return None
+
+
+def _droppable_bytes(event: Event) -> int:
+    """Return the memory of an event that another process has sent; 0 for one that must not be dropped."""
+    if isinstance(event, Called):
+        return CALL_BYTES + message_bytes(event.request)
+    if isinstance(event, Told):
+        return EVENT_BYTES + message_bytes(event.request)
+    if isinstance(event, Received) and not isinstance(event.message, UNDROPPABLE) and _lagged_in(event) is None:
+        return EVENT_BYTES + message_bytes(event.message)
+    return 0

@@ -34,6 +34,7 @@ from zmqcluster.otp.backoff import Backoff, check_backoff
 from zmqcluster.otp.child_spec import Child, ChildSpec, RemoteChildSpec, child_spec, child_specs, is_restarted
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.otp.server.system_server import SystemServer
+from zmqcluster.otp.supervision.child_processes import NotStarted, Started, is_stop_request, start_child, stop_child
 from zmqcluster.otp.supervision.child_table import (
     ChildEntry,
     ChildInfo,
@@ -45,8 +46,6 @@ from zmqcluster.otp.supervision.child_table import (
     report_stop,
 )
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
-from zmqcluster.otp.supervision.start_child import NotStarted, Started, is_stop_request, start_child
-from zmqcluster.otp.supervision.stop_child import stop_child
 from zmqcluster.runtime.fairness import end_long_turn
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
 from zmqcluster.support.frozen import frozen

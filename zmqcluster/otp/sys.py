@@ -15,8 +15,7 @@ from zmqcluster.core import DEFAULT_TIMEOUT_S, current_scheduler
 from zmqcluster.errors import ConfigError
 from zmqcluster.ids import Destination
 from zmqcluster.otp.gen_server import NORMAL, stop
-from zmqcluster.otp.server.debug_functions import DONE, DebugFunction, Event, Statistics
-from zmqcluster.otp.server.system_calls import Status
+from zmqcluster.otp.server.system_calls import DONE, DebugFunction, Event, Statistics, Status
 
 __all__ = [
     "DONE",

@@ -8,8 +8,7 @@ import pytest
 
 from tests.support.running import run
 from zmqcluster.errors import ConfigError, ProcessExit, StartFailed
-from zmqcluster.otp.application import CONTROLLER, Application, start_order
-from zmqcluster.otp.application_controller import Applications, running_applications
+from zmqcluster.otp.application import CONTROLLER, Application, Applications, running_applications, start_order
 from zmqcluster.otp.child_spec import Child
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.supervisor import Supervisor

@@ -14,7 +14,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.dynamic_supervisor import STARTS_MAX, DynamicSupervisor
 from zmqcluster.otp.gen_server import GenServer, stop
-from zmqcluster.otp.supervision.stop_child import STEP_CHILDREN_MAX
+from zmqcluster.otp.supervision.child_processes import STEP_CHILDREN_MAX
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, is_alive, process_info, scheduler, spawn, trap_exits
 

@@ -10,7 +10,7 @@ import pytest
 from tests.support.running import arriving, end_of, now_ms, run
 from zmqcluster.errors import ConfigError, MaxChildren, NoProcessError, UsageError
 from zmqcluster.exits import Crashed, Kill
-from zmqcluster.otp import task_stream_server
+from zmqcluster.otp import task_stream
 from zmqcluster.otp.task import Exited, Finished, Task
 from zmqcluster.otp.task_stream import stream_tasks
 from zmqcluster.otp.task_supervisor import TaskSupervisor
@@ -82,7 +82,7 @@ async def test_slow_item_does_not_delay_the_tasks_of_later_items(monkeypatch: py
     assert [outcome async for outcome in stream] == [Finished(100), *[Finished(10)] * 20]
     assert now_ms() == pytest.approx(150)
     taken.clear()
-    monkeypatch.setattr(task_stream_server, "BUFFERED_MAX", 3)
+    monkeypatch.setattr(task_stream, "BUFFERED_MAX", 3)
     await anext(stream_tasks(work, source(), max_concurrency=2))
     assert len(taken) == 4  # the slow item, and three buffered outcomes
 

@@ -27,7 +27,7 @@ from zmqcluster.bus.portal import Portal
 from zmqcluster.bus.reruns import Origin, replace_earlier
 from zmqcluster.core import Tallies, current_scheduler
 from zmqcluster.ids import Pid
-from zmqcluster.otp.server.late_failures import LATE_SUBSCRIPTIONS
+from zmqcluster.otp.server.handler_calls import LATE_SUBSCRIPTIONS
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job
@@ -128,7 +128,7 @@ class Handlers:
         await asyncio.gather(*[each.start_stopping(max(0.0, until_s - loop.time())) for each in ending])
 
     def _end_subscriptions_of(self, server: Pid) -> bool:
-        """In a server whose method has failed on a late publication: see otp/server/late_failures.py."""
+        """In a server whose method has failed on a late publication: see otp/server/handler_calls.py."""
         scheduler = current_scheduler()
         owned = [each for each in self._running if each.server == server]
         for each in owned:

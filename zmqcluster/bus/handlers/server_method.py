@@ -62,9 +62,15 @@ from zmqcluster.network.node_identity import NAME_THE_NODE
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp import erpc
 from zmqcluster.otp.server.handler_call_format import packed_gap, packed_message, packed_stored_message
-from zmqcluster.otp.server.handler_calls import STORED_KEY, CallNotSent, MethodTarget, TimedCall
-from zmqcluster.otp.server.message_crashes import USE_RAISES
-from zmqcluster.otp.server.timed_calls import StartedCall, withdraw_call
+from zmqcluster.otp.server.handler_calls import (
+    STORED_KEY,
+    USE_RAISES,
+    CallNotSent,
+    MethodTarget,
+    StartedCall,
+    TimedCall,
+    withdraw_call,
+)
 from zmqcluster.runtime.subscribers import Lagged
 
 CRASH_PAUSE_S = 2.0  # after a crash that counts: a supervisor allows three restarts in 5 s by default

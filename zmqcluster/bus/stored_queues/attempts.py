@@ -11,7 +11,7 @@ An attempt that has outlasted ``timeout_s`` is *overdue*. The time of a server's
     a plain function               runs on
     a method that has started      runs on
     a deferred reply               is no longer awaited
-    a call that has not started    is withdrawn: see otp/server/timed_calls.py
+    a call that has not started    is withdrawn: see otp/server/handler_calls.py
 """
 
 import asyncio

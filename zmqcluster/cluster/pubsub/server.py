@@ -8,8 +8,8 @@ from zmqcluster.cluster.pubsub.topics import topics_of
 from zmqcluster.core import Stop, at_end, current_scheduler
 from zmqcluster.ids import Pid
 from zmqcluster.otp.child_spec import ChildSpec
+from zmqcluster.otp.registry import Partition, RegistryTree
 from zmqcluster.otp.registry_table import RegistrySettings
-from zmqcluster.otp.registry_tree import Partition, RegistryTree
 
 
 class Subscriptions(Partition):

@@ -31,7 +31,7 @@ from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.network.protocol.replication.entries import PID, VALUE
 from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.otp.child_spec import ChildSpec
-from zmqcluster.otp.server.maybe_await import maybe_await
+from zmqcluster.otp.server.callbacks import maybe_await
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import is_duration, send

@@ -77,7 +77,7 @@ from zmqcluster.network.protocol.effects import Effect, ReplicaJoined
 from zmqcluster.network.protocol.node_events import Gossip
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp.backoff import Backoff
-from zmqcluster.otp.supervision.start_child import NotStarted, Started
+from zmqcluster.otp.supervision.child_processes import NotStarted, Started
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits

@@ -48,7 +48,7 @@ from zmqcluster.native.declarations import declare
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.server.durability import DurableHandlers, StateReceiver
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
-from zmqcluster.otp.server.near_misses import DURABLE_SETTINGS, SETTINGS
+from zmqcluster.otp.server.server_classes import DURABLE_SETTINGS, SETTINGS
 from zmqcluster.stores.store import Key, Saved
 
 CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # in an annotation that is text

@@ -18,10 +18,10 @@ from zmqcluster.durable.server.rollback import roll_back
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.workers_interface import NODE_WORKERS
 from zmqcluster.exits import Crashed
-from zmqcluster.otp.server.attributes import attributes_of, set_attributes
-from zmqcluster.otp.server.maybe_await import maybe_await
+from zmqcluster.otp.server.callbacks import maybe_await
+from zmqcluster.otp.server.server_classes import attributes_of, set_attributes
 from zmqcluster.otp.server.start import VIA
-from zmqcluster.otp.streams.open_streams import has_open_streams
+from zmqcluster.otp.streams.source import has_open_streams
 from zmqcluster.runtime.introspection import ids_used_by_tasks
 
 ROLLED_BACK = Crashed("Refusal", "a refused call has changed the saved state", "")

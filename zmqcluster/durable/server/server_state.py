@@ -76,7 +76,7 @@ from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, Usag
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.native.timer_failed import TimerFailed
-from zmqcluster.otp.server.attributes import attributes_of, set_attributes
+from zmqcluster.otp.server.server_classes import attributes_of, set_attributes
 from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping

@@ -417,7 +417,7 @@ def suspend(bint flag):
 def observe(observer):
     """Call ``observer(direction, message, value)`` for each message of the running server; None ends this.
 
-    See otp/server/debug_functions.py.
+    See otp/server/system_calls.py.
     """
     cdef Process process = require_running("observe()")
     process.ensure_extras().observer = observer

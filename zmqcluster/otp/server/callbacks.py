@@ -39,10 +39,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.brief_text import brief_call, outline
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability, DurableHandlers
-from zmqcluster.otp.server.handler_calls import hidden_calls, report_own_exit
-from zmqcluster.otp.server.late_failures import survives_late_failure
-from zmqcluster.otp.server.maybe_await import maybe_await
-from zmqcluster.otp.server.message_crashes import blamed_on_message
+from zmqcluster.otp.server.handler_calls import blamed_on_message, hidden_calls, report_own_exit, survives_late_failure
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM, limit_drain
@@ -98,7 +95,7 @@ def _typed_methods(cls: type[Any]) -> tuple[dict[str, Callable[..., Any]], dict[
 async def apply_action(server: Any, message: Any, action: ServerAction) -> None:
     """Apply the ServerAction that a handler returned and, after a Continue, the one that handle_continue returns."""
     call = message if isinstance(message, Call) else None
-    callback = "handle_continue" if message is None else None  # None: the one that got the message
+    callback = "handle_continue" if message is None else None  # None stands for the handler of the message
     while True:
         match action:
             case Stop():
@@ -228,3 +225,8 @@ def _raise_if_ending(error: BaseException) -> None:
     """Re-raise ``error`` if the core is unwinding the server after an exit signal."""
     if is_exiting():
         raise error
+
+
+async def maybe_await(value: Any) -> Any:
+    """Return the result of a callback that may be async."""
+    return await value if value is not None and inspect.isawaitable(value) else value

@@ -6,19 +6,21 @@ Source: gen_server terminate report, proc_lib crash report.
 """
 
 import logging
+from collections.abc import Callable
 from typing import Any
 
 from zmqcluster import core, telemetry
-from zmqcluster.core import Call
+from zmqcluster.core import TIMEOUT, Call, Cast, Down, Exit, current_scheduler
 from zmqcluster.exits import Crashed, is_expected
 from zmqcluster.ids import Pid
 from zmqcluster.integrations.sentry import report_server_crash
+from zmqcluster.native.brief_text import outline
 from zmqcluster.native.timer_failed import TimerFailed
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp.server.handler_call_format import handler_call_of
-from zmqcluster.otp.server.message_crashes import USE_RAISES, may_log_crash
-from zmqcluster.otp.server.reported_values import message_text, shows_values, state_outline, value_text
+from zmqcluster.otp.server.handler_calls import USE_RAISES, may_log_crash
+from zmqcluster.otp.server.server_classes import attributes_of
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
 
@@ -36,6 +38,8 @@ REPORT = """%(server)s %(pid)r terminates
   reason: %(reason)r
 %(trace)s"""
 
+TEXT_CHARS_MAX = 4_000  # the length of a state or a message in the log
+
 
 def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = None) -> None:
     """Log the exit of the running server if it is a crash, and emit ``zmqcluster.gen_server.terminated``.
@@ -48,7 +52,7 @@ def report_crash(server: Any, message: Any, reason: Any, *, cause: str | None = 
     now_ms = int(core.current_scheduler().loop.time() * 1000)
     is_by_message = is_crash_by_message(reason)
     is_logged = may_log_crash(server, reason) if is_by_message else cause is None or _causes().allows(cause, now_ms)
-    if not (is_logged or telemetry._has_handlers(EVENT)):  # bad messages may crash it thousands of times a second
+    if not (is_logged or telemetry._has_handlers(EVENT)):  # bad messages may cause thousands of crashes a second
         return
     pid = core.self()
     state = formatted_status(server)
@@ -115,3 +119,52 @@ def _ancestors() -> list[Pid]:
 def _topic_text(message: Any) -> str:
     call = handler_call_of(message)
     return "" if call is None or call.message is None else f", for a message to {call.message.topic!r}"
+
+
+# --- the text of a state or a message: names and types, and values only with ``inspect_values``
+
+
+def shows_values() -> bool:
+    """Return whether the running node has the setting ``inspect_values``."""
+    return bool(getattr(current_scheduler().owner, "inspect_values", False))
+
+
+def message_text(message: Any) -> str:
+    """Return the text of a message of the running server, such as ``Call(sign_in(str, str))``."""
+    if shows_values():
+        return value_text(message)
+    is_own = message is TIMEOUT or isinstance(message, Call | Cast | Down | Exit)  # these reprs have no arguments
+    return _cut(_safely(repr, message)) if is_own else outline(message)
+
+
+def state_outline(server: Any) -> str:
+    """Return the names and types of a server's attributes, such as ``{api_key: str, users: dict}``."""
+    return _cut(f"{{{', '.join(f'{name}: {outline(value)}' for name, value in attributes_of(server).items())}}}")
+
+
+def value_text(value: Any) -> str:
+    """Return the beginning of a value's repr, with recognized secrets masked. Never raises."""
+    from zmqcluster.support.secret_text import masked_text  # slow to import
+
+    return masked_text(_cut(_safely(request_text, value)))
+
+
+def request_text(message: Any) -> str:
+    """Return the repr of a message. That of a call or a cast has the values of its arguments here."""
+    if not isinstance(message, Call | Cast):
+        return repr(message)
+    if message.method is None:
+        return f"{type(message).__name__}({message.request!r})"
+    named = [f"{name}={value!r}" for name, value in (message.keywords or {}).items()]
+    return f"{type(message).__name__}({message.method}({', '.join([*map(repr, message.request), *named])}))"
+
+
+def _safely(text_of: Callable[[Any], str], value: Any) -> str:
+    try:
+        return text_of(value)
+    except Exception as error:
+        return f"<{type(value).__qualname__}, whose repr raised {error!r}>"
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= TEXT_CHARS_MAX else f"{text[:TEXT_CHARS_MAX]}… ({len(text)} characters)"

@@ -18,7 +18,7 @@ class HandlerCall(NamedTuple):
 
     Attributes:
         message: The publication or stored message. Only a stored message has an ``id``. None for a request.
-        ticket: Identifies the call of a consumer with ``timeout_s``: see timed_calls.py.
+        ticket: Identifies the call of a consumer with ``timeout_s``: see handler_calls.py.
     """
 
     method: str

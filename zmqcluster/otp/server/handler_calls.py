@@ -7,25 +7,89 @@ hidden call fails with NoProcessError if the server exits before the method has 
   On its arrival, the core replaces the prefix by the flag ``_was_direct``, so the server sees an ordinary call.
 - The other call exists for every ``@call`` and ``@cast``. It also takes a ``Message`` or a ``Lagged`` in the form of
   handler_call_format.py. It replies None, so that the Bus knows when to send the next message.
+
+The call for a consumer with ``timeout_s`` is a *timed call*. The consumer's side is in bus/stored_queues/attempts.py.
+An ordinary timeout drops a late reply, and does not tell whether the method has started. So the call for a stored
+message has no timeout, and carries a *ticket* instead. When the time is over, the consumer asks the server's node:
+
+    the call is still in the mailbox ──> it is *withdrawn*: the server refuses it in its turn, without the method
+    the method has started           ──> the answer is the time since that start, and the reply comes as usual
+    it has deferred its reply        ──> likewise, but the consumer gives up, because that reply may never come
+
+A withdrawn call stays in the mailbox, and keeps its place in the consumer, so a hung server gets no further calls.
+
+A crash in a method that ``on``, ``serve`` or ``consume`` has called is the fault of one message, and any publisher can
+send any number of them. So the restart counts towards no limit, and the log of these crashes is bounded.
+
+A publication is *late* if the server handles it after step 1 of a graceful shutdown.
+A server that moves keeps its subscriptions until its turn: see bus/handlers/handler.py. Its method may then fail
+because ``main`` has closed a resource. A crash would keep ``terminate`` from getting ``Shutdown`` and the server's
+state. So the subscriptions end, and the server does not crash.
+
+A durable server still crashes, because that undoes the method's change, and its state is in the store. Any server
+still crashes on a stored message, because a reply would acknowledge that message.
 """
 
+import logging
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from math import inf
 from types import CoroutineType
 from typing import Any, NamedTuple
 
-from zmqcluster.core import HANDLER_PREFIX, BoundCall, Call, Continue, NoReply, Reply, ServerAction, Stop, caller
+from zmqcluster import core
+from zmqcluster.core import (
+    HANDLER_PREFIX,
+    STATE_WRITER,
+    BoundCall,
+    Call,
+    Continue,
+    NoReply,
+    Reply,
+    Scheduler,
+    ServerAction,
+    Stop,
+    at_end,
+    caller,
+    current_scheduler,
+    deferred_calls,
+)
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ProcessExit, Refusal, ServerExited
-from zmqcluster.exits import Shutdown
-from zmqcluster.otp.server.handler_call_format import Ticket, note_handled, unpacked
-from zmqcluster.otp.server.timed_calls import begin_timed_call
+from zmqcluster.errors import ProcessExit, Refusal, ServerExited, UsageError
+from zmqcluster.exits import Crashed, Shutdown
+from zmqcluster.ids import Pid
+from zmqcluster.native.error_copies import CallWithdrawn
+from zmqcluster.otp.server.handler_call_format import Ticket, handler_call_of, note_handled, unpacked
+from zmqcluster.otp.server.init_origin import record_origins
+from zmqcluster.runtime.remote.exported_functions import remote
+from zmqcluster.runtime.scheduler_hooks import reason_of
+from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
+from zmqcluster.support.node_local import NodeKey
+
+log = logging.getLogger("zmqcluster.bus")
 
 OWNS_HANDLERS = "bus.owned_handlers"  # a server has this ``at_end`` key while it owns a registration
 STORED_KEY = "@stored "  # begins the idempotency key of a stored message
-TRACE_ATTRIBUTE = "_zmqcluster_trace"  # of a declared exception: see ``attach_traceback``
+TRACE_ATTRIBUTE = "_zmqcluster_trace"  # an attribute of a declared exception: see ``attach_traceback``
 
 Functions = Mapping[str, Callable[..., Any]]
+
+# Unlike other ``at_end`` keys, this one does not keep a worker from expiring.
+TIMED_CALLS_END_KEY = f"{STATE_WRITER}.timed_calls"
+
+BY_SERVER: NodeKey[dict[Pid, TimedCalls]] = NodeKey("bus.timed_calls")
+
+USE_RAISES = "To reject a message without a crash, declare the exception with @zc.call(raises=...)"
+
+LOG_LIMITS: NodeKey[dict[str, FailureLimit]] = NodeKey("otp.crash_log_limits")  # by the server's class name
+
+# A function for each Bus that has finished step 1. It ends the subscriptions of a server, and says whether it had any.
+LATE_SUBSCRIPTIONS: NodeKey[list[Callable[[Pid], bool]]] = NodeKey("otp.late_subscriptions")
+
+LATE_FAILURE = (
+    "%s.%s has failed on a message to %r late in a shutdown, perhaps because main has closed a resource. The server "
+    "keeps running until its turn to stop, and leaves all further publications to its next instance"
+)
 
 
 class MethodTarget(NamedTuple):
@@ -46,7 +110,7 @@ class MethodTarget(NamedTuple):
 
 
 class TimedCall:
-    """The progress of a call for a consumer with ``timeout_s``: see timed_calls.py.
+    """The progress of a call for a consumer with ``timeout_s``.
 
     Attributes:
         sent: The last call that was sent. None while a worker has to be started first.
@@ -155,3 +219,138 @@ def with_reply(action: ServerAction) -> ServerAction:
     if isinstance(action, Continue):
         return Continue(action.value, reply=None)
     return Reply(None, timeout_s=action.timeout_s) if isinstance(action, NoReply) else action
+
+
+# --- timed calls
+
+
+class StartedCall(NamedTuple):
+    """The fields of an answer of ``withdraw_call``. By default, nothing is known.
+
+    Attributes:
+        ran_s: The time since the server last started a timed call, which is this call or a later one.
+        is_deferred: Whether the method has returned without a reply.
+    """
+
+    ran_s: float = inf
+    is_deferred: bool = False
+
+
+class TimedCalls:
+    """What a node knows about the timed calls of one server."""
+
+    __slots__ = ("last_start_s", "withdrawn")
+
+    def __init__(self) -> None:
+        self.last_start_s = -inf
+        self.withdrawn: set[Ticket] = set()
+
+
+def _timed_calls_of(scheduler: Scheduler, pid: Pid) -> TimedCalls:
+    try:
+        return scheduler.node_local[BY_SERVER][pid]
+    except KeyError:
+        by_server = scheduler.node_local.setdefault(BY_SERVER, {})
+    calls = TimedCalls()
+    if at_end(pid, TIMED_CALLS_END_KEY, by_server.pop):
+        by_server[pid] = calls
+    return calls
+
+
+def begin_timed_call(ticket: Ticket) -> None:
+    """In the server, before the method. Raises a Refusal if the call was withdrawn, or its consumer has stopped."""
+    scheduler = current_scheduler()
+    calls = _timed_calls_of(scheduler, core.self())
+    if (calls.withdrawn and ticket in calls.withdrawn) or caller().done():
+        calls.withdrawn.discard(ticket)
+        raise Refusal(CallWithdrawn(f"its server was busy for more than {ticket[0]:g} s"))
+    calls.last_start_s = scheduler.loop.time()
+
+
+@remote(name="zmqcluster.bus:withdraw_call")
+async def withdraw_call(server: Pid | str, ticket: Ticket) -> tuple[float, bool] | None:
+    """Withdraw a call unless it has started. ``server`` is a pid, a name or the address of a worker in a shard.
+
+    Returns:
+        None if the call is withdrawn, and otherwise the fields of a ``StartedCall``.
+    """
+    scheduler = current_scheduler()
+    pid = server if isinstance(server, Pid) else scheduler.whereis(server)
+    if pid is None and scheduler.addresses is not None:
+        pid = scheduler.addresses.running(server)
+    if pid is None:
+        return inf, False
+    calls = _timed_calls_of(scheduler, pid)
+    if any(_ticket_of(each) == ticket for each in scheduler.messages_at(pid)):
+        calls.withdrawn.add(ticket)
+        return None
+    is_deferred = any(each.put_off_by is not None and _ticket_of(each) == ticket for each in deferred_calls(pid))
+    return scheduler.loop.time() - calls.last_start_s, is_deferred
+
+
+def _ticket_of(message: object) -> Ticket | None:
+    call = handler_call_of(message)
+    return None if call is None else call.ticket
+
+
+def time_left_s() -> float | None:
+    """Return the time until the caller of the current handler times out, in seconds. After the timeout, return 0.0.
+
+    The result is None if there is no deadline: outside the handler of a call, for a call whose timeout is None or 0,
+    and for a call from a node whose release sends no deadline. Calls that the handler makes have their own timeouts. To
+    pass the deadline on, use ``server.method.within(zc.time_left_s())``.
+    """
+    if (left_s := core.time_left_s()) is not None:
+        return left_s
+    try:
+        ticket = _ticket_of(caller())
+    except UsageError:
+        return None
+    if ticket is None:
+        return None
+    scheduler = current_scheduler()
+    return max(0.0, _timed_calls_of(scheduler, core.self()).last_start_s + ticket[0] - scheduler.loop.time())
+
+
+# --- crashes that a message has caused
+
+
+def blamed_on_message(server: Any, message: object, reason: Any) -> Any:
+    """Return the exit reason of the running server, whose handler of ``message`` has raised an exception."""
+    handled = handler_call_of(message)
+    if handled is None or type(reason) is not Crashed:
+        return reason
+    record_origins()  # the Bus may have a node of its own
+    return reason._in_bus_handler(f"{type(server).__qualname__}.{handled.method}")
+
+
+def may_log_crash(server: Any, reason: Crashed) -> bool:
+    """Return whether to log a crash by a message. If not, it is counted in a later line."""
+    frames = traceback.walk_tb(None if reason.exception is None else reason.exception.__traceback__)
+    places = [(frame.f_code.co_filename, line) for frame, line in frames]
+    scheduler = current_scheduler()
+    limits = scheduler.node_local.setdefault(LOG_LIMITS, {})
+    name = type(server).__qualname__
+    if name not in limits:
+        limits[name] = FailureLimit(name, REPEATS_MAX, scheduler.loop, noun="crashes by messages")
+    return limits[name].allows((reason.kind, *places[-1:]))
+
+
+# --- failures on late publications
+
+
+def survives_late_failure(server: Any, message: object, error: BaseException) -> bool:
+    """If the running server has failed on a late publication, end its subscriptions, reply, and return True."""
+    of_buses = current_scheduler().node_local.get(LATE_SUBSCRIPTIONS)
+    if not of_buses or server._durable is not None or not isinstance(message, Call) or core.is_exiting():
+        return False
+    handled = handler_call_of(message)
+    if handled is None or handled.message is None or handled.message.id or type(reason_of(error)) is not Crashed:
+        return False
+    had_subscriptions = [end_subscriptions(core.self()) for end_subscriptions in of_buses]
+    if not any(had_subscriptions):
+        return False
+    log.warning(LATE_FAILURE, type(server).__qualname__, handled.method, handled.message.topic, exc_info=error)
+    if not message.done():
+        message.reply(None)
+    return True

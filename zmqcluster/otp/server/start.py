@@ -51,11 +51,10 @@ from zmqcluster.exits import Kill, Normal, TimedOut
 from zmqcluster.ids import Pid, Via, check_registrable, is_name
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.restart_policy import IGNORED
-from zmqcluster.otp.server.callbacks import apply_action, bad_return
+from zmqcluster.otp.server.callbacks import apply_action, bad_return, maybe_await
 from zmqcluster.otp.server.crash_report import report_crash
 from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.server.init_origin import end_origin
-from zmqcluster.otp.server.maybe_await import maybe_await
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import unlink

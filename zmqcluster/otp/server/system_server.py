@@ -13,7 +13,7 @@ from zmqcluster.errors import Refusal, UsageError
 from zmqcluster.native.brief_text import outline
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.callbacks import end_with_error
-from zmqcluster.otp.server.reported_values import message_text
+from zmqcluster.otp.server.crash_report import message_text
 
 _log = logging.getLogger("zmqcluster.gen_server")
 

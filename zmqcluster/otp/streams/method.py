@@ -1,8 +1,13 @@
-"""``@stream``: the decorator, its descriptor, and the hidden call with which a reader opens a stream."""
+"""``@stream``: the decorator, its descriptor, and the hidden call with which a reader opens a stream.
+
+The ``self`` of a stream's generator is a *view*: an object that shares the server's attributes, and is also a handle to
+the server. Durable attributes are the exception. They are read from the settled state, and cannot be assigned.
+"""
 
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial, wraps
+from inspect import ismemberdescriptor
 from typing import Any, Concatenate, NoReturn, Protocol, overload
 
 from zmqcluster.core import BoundCall, CallMethod, current_scheduler
@@ -10,16 +15,16 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.errors import ConfigError, NoSuchMethod, Refusal, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.native.declared_errors import declare
-from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.gen_server import GenServer, Handle
+from zmqcluster.otp.server.durability import StreamState
 from zmqcluster.otp.server.handler_calls import MethodTarget
-from zmqcluster.otp.streams.open_streams import count_stream
-from zmqcluster.otp.streams.reading import Reading
-from zmqcluster.otp.streams.server_view import is_view, view_of
-from zmqcluster.otp.streams.source import Source
-from zmqcluster.otp.streams.stream import Stream
+from zmqcluster.otp.streams.reading import Reading, Stream
+from zmqcluster.otp.streams.source import Source, count_stream
 from zmqcluster.runtime.process import is_duration, spawn_link
 
 Raises = type[Exception] | tuple[type[Exception], ...]
+
+VIEW_CLASS = "_view_class"  # an attribute that a server class gets at its first stream
 
 
 class Opener(Protocol):
@@ -132,7 +137,7 @@ def _check(function: Any) -> None:
 def _open(server: GenServer, name: str, stand_in: Pid, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Pid:
     """Start the source of a stream. Runs as a handler of ``server``."""
     method = getattr(type(server), name, None)
-    if not isinstance(method, StreamMethod):  # a subclass has replaced it
+    if not isinstance(method, StreamMethod):  # a subclass has replaced the method
         raise Refusal(NoSuchMethod(type(server).__qualname__, "stream", name))
     whom = f"the stream {type(server).__qualname__}.{name}"
     state = None if server._durable is None else server._durable.stream_state(server, whom)
@@ -169,3 +174,52 @@ def stream(function: Any = None, /, *, raises: Raises = ()) -> Any:
             as a crash, and the reader gets ``ServerExited``. The server keeps running in both cases. Defaults to none.
     """
     return partial(StreamMethod, raises=raises) if function is None else StreamMethod(function, raises)
+
+
+# --- the view of the server
+
+
+def view_of(server: GenServer, pid: Pid, settled: StreamState | None) -> Any:
+    cls = type(server)
+    if VIEW_CLASS not in vars(cls):
+        setattr(cls, VIEW_CLASS, _view_class(cls))
+    view = object.__new__(vars(cls)[VIEW_CLASS])
+    view.__dict__ = server.__dict__
+    view._dest, view._viewed_server, view._settled_state = pid, server, settled
+    return view
+
+
+def is_view(handle: object) -> bool:
+    return hasattr(type(handle), "_viewed_server")
+
+
+def _view_class(cls: type[GenServer]) -> type[Any]:
+    members: dict[str, Any] = {
+        name: _shared_slot(name)
+        for each in cls.__mro__
+        for name, member in vars(each).items()
+        if ismemberdescriptor(member) and name != "_dest"
+    }
+    if cls._durable is not None:
+        members |= {name: _durable_attribute(name) for name in cls._durable.attribute_names}
+    members |= {"__slots__": ("_settled_state", "_viewed_server"), "__getattr__": _missing}
+    return type(
+        cls.__name__, (cls, Handle), {"__module__": cls.__module__, "__qualname__": cls.__qualname__, **members}
+    )
+
+
+def _shared_slot(name: str) -> property:
+    return property(
+        lambda view: getattr(view._viewed_server, name), lambda view, value: setattr(view._viewed_server, name, value)
+    )
+
+
+def _durable_attribute(name: str) -> property:
+    def refuse(view: Any, *_: object) -> None:
+        raise view._settled_state.refusal(name)
+
+    return property(lambda view: view._settled_state.read(name), refuse, refuse)
+
+
+def _missing(view: object, name: str) -> NoReturn:
+    raise AttributeError(f"{type(view).__name__!r} object has no attribute {name!r}", name=name, obj=view)

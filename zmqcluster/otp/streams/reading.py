@@ -1,13 +1,15 @@
 """The reader's end of a stream: opens it, and asks its source for one batch at a time.
 
+The reader iterates over a ``Stream``. That is no generator, which ``break`` would leave to a finalizer task.
 Invariant: the iteration ends without an error only after the generator has returned, or after ``aclose``.
 """
 
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from zmqcluster.core import Down, Process, Scheduler, current_scheduler
 from zmqcluster.errors import (
@@ -29,13 +31,13 @@ CLOSED = Shutdown("the stream was closed")
 
 
 class Reading(ABC):
-    """``timeout_s`` limits the wait for each batch."""
+    """The requests of one reader to the source of its stream. ``timeout_s`` limits the wait for each batch."""
 
     def __init__(self, name: str, timeout_s: float | None) -> None:
         self.name = name
         self._timeout_s = timeout_s
         self._items: deque[Any] = deque()
-        self._scheduler: Scheduler | None = None  # while the stand-in runs
+        self._scheduler: Scheduler | None = None  # set while the stand-in runs
         self._stand_in: Pid | None = None
         self._source: Pid | None = None
         self._source_exit: Any = NoProcess()  # the reason, once the stand-in has seen it
@@ -99,7 +101,7 @@ class Reading(ABC):
         self._source_exit = (await receive(Down)).reason
 
     async def _next_batch(self, source: Pid) -> tuple[list[Any], bool]:
-        if self._is_complete:  # closed while it was being opened
+        if self._is_complete:  # the stream was closed while it was being opened
             return [], True
         try:
             batch: tuple[list[Any], bool] = await current_scheduler().call(source, NEXT, self._timeout_s)
@@ -162,3 +164,46 @@ class Reading(ABC):
                     await current_scheduler().call(source, CLOSE, CLEANUP_S_MAX)
         finally:
             self._release()
+
+
+class Stream[T](AsyncIterator[T]):
+    """An async iterator over the items of one call of a ``@stream`` method.
+
+    The generator is stopped when this object is closed or no longer referenced, when a read is cancelled or times out,
+    and when the task or process that reads it fails.
+    """
+
+    __slots__ = ("_reading",)
+
+    def __init__(self, reading: Reading) -> None:
+        self._reading = reading  # does not refer to this object, so ``break`` frees it
+
+    async def __anext__(self) -> T:
+        """Return the next item. Raises as a call does, also after the first item."""
+        item: T = await self._reading.next()
+        return item
+
+    def _take_arrived(self) -> list[T]:
+        """Return the next items that need no wait, for a reader that passes them all on."""
+        return self._reading.take_arrived()
+
+    async def aclose(self) -> None:
+        """Stop the stream's generator, and wait for its cleanup if its node is reachable."""
+        await self._reading.aclose()
+
+    def __del__(self) -> None:
+        self._reading.close_soon()
+
+    def __repr__(self) -> str:
+        return f"<Stream {self._reading.name}>"
+
+    if not TYPE_CHECKING:  # type checkers reject these without them
+
+        def __await__(self):
+            call = f"server.{self._reading.name}(...)"
+            raise UsageError(
+                f"{self._reading.name} is a stream: write `async for item in {call}`, "
+                f"or `[item async for item in {call}]`. It has not run"
+            )
+
+        __iter__ = __await__

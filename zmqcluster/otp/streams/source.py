@@ -8,23 +8,37 @@ The link to the server keeps a worker awake, and is removed before this process 
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
 
-from zmqcluster.core import Call, Down, Exit, copy_value, current_scheduler, has_used_turn, is_exiting, message_bytes
+from zmqcluster.core import (
+    Call,
+    Down,
+    Exit,
+    at_end,
+    copy_value,
+    current_scheduler,
+    has_used_turn,
+    is_exiting,
+    message_bytes,
+)
 from zmqcluster.errors import Refusal, ServerExited
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.process import exit, monitor, receive, set_label, spawn_link, trap_exits, unlink
 from zmqcluster.support.constants import CLEANUP_S_MAX
+from zmqcluster.support.node_local import NodeKey
 lazy from zmqcluster.otp.server.durability import StreamState
 
 BUFFERED_ITEMS_MAX = 100
 BUFFERED_BYTES_MAX = 256 * 1024  # exceeded by at most one item
 NEXT, CLOSE = "next", "close"  # the requests of a reader
 STOPPED = Shutdown("the stream has ended")
+
+OPEN: NodeKey[Counter[Pid]] = NodeKey("streams.open")
 
 
 class Source:
@@ -50,14 +64,14 @@ class Source:
         # The reply to the opening call is held until this state is committed.
         self._confirmed = None if self._state is None else self._state.encoded
         self._is_confirming = False
-        self._generator: Pid | None = None  # its process, while that runs
+        self._generator: Pid | None = None  # the generator's process, while it runs
         self._items: list[tuple[Any, int]] = []  # each with its size
         self._size_bytes = 0
         self._ready_count = 0
         self._room: Call | None = None  # awaited by the generator
         self._request: Call | None = None
         self._error: Refusal | None = None
-        self._has_ended = False  # the generator has
+        self._has_ended = False  # whether the generator has ended
         self._is_end_ready = False
 
     async def run(self, items: AsyncGenerator[Any], stand_in: Pid) -> None:
@@ -83,7 +97,7 @@ class Source:
                     self._answer()
                 case Exit(pid, reason) if pid == self._generator:
                     self._generator = None
-                    self._end(Refusal(ServerExited(self._name, reason)))  # unless it has returned
+                    self._end(Refusal(ServerExited(self._name, reason)))  # no effect if the generator has returned
                 case Exit(pid, reason) if pid == self._server:
                     self._cut_off(pid, reason)
                     await self._stop_generator()
@@ -126,7 +140,7 @@ class Source:
         """Buffer a copy of ``item``."""
         if self._state is not None:
             self._state.check_unchanged()
-            self._state.check_if_old()  # in a shard nothing else may notice that it is stale
+            self._state.check_if_old()  # in a shard nothing else may notice that the server is stale
         item = copy_value(item)
         self._items.append((item, size_bytes := message_bytes(item)))
         self._size_bytes += size_bytes
@@ -185,7 +199,7 @@ class Source:
     def _cut_off(self, exited: object, reason: Any) -> None:
         """End the stream with an error, unless the generator's own end is ready."""
         if not self._is_end_ready:
-            del self._items[self._ready_count :]  # they may show a change that is lost
+            del self._items[self._ready_count :]  # these items may show a change that is lost
             self._has_ended = self._is_end_ready = True
             self._error = Refusal(ServerExited(exited, reason))
             self._answer()
@@ -197,4 +211,24 @@ class Source:
             with suppress(TimeoutError):
                 await receive(lambda each: isinstance(each, Exit) and each.pid == generator, timeout_s=CLEANUP_S_MAX)
             unlink(generator)
-            exit(generator, Kill())  # if it traps exits
+            exit(generator, Kill())  # in case the generator traps exits
+
+
+# --- the open streams of each server, for which a server that moves waits
+
+
+def count_stream(server: Pid, source: Pid) -> None:
+    """Count a stream of ``server`` until the process ``source`` has ended."""
+    counts = current_scheduler().node_local.setdefault(OPEN, Counter())
+
+    def on_end(_: Pid) -> None:
+        counts[server] -= 1
+        if not counts[server]:
+            del counts[server]
+
+    if at_end(source, OPEN, on_end):
+        counts[server] += 1
+
+
+def has_open_streams(server: Pid) -> bool:
+    return server in current_scheduler().node_local.get(OPEN, ())

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 import zmqcluster as zc
-from zmqcluster.otp.server.maybe_await import maybe_await
+from zmqcluster.otp.server.callbacks import maybe_await
 from zmqcluster.stores.memory import MemoryStore
 
 Script = Callable[["Chat"], Any]

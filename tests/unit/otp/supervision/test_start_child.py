@@ -5,7 +5,7 @@ from inspect import CORO_CLOSED, getcoroutinestate
 from typing import Any
 
 import zmqcluster as zc
-from zmqcluster.otp.supervision.start_child import NotStarted, start_child_nowait
+from zmqcluster.otp.supervision.child_processes import NotStarted, start_child_nowait
 
 
 class Late(zc.GenServer):

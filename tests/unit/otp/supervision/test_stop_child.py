@@ -8,7 +8,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.running import arriving, run
-from zmqcluster.otp.supervision.stop_child import stop_child
+from zmqcluster.otp.supervision.child_processes import stop_child
 
 
 class Worker(zc.GenServer):
