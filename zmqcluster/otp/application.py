@@ -24,7 +24,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, ClassVar, Protocol, get_args
+from typing import Any, ClassVar, get_args
 
 from zmqcluster import telemetry
 from zmqcluster.core import Call, Exit, LocalMessage, Stop, call, current_scheduler, is_exiting, parent
@@ -231,20 +231,6 @@ def start_order(application: type[Application]) -> list[type[Application]]:
 # --- the controller
 
 
-class Startable(Protocol):
-    """The attributes of an Application that the controller uses."""
-
-    depends_on: ClassVar[Any]
-    strategy: ClassVar[Strategy]
-    max_restarts: ClassVar[int]
-    max_seconds: ClassVar[float]
-    backoff: ClassVar[Backoff | None]
-
-    def tree(self) -> Iterable[Child]: ...
-    def stopping(self) -> Any: ...
-    def stopped(self) -> Any: ...
-
-
 @dataclass(frozen=True, slots=True)
 class StartApplications(LocalMessage):
     """A request to start applications, in this order. If one fails, those started before it are stopped again.
@@ -253,14 +239,14 @@ class StartApplications(LocalMessage):
         skip_running: do not treat an application that is already running as an error.
     """
 
-    starts: tuple[tuple[str, Startable], ...]
+    starts: tuple[tuple[str, Application], ...]
     restart: Restart
     skip_running: bool
 
 
 @dataclass(slots=True)
 class RunningApplication:
-    application: Startable
+    application: Application
     pid: Pid
     restart: Restart
 
@@ -294,7 +280,7 @@ class Applications(SystemServer):
             started.append(name)
         return started
 
-    async def _start(self, name: str, application: Startable, restart: Restart) -> None:
+    async def _start(self, name: str, application: Application, restart: Restart) -> None:
         if name in self._running:
             raise AlreadyStarted.under(name, self._running[name].pid)
         supervisors = running_applications()

@@ -23,6 +23,7 @@ from zmqcluster.otp.server.handler_calls import USE_RAISES, may_log_crash
 from zmqcluster.otp.server.server_classes import attributes_of
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit
+lazy from zmqcluster.support.secret_text import masked_text
 
 _log = logging.getLogger("zmqcluster.gen_server")
 
@@ -144,8 +145,6 @@ def state_outline(server: Any) -> str:
 
 def value_text(value: Any) -> str:
     """Return the beginning of a value's repr, with recognized secrets masked. Never raises."""
-    from zmqcluster.support.secret_text import masked_text  # slow to import
-
     return masked_text(_cut(_safely(request_text, value)))
 
 

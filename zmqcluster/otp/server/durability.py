@@ -4,8 +4,8 @@ A class that is defined with ``durable=`` gets one ``Durability`` object, as its
 have None there. The object loads a server's state, wraps its handlers, and tells a supervisor when the server's work
 is finished.
 
-``durability_of`` and ``start_state_writer`` have the only imports of the durable code in this layer and those around
-it. So a program that has no durable class, and never uses its store, never imports that code.
+``durability_of`` and ``start_state_writer`` are the only users of the durable code in this layer and those around
+it, and import it lazily. So a program that has no durable class, and never uses its store, never imports that code.
 """
 
 from collections.abc import Awaitable, Callable
@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 lazy from zmqcluster.core import Call
+lazy from zmqcluster.durable.assembly.durable_class import define_class, start_writer
 lazy from zmqcluster.errors import UsageError
 lazy from zmqcluster.ids import Pid
 lazy from zmqcluster.otp.server.callback_arguments import Alarm
@@ -233,8 +234,6 @@ def durability_of(cls: type[Any], kind: str | None, base: type[Any], local: Scop
     """
     if kind is None and not _may_lack_durable(cls, base, local):
         return None
-    from zmqcluster.durable.assembly.durable_class import define_class
-
     return define_class(cls, kind, base, local)
 
 
@@ -244,8 +243,6 @@ def start_state_writer() -> Any:
     Raises:
         ConfigError: the node has no store.
     """
-    from zmqcluster.durable.assembly.durable_class import start_writer
-
     return start_writer()
 
 

@@ -62,6 +62,7 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.remote.remote_errors import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.frozen import mutable
+lazy from zmqcluster.otp import erpc
 
 VIA = "otp.via"  # the key of ``_release_name`` for ``at_end``
 
@@ -264,8 +265,6 @@ async def start_server_on(
         and what ``start_server`` raises.
     Source: gen_server:start/3 called with erpc.
     """
-    from zmqcluster.otp import erpc  # slow to import, and most servers are started on their own node
-
     try:
         return await erpc.call(
             node, start_server_here, wire_name(cls), arguments, keywords, name, timeout_s, timeout_s=None
