@@ -101,7 +101,7 @@ lazy from zmqcluster.cluster.supervisor.protocol.placement import (
 )
 lazy from zmqcluster.cluster.supervisor.random_placement import UniformRandom
 lazy from zmqcluster.cluster.supervisor.singleton import Singleton
-lazy from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
+lazy from zmqcluster.durable.alarms import cancel_alarm, get_alarm, set_alarm
 lazy from zmqcluster.durable.cleanup.forgetting import forget
 lazy from zmqcluster.durable.indexes.index import Index
 lazy from zmqcluster.durable.jobs.api import current_job, job, sleep, step, step_key, wait
@@ -110,8 +110,7 @@ lazy from zmqcluster.durable.limits.settings import LimitHolder, LimitStatus
 lazy from zmqcluster.durable.rows.log import Log, Position
 lazy from zmqcluster.durable.rows.saved_rows import states
 lazy from zmqcluster.durable.rows.table import Table
-lazy from zmqcluster.durable.state.after_commit import after_commit
-lazy from zmqcluster.durable.state.saved_state import own_key, saved
+lazy from zmqcluster.durable.state.saved_state import after_commit, own_key, saved
 lazy from zmqcluster.durable.workers.api import Workers
 lazy from zmqcluster.exits import (
     BadReturn,

@@ -21,7 +21,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zmqcluster.durable.indexes.keys import TYPE_NAMES, encode_value, first_value
+from zmqcluster.durable.indexes.definition import TYPE_NAMES, encode_value, first_value
 from zmqcluster.native.codec import encode_noted
 from zmqcluster.native.declarations import declare
 from zmqcluster.tools.commands.workers.find import readings_of

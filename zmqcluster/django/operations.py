@@ -21,9 +21,9 @@ from typing import Any, NamedTuple
 from zmqcluster.django.lookup import find_task, task_in
 from zmqcluster.django.records import ID, Record, errors_of, index_key, time_of
 from zmqcluster.django.worker import KIND, TaskWorker
+from zmqcluster.durable.indexes.definition import encode_value, first_value
 from zmqcluster.durable.indexes.index import IndexReader, Query
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker
-from zmqcluster.durable.indexes.keys import encode_value, first_value
 from zmqcluster.durable.jobs.history import ended_jobs
 from zmqcluster.durable.jobs.listing import jobs_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted

@@ -31,7 +31,7 @@ from zmqcluster.django.records import (
     result_of,
     with_attempt,
 )
-from zmqcluster.durable.indexes.computed import ComputedIndex
+from zmqcluster.durable.indexes.index import ComputedIndex
 from zmqcluster.durable.jobs.api import current_steps, job
 from zmqcluster.durable.jobs.attempt import CALL, Attempt, AttemptFailure
 from zmqcluster.durable.jobs.record import JobRecord

@@ -336,7 +336,7 @@ class GenServer(Starter):
         return getattr(self.handle_info, "__func__", None) is not GenServer.handle_info
 
     async def _init_again(self) -> Any:
-        """Set up the unsaved attributes of a running worker: see durable/server/restart.py."""
+        """Set up the unsaved attributes of a running worker: see durable/server/rollback.py."""
         return await maybe_await(self.init())
 
     # --- clients

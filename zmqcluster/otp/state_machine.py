@@ -247,7 +247,7 @@ class StateMachine(GenServer):
 
     async def _init_again(self) -> Any:
         first = await maybe_await(self.initial())
-        return first if isinstance(first, Stop | Ignore) else Continue(None)  # a refused postponed call must not undo earlier events
+        return first if isinstance(first, Stop | Ignore) else Continue(None)  # to handle the remaining events
 
     @property
     def __has_methods(self) -> bool:

@@ -13,7 +13,7 @@ from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.durable.jobs.tries import STEP, RunningStep
 from zmqcluster.durable.limits.limit import Limit
 from zmqcluster.durable.limits.settings import key_of_limit
-from zmqcluster.durable.once.kept_replies import STEP_KEY
+from zmqcluster.durable.once.replies import STEP_KEY
 from zmqcluster.durable.workers.api import Workers
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.otp.supervisor import Supervisor

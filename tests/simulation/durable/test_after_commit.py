@@ -7,7 +7,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.durable.state import after_commit
+from zmqcluster.durable.state import saved_state
 from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts
@@ -119,7 +119,7 @@ async def test_it_runs_when_a_server_forgets_itself(node, payments):
 
 
 async def test_the_bound_fails_a_handler_and_drops_nothing_that_is_committed(node, monkeypatch, caplog):
-    monkeypatch.setattr(after_commit, "RUNNING_MAX", 2)
+    monkeypatch.setattr(saved_state, "RUNNING_MAX", 2)
     await Shop.start_link()
     for _ in range(2):
         await asyncio.gather(*[bills["x"].pay(1, 5) for _ in range(3)])

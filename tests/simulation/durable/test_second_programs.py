@@ -9,8 +9,7 @@ import zmqcluster as zc
 from tests.simulation.durable.second_programs import Programs, run_seed
 from tests.simulation.planted_bugs import search_from
 from tests.support.layouts import both_layouts
-from zmqcluster.durable.alarms.alarms import DurableTimers
-from zmqcluster.durable.alarms.claims import TimerClaim
+from zmqcluster.durable.alarms import DurableTimers, TimerClaim
 from zmqcluster.durable.commit.staleness import Staleness
 from zmqcluster.durable.workers import other_clusters
 from zmqcluster.durable.workers.other_clusters import ANSWER_S, OtherClusters

@@ -12,7 +12,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from tests.unit.durable.slow_store import saved_fields
 from zmqcluster.durable.commit import staleness
-from zmqcluster.durable.once.kept_replies import REPLIES_MAX
+from zmqcluster.durable.once.replies import REPLIES_MAX
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, begin_to_stop
 from zmqcluster.stores.row_store import Stage

@@ -54,7 +54,7 @@ ROWS = [
     ["__main__"],
     ["django"],
 ]
-# The folders of durable workers, from the bottom. Each imports only earlier ones.
+# The folders and top modules of durable workers, from the bottom. Each imports only earlier ones.
 DURABLE_FOLDERS = [
     *("commit", "state", "rows", "alarms", "once", "mail", "jobs", "indexes", "cleanup"),
     *("server", "workers", "limits", "assembly"),
@@ -65,7 +65,7 @@ DOORS = {f"{PACKAGE}._core": "core", f"{PACKAGE}.native.ids": "ids"}
 ROW_OF = {group: row for row, groups in enumerate(ROWS) for group in groups}
 SQL_STORES = (f"{PACKAGE}.stores.sqlite", f"{PACKAGE}.stores.postgres", "sqlite3", "psycopg")
 # The one import of durable workers from below: lazily in this file, when a class says ``durable=``.
-DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly.durable_class")
+DURABLE_DOOR = (f"{PACKAGE}/otp/server/durability.py", f"{DURABLE_PACKAGE}.assembly")
 MESSAGE = f"{PACKAGE}.bus.message"  # it imports nothing of the package, and a server's node builds such messages
 HEALTH_ENDPOINT = f"{PACKAGE}.tools.monitoring.health"
 IMPURE = {"asyncio", "socket", "time", "random"}

@@ -4,7 +4,7 @@ from decimal import Decimal
 
 from zmqcluster.demo.finance import Donation
 from zmqcluster.demo.run import REPLIES_MAX, DemoRun, UnansweredDonations
-from zmqcluster.durable.once import kept_replies
+from zmqcluster.durable.once import replies
 
 DONATION = Donation("DON-1", "D-1", "Gulf", Decimal("1.00"), "AED")
 
@@ -19,7 +19,7 @@ def test_large_file_then_the_rate_grows_with_it() -> None:
 
 
 def test_a_donor_with_very_many_donations_gets_no_more_than_its_worker_remembers() -> None:
-    assert REPLIES_MAX <= kept_replies.REPLIES_MAX
+    assert REPLIES_MAX <= replies.REPLIES_MAX
     unfinished = UnansweredDonations()
     first, *others = (Donation(str(number), "D-1", "Gulf", Decimal(1), "AED") for number in range(REPLIES_MAX + 1))
     for donation in (first, *others[:-1]):

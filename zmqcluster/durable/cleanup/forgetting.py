@@ -8,12 +8,24 @@ A *tombstone* is a change without a state. An *instance* is a running copy of th
 has committed since it loaded its state; the tombstone makes each instance stale, so it stops. A deletion that an
 instance itself asks for is *fenced*: like any of its changes, it is refused if the instance is stale.
 
-The *letters* in a server's inbox belong to its key and not to its state, so they stay unless the caller asks for
-``mail=True``. An InboxRemoval then removes the first of them in the commit of the tombstone, and the rest afterwards.
+The *letters*, or stored messages, in a server's inbox belong to its key and not to its state, so they stay unless the
+caller asks for ``mail=True``. An InboxRemoval then removes the first of them in the commit of the tombstone, and the
+rest afterwards. A removed letter is *returned* to the worker that has sent it, which gets an Undelivered; if no worker
+has sent it, it is deleted. A *parked* letter stays in the inbox, but is not delivered.
+
+    read the inbox ──> commit the tombstone, which consumes the letters and sends the returns ──> remove what is left
+          ^                 │ refused: the worker has consumed one of them meanwhile
+          └── pause its inbox; if that does not help, withdraw the due letters one by one
+
+With two commits, either a letter could create the worker again, or a worker that survives would have lost letters.
+Rule: before the tombstone a letter may be returned or parked, but none is deleted. The removal takes the letters of its
+first read, and those that the worker sends to itself. Any other letter has come after ``forget`` began, and is left for
+the worker's next state.
 """
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -22,17 +34,16 @@ from uuid import uuid4
 from zmqcluster.core import STATE_WRITER, current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.row_sweep import names_a_life, remove_ended_lives
+from zmqcluster.durable.commit.pending_rows import LIFE, ROW_BYTES
 from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, sweep_forgotten
 from zmqcluster.durable.jobs.record import records_in, records_of
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.mail.inbox import Inbox, pause_inbox
-from zmqcluster.durable.mail.inbox_removal import InboxRemoval
-from zmqcluster.durable.state.after_commit import start_after_deletion
+from zmqcluster.durable.mail.letter import body_of, is_returnable, returned
 from zmqcluster.durable.state.peer_requests import ask_all
-from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState
+from zmqcluster.durable.state.saved_state import OWN_KEY, SavedState, start_after_deletion
 from zmqcluster.durable.state.state_format import entry_of
-from zmqcluster.durable.state.state_writer import END_S_MAX, LISTENER, StateWriter, current_writer
-from zmqcluster.durable.state.workers_interface import SENT_CASTS
+from zmqcluster.durable.state.state_writer import END_S_MAX, LISTENER, SENT_CASTS, StateWriter, current_writer
 from zmqcluster.errors import CallTimeout, ClusterError, DecodeError, NotInProcess, ProcessExit, UsageError
 from zmqcluster.exits import Kill, Superseded
 from zmqcluster.ids import Pid
@@ -41,7 +52,7 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.process import exit, spawn
 from zmqcluster.runtime.remote.exported_functions import remote
-from zmqcluster.stores.row_store import RowChange, RowWrites, Stage, row_store_of
+from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowStore, RowWrites, Stage, row_store_of
 from zmqcluster.stores.store import Change, Key, Saved, Store
 
 log = logging.getLogger("zmqcluster.durable")
@@ -50,6 +61,14 @@ PAUSE_ANSWER_S = 1.0
 IN_LETTER = (
     "a worker cannot forget itself while it handles a message of on_commit() or enqueue(), which would then arrive "
     'again. Nothing was deleted: call zc.set_alarm("forget", 0) instead, and forget in handle_info'
+)
+
+HELD_BYTES_MAX = 16 * 1024 * 1024  # letters in one commit; further ones are returned one by one, before it
+TRIES_MAX = 100
+PAUSES_MAX = 3  # a pause misses an instance that is starting, and a commit that is under way
+TOO_BUSY = (
+    "{} {!r} is not forgotten: in each of {} tries it has handled another message first. Nothing was deleted, but "
+    "some of its messages may be returned or parked. Try again, or call zc.forget on a node that can reach it"
 )
 
 
@@ -158,7 +177,7 @@ async def _may_be_woken(writer: StateWriter, key: Key) -> bool:
         try:
             jobs = records_in(saved.state)
         except DecodeError:
-            return False  # it cannot start
+            return False  # the server cannot start
     return any(job.has_permits for job in jobs.values())
 
 
@@ -247,7 +266,7 @@ class FencedDeletion:
     def __init__(self, instance: SavedState) -> None:
         self._instance = instance
         self._found = Saved(0, 0, None)
-        self._tombstone: Change | None = None  # from its first try on
+        self._tombstone: Change | None = None  # set from the first try on
 
     async def run(self) -> Saved | None:
         """Return what was saved before; None if the instance is stale, and stops.
@@ -401,3 +420,141 @@ def _may_have_rows(deleted: Saved) -> bool:
     if deleted.state is None:
         return deleted.revision != 0  # a tombstone may be that of a ``forget`` that was interrupted
     return names_a_life(deleted.state)
+
+
+# --- the removal of an inbox's letters
+
+
+class InboxRemoval:
+    """The removal of one inbox. Its methods raise the errors of the store, and may then be called again."""
+
+    def __init__(self, store: RowStore, key: Key, unix_ms: Callable[[], int]) -> None:
+        self._store = store
+        self._key = key
+        self._unix_ms = unix_ms
+        self._first_ids: set[bytes] | None = None  # the letters of the first read
+        self._ids: list[bytes] = []  # the letters of the last read, which the tombstone consumes
+        self._held: list[Letter] = []  # the first of those letters, up to HELD_BYTES_MAX
+        self.returns: list[Letter] = []  # the Undelivered letters that the tombstone sends
+        self._counted_ids: set[bytes] = set()  # a custom store may ignore the writes of a tombstone
+        self.returned_count = 0
+        self.deleted_count = 0
+
+    def __str__(self) -> str:
+        return f"{self.returned_count} message(s) returned to their senders, {self.deleted_count} deleted"
+
+    @property
+    def has_removed(self) -> bool:
+        return bool(self.returned_count or self.deleted_count)
+
+    async def delete_with_state(self, pause: Callable[[], Awaitable[None]] | None = None) -> Saved:
+        """Write the tombstone, whichever instance runs; return what was saved before.
+
+        Args:
+            pause: asks the instance to leave its letters alone. A command cannot reach it.
+        Raises:
+            TimeoutError: the worker handles its messages to itself faster than they can be withdrawn.
+        """
+        for tried_count in range(TRIES_MAX):
+            if pause is not None and tried_count < PAUSES_MAX and await self._has_due_letter():
+                await pause()
+            (found,) = await self._store.load([self._key])
+            await self.read()
+            if found.state is None and not self._ids:
+                if await self._store.load([self._key]) == [found]:  # else its first commit has consumed the letters
+                    return found
+                continue
+            tombstone = self.attach(Change(self._key, f"forget {uuid4()}", found.revision, found.version, None))
+            if (await self._store.save([tombstone]))[0] is not False:
+                self.on_committed()
+                return found
+            if pause is None or tried_count >= PAUSES_MAX:
+                await self._withdraw()
+        raise TimeoutError(TOO_BUSY.format(*self._key, TRIES_MAX))
+
+    async def read(self) -> None:
+        """Find the letters for ``attach``, and return to their senders those for which its commit has no room."""
+        self._ids = []
+        self._held = []
+        self.returns = []
+        size_bytes = 0
+        async for letter in self._store.letters(*self._key):
+            if not self._is_from_before(letter) and letter.sender != self._key:
+                continue
+            back = _return_of(letter)
+            size_bytes += ROW_BYTES + len(letter.body)
+            if size_bytes <= HELD_BYTES_MAX:
+                self._held.append(letter)
+            elif back is not None and await self._remove(letter):
+                continue
+            self._ids.append(letter.id)
+            if back is not None:
+                self.returns.append(back)
+        if self._first_ids is None:
+            self._first_ids = set(self._ids)
+
+    def attach(self, tombstone: Change) -> Change:
+        """Return the tombstone with the removal of the letters that were read."""
+        writes = RowWrites(1, 1, consumed=self._ids, sent=self.returns)
+        return RowChange.of(tombstone, writes) if self._ids else tombstone
+
+    def on_committed(self) -> None:
+        self._counted_ids = set(self._ids)
+        self.returned_count += len(self.returns)
+        self.deleted_count += len(self._ids) - len(self.returns)
+
+    async def remove_rest(self) -> None:
+        """Remove what the worker has sent itself since the last read, and what no tombstone has consumed."""
+        async for letter in self._store.letters(*self._key):
+            if self._is_from_before(letter) or (letter.sender == self._key and await self._has_ended(letter)):
+                await self._remove(letter)
+
+    async def _has_due_letter(self) -> bool:
+        (first,) = await self._store.read_mail([InboxRange(self._key, self._unix_ms(), 1)])
+        return bool(first.items)
+
+    def _is_from_before(self, letter: Letter) -> bool:
+        return self._first_ids is None or letter.id in self._first_ids
+
+    async def _has_ended(self, letter: Letter) -> bool:
+        """Return whether the state that sent this letter to itself was deleted.
+
+        The last 8 bytes of the id name that state.
+        """
+        (saved,) = await self._store.load([self._key])
+        return bool(entry_of(saved.state, LIFE) != int.from_bytes(letter.id[-8:]))
+
+    async def _withdraw(self) -> None:
+        """Take the due letters out of the worker's reach one by one: return them to their senders, or park them.
+
+        This begins with the last letter and stops at one that the worker has consumed, so the worker handles none out
+        of order.
+        """
+        for letter in reversed(self._held):
+            if letter.due_ms is None or letter.due_ms > self._unix_ms():
+                continue
+            if _return_of(letter) is None:
+                is_withdrawn = await self._store.replace_letter(letter, letter._replace(due_ms=None))
+            else:
+                is_withdrawn = await self._remove(letter)
+            if not is_withdrawn:
+                return
+
+    async def _remove(self, letter: Letter) -> bool:
+        back = _return_of(letter)
+        is_removed = await self._store.replace_letter(letter, back)
+        if is_removed and letter.id not in self._counted_ids:
+            self.returned_count += back is not None
+            self.deleted_count += back is None
+        return is_removed
+
+
+def _return_of(letter: Letter) -> Letter | None:
+    """Return the Undelivered for a letter; None if no other worker can take it back."""
+    try:
+        body = body_of(letter)
+    except DecodeError:
+        return None
+    if letter.sender == letter.to or not is_returnable(letter, body):
+        return None
+    return returned(letter, body, "Forgotten", "the receiver has been forgotten")

@@ -1,8 +1,12 @@
 """Retention: ``forget_after_s`` forgets the servers that have not changed for a period.
 
 Each change stores a *deadline* in the state. A sleeping worker is started at its deadline, as for an alarm, so only a
-running server is ever forgotten. The deadline *holds* unless a program without retention, a restore or an import has
-written the state since, or the length of the period has changed.
+running server is ever forgotten. Each new deadline begins a new *period*.
+
+A program without retention writes the deadline back unchanged, and so do a restore and an import. A deadline therefore
+names its writer, and *holds* only while the store knows no later writer. It also holds only for the length of the
+period that it names. Whoever finds a deadline that does not hold begins a new period, so no deploy makes a state older
+than it is.
 
     due ──> ask the store ──> the deadline does not hold ────────────> a new period
                 ├───────────> it is too early, or work is pending ───> the same period, and a later check
@@ -12,6 +16,16 @@ The server handles messages while it asks, and a change discards the answer. It 
 in its mailbox have not run, and are sent again. A *letter*, which is a message that is stored until it is handled,
 keeps the state of its receiver. One that arrives after the question goes to a fresh state.
 
+The age of a deadline is measured without wall clocks, so that a wrong one deletes nothing early. The beginning of a
+period is stored as an *age mark*:
+
+    [id of a node's monotonic clock, its time in ms, a mark of the stored clock or None]
+
+The node that has made an age mark knows its exact age. Any other node uses the *stored clock*, a record in the store to
+which the nodes add intervals of their monotonic clocks, and which is therefore never fast.
+
+    Deadline           the entry of a state
+    AgeClock           makes age marks, and measures their age
     Retention          the feature of one running server
     RetainedKind       what the servers of a kind share on a node
     LetterSenders      finds the servers whose letters may still return to them
@@ -22,17 +36,18 @@ import asyncio
 import enum
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
-from zmqcluster.core import CommitTracker, Stop, current_scheduler, runs_task
-from zmqcluster.durable.cleanup.deadline import AgeClock, Deadline, period_ms_of
+from zmqcluster.core import CommitTracker, Stop, current_scheduler, hash64, runs_task
 from zmqcluster.durable.cleanup.forgetting import FencedDeletion, remove_rows
 from zmqcluster.durable.cleanup.stored_state import StoredState, edit_stored
+from zmqcluster.durable.cleanup.sweep_clock import TAKEOVER_S, TICK_S, SweepRecord
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.mail.letter import CLOCK
+from zmqcluster.durable.once.replies import GENERATIONS, window_s_of
 from zmqcluster.durable.state.feature import Feature, Work
 from zmqcluster.durable.state.fields import DurableFields
 from zmqcluster.durable.state.saved_state import SavedState
@@ -42,6 +57,7 @@ from zmqcluster.durable.state.state_format import (
     IMPORTING,
     JOBS,
     REPEATS,
+    REPLIES,
     ROLLBACK_ALARM,
     TIMEOUTS,
     entry_of,
@@ -52,11 +68,18 @@ from zmqcluster.durable.state.walker import WalkPace, pages_of, walk
 from zmqcluster.errors import ClusterError, DecodeError
 from zmqcluster.exits import Shutdown
 from zmqcluster.runtime.process import spawn, spawn_link
+from zmqcluster.runtime.wall_clock import DELAY_S_MAX
 from zmqcluster.stores.row_store import Page, Stage
 from zmqcluster.stores.store import Change, Key, Saved
 from zmqcluster.support.node_local import NodeKey
 
 log = logging.getLogger("zmqcluster.durable")
+
+AGE_CLOCKS: NodeKey[list[AgeClock]] = NodeKey("durable.age_clocks")  # the node's periodic round advances them
+LAG_S = 2 * TAKEOVER_S  # how far the stored clock may have been behind when a node read it
+NO_REVISION = -1
+
+AgeMark = list[Any]
 
 EXPIRED = Shutdown("expired")  # the exit reason of a worker
 RETAINED: NodeKey[dict[str, RetainedKind]] = NodeKey("durable.retained")
@@ -65,7 +88,7 @@ NOT_CHECKED = "%s %r is kept beyond forget_after_s, and is checked again later: 
 # A state that is still in use is checked again after half its age, within these bounds.
 RECHECK_MS_MIN = 1_000
 RECHECK_MS_MAX = 86_400_000
-REQUESTS_MAX = 16  # of a kind at the same time, if they cannot be batched: a commit may wait behind them
+REQUESTS_MAX = 16  # unbatched requests of a kind at the same time: a commit may wait behind them
 LISTING_PAUSE_FACTOR = 9  # listings of all letters take at most a tenth of the time
 
 # The backfill.
@@ -76,12 +99,109 @@ INTERVAL_S_MAX = 86_400.0
 AHEAD_MS_MAX = 2 * 86_400_000  # a check that is so much later than a whole period comes from a wrong clock
 
 
+class Deadline(NamedTuple):
+    """The entry "zc.forget". It is stored as a list, to which a later release may add."""
+
+    wake_ms: int  # Unix time of the next check. It deletes nothing by itself, because clocks may be wrong
+    writer: str
+    period_ms: int
+    began: AgeMark
+
+    @classmethod
+    def of(cls, entry: Any) -> Deadline | None:
+        """Return the deadline in a stored entry, or None if the entry is missing or malformed."""
+        match entry:
+            case [int(wake_ms), str(writer), int(period_ms), list(began), *_]:
+                return cls(wake_ms, writer, period_ms, began)
+            case _:
+                return None
+
+    def save(self, entries: dict[str, Any]) -> None:
+        """Put it among the internal entries of a state."""
+        entries[DEADLINE] = list(self)
+
+    def probe(self, key: Key) -> Change:
+        """Return a change that ``Store.check`` accepts only if nobody else has written the state since."""
+        return Change(key, self.writer, NO_REVISION, 1, b"")
+
+
+def period_ms_of(fields: DurableFields, entries: Container[str]) -> int:
+    """Return how long a state with these entries is kept."""
+    period_s = fields.forget_after_s or DELAY_S_MAX
+    if GENERATIONS in entries or REPLIES in entries:  # its last change may have stored a reply of ``once``
+        period_s = max(period_s, window_s_of(fields))
+    return int(min(period_s, DELAY_S_MAX) * 1000)
+
+
+class AgeClock:
+    """Makes the age marks of one kind on one node, and measures their age."""
+
+    def __init__(self, writer: Committer, kind: str) -> None:
+        self._kind = kind
+        self._now_s = writer.now_s
+        self._id = hash64(f"{writer.pid!r} {writer.pid.incarnation} {writer.clock.unix_ms()}".encode()) >> 1
+        self._record = SweepRecord(writer, f"{kind} forget_after_s")
+        self._ticked_s = -math.inf
+        self._ticking = asyncio.Lock()
+        current_scheduler().node_local.setdefault(AGE_CLOCKS, []).append(self)
+        self.start_tick()  # a mark that is made before the first reading counts only on this node
+
+    def start_tick(self) -> None:
+        """Run ``tick_if_due`` in the background."""
+        if self._now_s() - self._ticked_s >= TICK_S and not self._ticking.locked():
+            spawn(self._try_tick)
+
+    async def _try_tick(self) -> None:
+        try:
+            await self.tick_if_due()
+        except Exception as problem:
+            log.info("%s: the clock of forget_after_s is advanced later: %r", self._kind, problem)
+
+    async def tick_if_due(self) -> None:
+        """Read the stored clock, at most once in TICK_S, and advance it unless another node does."""
+        async with self._ticking:
+            if self._now_s() - self._ticked_s >= TICK_S:
+                await self._record.tick()
+                self._ticked_s = self._now_s()
+
+    def mark(self) -> AgeMark:
+        """Return the present moment."""
+        time = self._record.time
+        stored_mark = None if time is None else time.mark()
+        return [self._id, int(self._now_s() * 1000), stored_mark]
+
+    def knows(self, mark: AgeMark) -> bool:
+        """Whether this node can measure the age of a mark."""
+        return mark[0] == self._id or self._is_on_stored_clock(mark)
+
+    def age_ms(self, mark: AgeMark) -> int:
+        """Return how much time has passed at least since a mark. That is 0 for a mark that this node does not know."""
+        if mark[0] == self._id:
+            return int(self._now_s() * 1000 - mark[1])
+        time = self._record.time
+        if time is None or not self._is_on_stored_clock(mark):
+            return 0
+        return max(0, int((time.running_s_since(mark[2]) - LAG_S) * 1000))
+
+    def adopt(self, mark: AgeMark) -> AgeMark:
+        """Return a mark of the same age, which this node continues to measure exactly."""
+        _, now_ms, stored_mark = self.mark()
+        if stored_mark is None or self._is_on_stored_clock(mark):
+            stored_mark = mark[2]
+        return [self._id, now_ms - self.age_ms(mark), stored_mark]
+
+    def _is_on_stored_clock(self, mark: AgeMark) -> bool:
+        """Whether an age mark has a mark of the stored clock that this node has read."""
+        time = self._record.time
+        return time is not None and mark[2] is not None and time.knows(mark[2])
+
+
 class DeadlineAnswer(enum.Enum):
     """What the store says about a deadline."""
 
     PENDING = enum.auto()  # the server has asked, and waits
     VOID = enum.auto()  # the deadline does not hold, or that could not be checked
-    KEEP = enum.auto()  # it holds, but a letter keeps the state
+    KEEP = enum.auto()  # the deadline holds, but a letter keeps the state
     FORGET = enum.auto()
 
 
@@ -143,7 +263,7 @@ class Retention(Feature):
             return None
         entries = state.extra_fields
         if ALARMS in entries or TIMEOUTS in entries or JOBS in entries:
-            return None  # the end of each is a change, which begins a new period
+            return None  # the end of such work is a change, which begins a new period
         if state.has_crashed or state.is_refused or state.is_leaving:
             return None
         return self._deadline.wake_ms if self._answer is None else 0
@@ -253,7 +373,7 @@ class RetainedKind:
         self.senders = LetterSenders(self._writer)
         self.has_workers = False
         self.forgotten_count = 0
-        # Reads of inboxes and removals of rows share it, so that deletions cannot outrun the removal of their rows.
+        # Reads of inboxes and removals of rows share this bound, so deletions cannot outrun the removal of their rows.
         self._requests = asyncio.Semaphore(REQUESTS_MAX)
 
     def new_deadline(self, writer_name: str, period_ms: int) -> Deadline:

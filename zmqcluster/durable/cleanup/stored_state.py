@@ -19,7 +19,7 @@ from typing import Any
 from zmqcluster.core import encode
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
-from zmqcluster.durable.indexes.server_entries import job_entries
+from zmqcluster.durable.indexes.maintenance import job_entries
 from zmqcluster.durable.jobs.record import FAILED
 from zmqcluster.durable.state.state_format import (
     ALARMS,

@@ -31,11 +31,11 @@ from zmqcluster.core import (
     runs_task,
     select_unsealed,
 )
-from zmqcluster.durable.cleanup.deadline import AGE_CLOCKS
+from zmqcluster.durable.cleanup.retention import AGE_CLOCKS
 from zmqcluster.durable.cleanup.row_sweep import RowSweep
 from zmqcluster.durable.commit.committer import ROWS_MAX, Committer
 from zmqcluster.durable.commit.pending_rows import LIFE
-from zmqcluster.durable.rows.garbage import collect_garbage
+from zmqcluster.durable.rows.collection import collect_garbage
 from zmqcluster.durable.rows.stored_format import GARBAGE, ROWS, heads_of
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState
 from zmqcluster.durable.state.state_format import decode_entries

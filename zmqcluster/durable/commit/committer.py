@@ -40,9 +40,8 @@ from zmqcluster.core import (
     on_store_late,
 )
 from zmqcluster.durable.commit.staleness import Staleness
-from zmqcluster.durable.commit.store_queries import AnswerReceiver, Read, StoreQueries
+from zmqcluster.durable.commit.store_queries import AnswerReceiver, Read, StoreQueries, StoreStage
 from zmqcluster.durable.commit.store_requests import CatalogLease, ChangeBatch, LockedChanges, Request, StoreRequests
-from zmqcluster.durable.commit.store_stage import StoreStage
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import send
@@ -152,7 +151,7 @@ class Committer(ChangeQueue):
 
     @property
     def claims_timers(self) -> bool:
-        """Whether an unconnected program may ring the same alarms: see alarms/claims.py."""
+        """Whether an unconnected program may ring the same alarms: see durable/alarms.py."""
         is_exposed = self._staleness is None or self._staleness.may_have_strangers
         return is_exposed and not getattr(self.store, "is_in_cluster", False)
 

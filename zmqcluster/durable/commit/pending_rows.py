@@ -187,7 +187,7 @@ class PendingRows:
         self.settled_count = 0  # of write sets
         self.reads: Any = None  # the ServerRows of rows/collection.py, once a Log or a Table is used
         self.created: list[str] | None = None  # the Logs and Tables that are new; None outside of ``code_change``
-        self.is_collecting = False  # whether a step of rows/garbage.py waits for the store
+        self.is_collecting = False  # whether a step of rows/collection.py waits for the store
         self._number = 0
         self.began_s = writer.now_s()
         self.instance_name = state.last_change(Change).writer  # kept for the core; a plain server saves the memory

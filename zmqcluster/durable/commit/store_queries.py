@@ -4,6 +4,9 @@ A *query* is any read of the store but that of a state, such as a page of rows o
 of the store that takes a list of queries, and returns an answer for each.
 
     ask, add ──> waiting ──take, before a commit──> selected ──answer, after it──> each query's receiver
+
+The node's own recurring query is that of the store's *stage*, which says how far the schema is migrated: see
+``StoreStage`` and stores/migrations.py.
 """
 
 import asyncio
@@ -12,6 +15,12 @@ from functools import partial
 from typing import Any, Protocol
 
 from zmqcluster.durable.commit.store_requests import LockedChanges, Request, StoreRequests, key_of
+from zmqcluster.stores.row_store import RowStore, Stage
+from zmqcluster.stores.store import Store
+
+Read = tuple[Request[Any, Any], list[Any]]  # a request that changes nothing, and its rows
+
+POLL_S = 30.0  # the time between two reads of the stage of a store that lacks the tables of rows and mail
 
 
 class AnswerReceiver[T](Protocol):
@@ -24,7 +33,6 @@ class AnswerReceiver[T](Protocol):
     def set_exception(self, error: BaseException, /) -> None: ...
 
 
-Read = tuple[Request[Any, Any], list[Any]]  # a request that changes nothing, and its rows
 Waiting = dict[Request[Any, Any], list[tuple[Any, AnswerReceiver[Any]]]]
 
 
@@ -129,8 +137,51 @@ class StoreQueries:
 def _hand_out[R, T](queries: list[tuple[R, AnswerReceiver[T]]], results: list[T | Exception]) -> None:
     for (_, answer), result in zip(queries, results, strict=True):
         if answer.done():
-            continue  # its process was cancelled
+            continue  # the process that has asked was cancelled
         if isinstance(result, Exception):
             answer.set_exception(result)
         else:
             answer.set_result(result)
+
+
+class StoreStage:
+    """How far the node's store is migrated, as the node has last read it.
+
+    Attributes:
+        may_have_rows: the store is of a kind that has rows, even if its tables are missing.
+    """
+
+    def __init__(self, store: Store, queries: StoreQueries, now_s: Callable[[], float]) -> None:
+        self.present = Stage.NO_ROWS
+        self._store = store if isinstance(store, RowStore) else None
+        self.may_have_rows = self._store is not None
+        self._queries = queries
+        self._now_s = now_s
+        self._polled_s = now_s()
+
+    async def update(self, requests: list[None]) -> list[Stage]:
+        """Read the stage. This is a request to the store, for the state writer."""
+        if self._store is not None:
+            self.present = await self._store.stage()
+        return [self.present] * len(requests)
+
+    async def has_rows(self) -> bool:
+        """Whether the store has the tables of rows and mail. If that is not known yet, wait until it has been read."""
+        if self.present is Stage.NO_ROWS:
+            await self._queries.ask(self._update_if_no_rows, None)
+        return self.present is not Stage.NO_ROWS
+
+    async def _update_if_no_rows(self, requests: list[None]) -> list[Stage]:
+        return await self.update(requests) if self.present is Stage.NO_ROWS else [self.present] * len(requests)
+
+    def refresh(self) -> asyncio.Future[Stage]:
+        """Run ``update`` with the node's next requests."""
+        self._polled_s = self._now_s()
+        stage = self._queries.ask(self.update, None)
+        stage.add_done_callback(lambda done: done.cancelled() or done.exception())  # ``poll`` retries a failure
+        return stage
+
+    def poll(self) -> None:
+        """Read the stage again if that is due, to notice a migration by another node or by an administrator."""
+        if self.may_have_rows and self.present is Stage.NO_ROWS and self._now_s() - self._polled_s >= POLL_S:
+            self.refresh()

@@ -36,17 +36,19 @@ from zmqcluster.durable.indexes.catalog import (
     known_catalogs,
     read_catalog,
 )
-from zmqcluster.durable.indexes.hosts import (
+from zmqcluster.durable.indexes.maintenance import (
+    JOBS_DEFINITION,
     Declared,
     Hosts,
+    JobEntries,
     ask_hosts,
     declared_here,
     hosted_classes,
+    job_entries_in,
     leave_to_instances,
     wanted_here,
 )
 from zmqcluster.durable.indexes.saved_attributes import read_attributes
-from zmqcluster.durable.indexes.server_entries import JOBS_DEFINITION, JobEntries, job_entries_in
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import JOBS, is_placeholder
 from zmqcluster.durable.state.state_writer import awake_servers

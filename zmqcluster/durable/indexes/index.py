@@ -4,27 +4,51 @@
     Query         their arguments as a range of keys, and the cursors of its pages
     Hits          the iterator that ``find`` returns, which reads a page at a time
     IndexReader   the reads: from the store, or through a *host*, a node that saves the kind, if this node has no store
+    Cursors       the position after a hit, as an encrypted text for a URL
 
 Each saved server has one *entry* in an index. Its *key* is the values of the indexed attributes, encoded so that the
 order of bytes is the order of values. A *hit* is an entry that matches, with the state of its server.
 
 The *catalog* of a kind says which indexes are complete. Each read gets it from the same snapshot of the store as the
 entries and the states, so each answer is complete, or an error.
+
+A *cursor* must contain the whole position, because its hit may change or vanish before the next page is read:
+
+    position   length of the key's rest (2 bytes) | that rest, without the values of the query | name of the worker
+    cursor     Base64 of: checksum (4) | IV (16) | the position, padded and encrypted
+
+The position is often personal, such as an email address, so it is encrypted with SIV (Rogaway and Shrimpton, 2006). The
+IV is HMAC-SHA-256 of the query and the position, and the cipher is HMAC-SHA-256 in counter mode. The *secret* comes
+from the store's identity, which is random and which all programs of the store can read. A node without a store gets the
+secret from a host, as a further field of the catalog.
+
+A *plain* cursor, as release 0.10 writes it, has the position itself after another checksum. Both checksums need no
+secret, so ``find`` refuses the cursor of another query before it reads anything.
 """
 
 import asyncio
 import copy
-from collections.abc import Awaitable, Callable, Sequence
+import hmac
+import json
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, Self
+from zlib import crc32
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, Definition
-from zmqcluster.durable.indexes.cursors import Cursors, Position, secret_in, secret_of, with_secret
-from zmqcluster.durable.indexes.definition import Hints, IndexDefinition
-from zmqcluster.durable.indexes.hosts import ask_any_host, ask_hosts, hosted_classes
-from zmqcluster.durable.indexes.keys import VALUE_BYTES_MAX, EncodedValue, encode_value
+from zmqcluster.durable.indexes.definition import (
+    NO_COLUMNS,
+    TYPE_NAMES,
+    VALUE_BYTES_MAX,
+    EncodedValue,
+    Hints,
+    IndexDefinition,
+    encode_value,
+)
+from zmqcluster.durable.indexes.maintenance import ask_any_host, ask_hosts, hosted_classes
 from zmqcluster.durable.indexes.saved_attributes import read_attributes
 from zmqcluster.durable.rows.saved_rows import saved_collections
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS, AWARE_TAG, NAIVE_TAG, ROWS
@@ -59,6 +83,13 @@ OTHER_TIMES = {
 OTHER_PROGRAM = "the nodes have built it with other attributes, columns, defaults or version than this program has"
 
 Found = tuple[bytes, str, dict[str, Any] | None]  # the key and the name of a hit; its state, unless SQL has deleted it
+
+Position = tuple[bytes, str]  # the key and the name of a hit
+
+IV_BYTES = 16
+BLOCK_BYTES = 32  # a block of SHA-256. The padding to whole blocks also hides the exact length of a name
+PLAIN, ENCRYPTED = 0, 1  # the initial value of the checksum
+SECRET_FIELD = "cursor_secret"
 
 
 class Index:
@@ -507,3 +538,173 @@ async def count_for_client(query: tuple[Any, ...]) -> tuple[str | None, int] | s
         return await current_writer().indexes.store_for(wanted.index_name).count_index(wanted)
     except OSError as problem:
         return str(problem)
+
+
+# --- computed keys
+
+
+class ComputedIndex(Index):
+    """An index whose key is computed from attributes. Its ``parts`` are names with their types.
+
+    It is for a class of this package whose format is released. An ordinary index needs an attribute for each part of
+    its key. An earlier release would write such attributes back unchanged, so they would be wrong after a rollback. A
+    computed key is right for each state that any release has saved.
+
+    Args:
+        compute: gets the attributes ``sources``, and returns the value of each part, or None for no entry.
+        sources: attributes that the class replaces, and never changes in place.
+        version: raise it when ``compute`` changes, so that the index is built again.
+    """
+
+    def __init__(
+        self,
+        compute: Callable[..., tuple[Any, ...] | None],
+        sources: tuple[str, ...],
+        parts: Mapping[str, type[Any]],
+        version: int = 1,
+    ) -> None:
+        super().__init__(*parts)
+        self.compute = compute
+        self.sources = sources
+        self.types = {name: [TYPE_NAMES[cls]] for name, cls in parts.items()}
+        self.version = version
+
+    @property
+    def definition(self) -> IndexDefinition:
+        assert self._definition is not None
+        return self._definition
+
+    def _define(self, fields: Any, hints: Hints, name: str) -> IndexDefinition:
+        return ComputedDefinition(fields, name, self)
+
+
+class ComputedDefinition(IndexDefinition):
+    def __init__(self, fields: Any, name: str, index: ComputedIndex) -> None:
+        self.fields = fields
+        self.name = name
+        self.place = f"{fields.cls.__qualname__}.{name}"
+        self.names = ()
+        self.sources = index.sources
+        self.stored = {
+            "attributes": [[part, types] for part, types in index.types.items()],
+            "columns": [],
+            "fingerprint": f"computed-{index.version}",
+        }
+        self._compute = index.compute
+        self._types = list(index.types.values())
+
+    def key_of(self, attributes: Mapping[str, Any]) -> bytes:
+        """Return the key of the entry of a state; it is empty if the state has none."""
+        values = self._compute(*map(attributes.get, self.sources))
+        return b"" if values is None else b"".join(map(encode_value, values, self._types, strict=False))
+
+    def entries_of(self, attributes: Mapping[str, Any]) -> dict[bytes, bytes]:
+        key = self.key_of(attributes)
+        return {key: NO_COLUMNS} if key else {}
+
+
+# --- cursors
+
+
+def secret_of(store_identity: str) -> bytes:
+    return _prf(store_identity.encode(), b"zmqcluster/cursors/1")
+
+
+def with_secret(catalog: str | None, secret: bytes) -> str | None:
+    """Return the text of a catalog as a host sends it. One that lists nothing, or is damaged, answers no query."""
+    if catalog is None or not Catalog.of(catalog).indexes:
+        return None
+    return json.dumps(json.loads(catalog) | {SECRET_FIELD: secret.hex()})
+
+
+def secret_in(catalog: str | None) -> bytes | None:
+    """Return what ``with_secret`` has added; None if the host runs release 0.10."""
+    return bytes.fromhex(json.loads(catalog or "{}").get(SECRET_FIELD, "")) or None
+
+
+class Cursors:
+    """The cursors of one query. They fit any bounds, which may differ on the next page: one may be the time.
+
+    Args:
+        index: the kind, the name and the attributes of the index.
+        prefix: the encoded values of the query.
+    """
+
+    def __init__(self, index: tuple[str, str, object], prefix: bytes) -> None:
+        self._name = index[1]
+        self._prefix = prefix
+        self._query = ascii(index).encode() + prefix
+
+    def after(self, position: Position, secret: bytes | None) -> str:
+        """Return the cursor of a position. Without a secret it is plain."""
+        key, name = position
+        rest = key[len(self._prefix) :]
+        body = len(rest).to_bytes(2) + rest + name.encode("utf-8", "surrogatepass")
+        if secret is not None:
+            body = _encrypt(secret, self._query, body)
+        checksum = self._checksum(body, PLAIN if secret is None else ENCRYPTED)
+        return urlsafe_b64encode(checksum + body).rstrip(b"=").decode()
+
+    def is_plain(self, cursor: object) -> bool:
+        """Raises UsageError if it is no cursor of this query."""
+        return self._parse(cursor)[0] == PLAIN
+
+    def position_of(self, cursor: object, secret: bytes | None) -> Position:
+        """Return what ``after`` was given. Raises UsageError."""
+        form, body = self._parse(cursor)
+        try:
+            if form == ENCRYPTED:
+                body = _decrypt(secret, self._query, body)
+            end = 2 + int.from_bytes(body[:2])
+            return self._prefix + body[2:end], body[end:].decode("utf-8", "surrogatepass")
+        except ValueError:
+            raise self.error_for(cursor) from None
+
+    def error_for(self, cursor: object) -> UsageError:
+        return UsageError(f"after ({outline(cursor)}) is no cursor of the index {self._name} with these values")
+
+    def _parse(self, cursor: object) -> tuple[int, bytes]:
+        try:
+            decoded = urlsafe_b64decode(cursor + "==") if isinstance(cursor, str) else b""
+        except ValueError:
+            decoded = b""
+        for form in (ENCRYPTED, PLAIN):
+            if decoded[:4] == self._checksum(decoded[4:], form):
+                return form, decoded[4:]
+        raise self.error_for(cursor)
+
+    def _checksum(self, body: bytes, form: int) -> bytes:
+        return crc32(self._query + body, form).to_bytes(4)
+
+
+# --- SIV
+
+
+def _encrypt(secret: bytes, header: bytes, plain: bytes) -> bytes:
+    padded = plain + b"\x80" + bytes(-(len(plain) + 1) % BLOCK_BYTES)  # Source: ISO/IEC 7816-4
+    iv = _iv(secret, header, padded)
+    return iv + _counter_mode(secret, iv, padded)
+
+
+def _decrypt(secret: bytes | None, header: bytes, encrypted: bytes) -> bytes:
+    """Raises ValueError unless ``_encrypt`` has returned these bytes for this secret and header."""
+    if secret is not None:
+        iv = encrypted[:IV_BYTES]
+        padded = _counter_mode(secret, iv, encrypted[IV_BYTES:])
+        if hmac.compare_digest(iv, _iv(secret, header, padded)):
+            return padded.rpartition(b"\x80")[0]
+    raise ValueError
+
+
+def _iv(secret: bytes, header: bytes, padded: bytes) -> bytes:
+    return _prf(_prf(secret, b"authentication"), len(header).to_bytes(8) + header + padded)[:IV_BYTES]
+
+
+def _counter_mode(secret: bytes, iv: bytes, content: bytes) -> bytes:
+    key = _prf(secret, b"encryption")
+    stream = b"".join(_prf(key, iv + number.to_bytes(4)) for number in range(len(content) // BLOCK_BYTES + 1))
+    return bytes(one ^ other for one, other in zip(content, stream, strict=False))
+
+
+def _prf(key: bytes, content: bytes) -> bytes:
+    return hmac.digest(key, content, "sha256")

@@ -17,11 +17,12 @@ from typing import Any, NamedTuple, cast
 
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
-from zmqcluster.durable.indexes.hosts import ask_any_host, hosted_classes
-from zmqcluster.durable.indexes.server_entries import (
+from zmqcluster.durable.indexes.maintenance import (
     HASH_BYTES,
     JOBS_DEFINITION,
+    ask_any_host,
     entry_key,
+    hosted_classes,
     name_hash,
     status_prefix,
     surplus_of,

@@ -77,8 +77,7 @@ from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_server
 from zmqcluster.durable.state.state_format import JOBS, NEVER_MS, TIMEOUTS
-from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.durable.state.workers_interface import NODE_WORKERS
+from zmqcluster.durable.state.state_writer import NODE_WORKERS, current_writer
 from zmqcluster.errors import ConfigError, Refusal, TooManyJobs, UsageError
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.row_store import Letter, Stage

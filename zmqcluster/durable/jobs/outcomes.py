@@ -33,8 +33,7 @@ from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.unstarted import find_letter, may_be_letter
 from zmqcluster.durable.mail.inbox import MailHint
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
-from zmqcluster.durable.rows.collection import key_after, reader_of
-from zmqcluster.durable.rows.garbage import delete_later
+from zmqcluster.durable.rows.collection import delete_later, key_after, reader_of
 from zmqcluster.durable.state.agenda import misfit
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import EXPIRY, JOBS

@@ -19,7 +19,7 @@ from collections.abc import Collection, Container, Sequence
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.suspects import Suspects
-from zmqcluster.durable.state.orphans import Orphans
+from zmqcluster.durable.state.state_writer import Orphans
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import DRAINING
 from zmqcluster.stores.store import Key

@@ -16,7 +16,7 @@ from zmqcluster.durable.jobs.outcomes import is_removed, remove_failed
 from zmqcluster.durable.jobs.record import FailedJob, Job, RetryPlan
 from zmqcluster.durable.jobs.row_format import WAIT, StepRecord, Tries, decode_name, encode_name, row_key, step_name
 from zmqcluster.durable.jobs.signals import wait_name
-from zmqcluster.durable.once.reply_rows import window_s_of
+from zmqcluster.durable.once.replies import window_s_of
 from zmqcluster.durable.rows.collection import reader_of
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.durable.state.state_format import JOBS

@@ -22,7 +22,7 @@ from zmqcluster.durable.jobs.attempt import NEW_CALL, REUSED_KEY
 from zmqcluster.durable.jobs.record import ReusedKey
 from zmqcluster.durable.jobs.steps import STEPS, Steps
 from zmqcluster.durable.jobs.tries import STEP, RunningStep
-from zmqcluster.durable.once.kept_replies import STEP_KEY, encoded_text
+from zmqcluster.durable.once.replies import STEP_KEY, encoded_text
 from zmqcluster.errors import KeyReused
 from zmqcluster.otp.server.handler_calls import STORED_KEY
 from zmqcluster.stores.store import Key

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from zmqcluster.core import DEFAULT_TIMEOUT_S, THREAD_POOL, BoundCall, current_scheduler
 from zmqcluster.durable.jobs.attempt import PermitTerms
 from zmqcluster.durable.jobs.fingerprints import full_fingerprint
-from zmqcluster.durable.once.kept_replies import STEP_KEY
+from zmqcluster.durable.once.replies import STEP_KEY
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import spread_backoff_ms
 from zmqcluster.errors import UsageError

@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from zmqcluster.core import UndroppableMessage, call, cast, current_scheduler
-from zmqcluster.durable.alarms.alarms import cancel_alarm, get_alarm, set_alarm
+from zmqcluster.durable.alarms import cancel_alarm, get_alarm, set_alarm
 from zmqcluster.durable.limits.backlog import PermitBacklog, Reservation, Reservations
 from zmqcluster.durable.limits.delivery import Courier, Lookahead, PermitReport
 from zmqcluster.durable.limits.protocol import (

@@ -14,6 +14,5 @@ operator.
     enqueuer.py        commits the letters that a node sends from outside its servers
     transactional/     inserts a letter in a transaction of the user
     inbox.py           reads the letters of a running server, and delivers each letter to its handler
-    inbox_removal.py   empties the inbox of a server that is forgotten
     skipped_calls.py   names the reports of skipped calls, which releases before 0.10 park
 """

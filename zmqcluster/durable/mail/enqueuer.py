@@ -18,8 +18,7 @@ from zmqcluster.core import Call, current_scheduler, encode, hash64
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.commit.pending_rows import ROW_BYTES
 from zmqcluster.durable.mail.letter import Body, letter_id, new_letter
-from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.durable.state.workers_interface import Wakers
+from zmqcluster.durable.state.state_writer import Wakers, current_writer
 from zmqcluster.errors import CallTimeout, ConfigError, Overloaded
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.overload import report_overload

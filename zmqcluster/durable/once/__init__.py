@@ -4,6 +4,5 @@ The *idempotency key* is chosen by the caller. The reply is committed together w
 
     once.py                runs a call with an idempotency key, or finds the earlier reply for that key
     call_fingerprints.py   tells the repetition of a call from another call with the same key
-    reply_rows.py          keeps the replies of ``once`` as rows in the store
-    kept_replies.py        keeps the last replies in the state, for a store without rows
+    replies.py             keeps the replies as rows, or in the state if the store has no rows
 """

@@ -15,7 +15,7 @@ A Bus adds a key to each stored message that it passes to a method. The method h
 return any action that replies, or call ``saved()`` before its first change. If it hits a capacity limit, the message
 waits for room, as a letter does.
 
-Replies are stored as rows (reply_rows.py), or in the state (kept_replies.py) if the store has no rows.
+Replies are stored as rows, or in the state if the store has no rows: see replies.py.
 """
 
 import inspect
@@ -38,16 +38,19 @@ from zmqcluster.core import (
 )
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.once.call_fingerprints import checksum_as_given, hashes_of
-from zmqcluster.durable.once.kept_replies import (
+from zmqcluster.durable.once.replies import (
+    GENERATIONS,
     MISSING,
     REFUSED,
     STEP_KEY,
     Found,
+    Generations,
     KeptReplies,
     ReplyRecord,
+    ReplyRows,
+    RowsOfKey,
     hash_of_method,
 )
-from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations, ReplyRows, RowsOfKey
 from zmqcluster.durable.state.agenda import FULL, FullForNow, is_misfit_error
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.errors import (

@@ -5,9 +5,8 @@ handler writes to a collection is committed together with the state.
 
     log.py             ``Log``, an append-only list
     table.py           ``Table``, an ordered mapping
-    collection.py      the base of ``Log`` and ``Table``: reads rows, and checks their use in a handler
+    collection.py      the base of ``Log`` and ``Table``: reads rows, checks their use, and deletes large ranges
     declarations.py    how a class declares Logs and Tables, and what happens when a saved state has other ones
     stored_format.py   the stored form of heads, keys and values
     saved_rows.py      ``zc.states``: read-only views for code outside the server
-    garbage.py         deletes a large range of rows in steps
 """

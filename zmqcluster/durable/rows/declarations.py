@@ -24,8 +24,7 @@ from typing import Annotated, Any, Final, get_args, get_origin
 from uuid import UUID
 
 from zmqcluster.durable.commit.pending_rows import LIFE
-from zmqcluster.durable.rows.collection import Collection, CollectionAttribute, KeyType, rows_of
-from zmqcluster.durable.rows.garbage import drop
+from zmqcluster.durable.rows.collection import Collection, CollectionAttribute, KeyType, drop, rows_of
 from zmqcluster.durable.rows.log import Log
 from zmqcluster.durable.rows.stored_format import DROPPED, GARBAGE, ROWS, heads_of
 from zmqcluster.durable.rows.table import Table

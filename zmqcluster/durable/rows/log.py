@@ -17,8 +17,15 @@ from collections import deque
 from collections.abc import AsyncIterator, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
-from zmqcluster.durable.rows.collection import PAGE_ROWS, WATCHED_MAX, Collection, Row, RowIteration
-from zmqcluster.durable.rows.garbage import DELETED_ROWS_MAX, delete_later
+from zmqcluster.durable.rows.collection import (
+    DELETED_ROWS_MAX,
+    PAGE_ROWS,
+    WATCHED_MAX,
+    Collection,
+    Row,
+    RowIteration,
+    delete_later,
+)
 from zmqcluster.durable.rows.stored_format import COLLECTION, END, LOG, START, position_key
 from zmqcluster.errors import BadPosition, DecodeError, UsageError
 from zmqcluster.otp.streams.resumable import ResumePosition

@@ -15,8 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from datetime import date
 from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
-from zmqcluster.durable.rows.collection import PAGE_ROWS, Collection, Row, RowIteration, key_after, unread_range
-from zmqcluster.durable.rows.garbage import drop
+from zmqcluster.durable.rows.collection import PAGE_ROWS, Collection, Row, RowIteration, drop, key_after, unread_range
 from zmqcluster.durable.rows.stored_format import (
     AFTER_ALL_KEYS,
     AWARE_TAG,

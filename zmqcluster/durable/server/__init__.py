@@ -5,10 +5,9 @@ has returned, and the state is encoded for the next commit.
 
     server_state.py    loads the state before ``init``, takes the answer to each commit, and ends the server
     lost_starts.py     backoff for a worker whose ``init`` may be what kills its nodes
-    rollback.py        undoes the changes of a call that is refused
-    kept_objects.py    the objects that a rollback restores in place, because something else refers to them
-    restart.py         calls ``init`` again after a rollback, in a worker with unsaved attributes
-    renamed.py         refuses to load a state whose attribute seems to be renamed without a migration
+    rollback.py        undoes the changes of a call that is refused, and may call ``init`` again
+    field_checks.py    refuses an attribute that seems to be renamed, and a change of one that lacks its annotation
+    state_machine.py   saves the timeouts and the postponed events of a state machine
     settled_state.py   the last settled state, for a stream that runs beside the mailbox
     store_upgrade.py   migrates an older store before the node's first load
     other_stores.py    notices connected nodes that use different stores

@@ -16,7 +16,7 @@ Rules:
 - Loading takes no lock. Conflicts are detected at the write (optimistic concurrency): if another instance has committed
   a later change, the store refuses this one, this instance stops, and its held calls fail with NotSaved.
 - A handler that raises leaves the last settled state.
-- So does a call that is refused, unless the class sets ``roll_back_refusals`` to False: see rollback.py and restart.py.
+- So does a call that is refused, unless the class sets ``roll_back_refusals`` to False: see rollback.py.
 """
 
 import logging
@@ -36,9 +36,9 @@ from zmqcluster.core import (
     put_first,
     runs_handler,
 )
-from zmqcluster.durable.alarms.alarms import TRACES, Alarms
+from zmqcluster.durable.alarms import TRACES, Alarms
 from zmqcluster.durable.cleanup.retention import Retention
-from zmqcluster.durable.indexes.server_entries import IndexingState
+from zmqcluster.durable.indexes.maintenance import IndexingState
 from zmqcluster.durable.jobs.attempt import AttemptEnded
 from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, SweepDue
 from zmqcluster.durable.jobs.commands import sweep_starts
@@ -48,15 +48,12 @@ from zmqcluster.durable.jobs.record import ENDED, FAILED
 from zmqcluster.durable.mail.inbox import Inbox, InboxTurn, MailHint
 from zmqcluster.durable.rows.declarations import changing_code, open_collections
 from zmqcluster.durable.rows.stored_format import ROWS
-from zmqcluster.durable.server.kept_objects import keep_fields
+from zmqcluster.durable.server.field_checks import UnannotatedAttributes, check_not_renamed
 from zmqcluster.durable.server.lost_starts import MarkedStart, may_be_suspect
-from zmqcluster.durable.server.renamed import check_not_renamed
-from zmqcluster.durable.server.restart import RestartDue, should_restart, take_down
-from zmqcluster.durable.server.rollback import roll_back
+from zmqcluster.durable.server.rollback import RestartDue, keep_fields, roll_back, should_restart, take_down
 from zmqcluster.durable.state.agenda import FORGOTTEN, AgendaDue
 from zmqcluster.durable.state.feature import Feature
 from zmqcluster.durable.state.fields import DurableFields, convert
-from zmqcluster.durable.state.lost_casts import report_lost_casts, report_lost_messages
 from zmqcluster.durable.state.saved_state import Forgotten, SavedState
 from zmqcluster.durable.state.state_format import (
     ALARMS,
@@ -69,9 +66,14 @@ from zmqcluster.durable.state.state_format import (
     next_wake_ms,
     split_entries,
 )
-from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
-from zmqcluster.durable.state.unannotated import UnannotatedAttributes
-from zmqcluster.durable.state.workers_interface import handlers_time_left_s
+from zmqcluster.durable.state.state_writer import (
+    StateWriter,
+    awake_servers,
+    current_writer,
+    handlers_time_left_s,
+    report_lost_casts,
+    report_lost_messages,
+)
 from zmqcluster.errors import NotSaved, Refusal, ServerExited, StateTooNew, UsageError
 from zmqcluster.exits import BadReturn, Crashed, ExitReason, NameConflict, Shutdown, Superseded, is_expected
 from zmqcluster.ids import Pid

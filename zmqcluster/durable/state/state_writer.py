@@ -4,7 +4,7 @@ Each node that uses a store has one state writer. It is the node's committer, so
 through it. It also knows which durable servers are *awake*, which means that they run on this node now. A *kind* is the
 name that a class has as ``durable=``, and ``AwakeServers`` holds the awake servers of one kind.
 
-``StateWriter`` has no process. Its subclass in writer_process.py adds the process, and the node's background work.
+``StateWriter`` has no process. Its subclass in durable/assembly.py adds the process, and the node's background work.
 
 The writer's ``StartGate`` delays the start of a server while a *sweep*, the background walk that deletes expired rows,
 rewrites its stored state. Before the edit, the sweep asks each node to *hold* the key. Without that, a server could
@@ -14,28 +14,35 @@ still refuses the change of such a server, so nothing is lost if a hold ends too
 The gate also keeps ``forget`` apart from the *job calls*, with which a limit or another job wakes a worker. Such a call
 finds its job in the store, and then starts the worker, whose ``init`` could save a new state if the old one was deleted
 in between. So ``forget`` first *announces* itself on each node, which waits for its job calls, and delays new ones.
+
+A *worker* is a durable server that is started on demand. Only ``Workers``, a higher layer, know where one runs and how
+to start it. So mail, jobs and ``forget`` reach them through the interfaces at the end of this file.
 """
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable, Collection, Container, Generator, Iterable
 from contextlib import contextmanager
 from typing import Any, Protocol
 
-from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, current_scheduler, hide_from_collector
+from zmqcluster.core import STATE_WRITER, UseEntry, UseOrder, count_dropped, current_scheduler, hide_from_collector
 from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.commit.store_queries import AnswerReceiver
 from zmqcluster.durable.commit.store_requests import CatalogLease
-from zmqcluster.durable.state.lost_casts import report_lost_casts
-from zmqcluster.durable.state.orphans import Orphans
 from zmqcluster.durable.state.saved_state import SavedState
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.durability import start_state_writer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.stores.index_store import IndexStore
+from zmqcluster.stores.row_store import Letter, RowChange
 from zmqcluster.stores.store import Key, Saved, Store
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import RateLimit
+
+log = logging.getLogger("zmqcluster.durable")
 
 LISTENER = "zmqcluster.store_problems"  # the name of the process that receives news from the writers of other nodes
 CLIENT_LISTENER = "zmqcluster.store_news"  # the name of the process that receives the problems on a client
@@ -49,13 +56,27 @@ NOT_RESTARTED = "it has crashed, and was not restarted on this node"
 END_S_MAX = 5.0  # longest time that ``forget`` waits for an instance to stop
 
 AWAKE: NodeKey[dict[str, AwakeServers]] = NodeKey("durable.awake")  # by kind
-PARTS = 64  # of the table of keys: one dict with 250,000 holds the loop for 20 ms when it grows
+PARTS = 64  # parts of the table of keys: one dict with 250,000 holds the loop for 20 ms when it grows
 CHECKED_ON_USE_S = 5.0  # the same bound of staleness as that of the periodic check
 COMPARED_AFTER_S = tuple(2.0**power for power in range(3, 26))  # idle times at which a sweep looks for changes
 
 HOLD_S_MAX = 2.0  # unless the sweeping node is lost, a hold lasts for one commit
 FORGET_S_MAX = 10.0  # from its announcement until a ``forget`` counts as failed
 START_S_MAX = 300.0  # a server that has not begun by then has failed to start
+
+KEPT_S = 5.0  # how long orphans wait for the restart: enough to load the state, and for a backoff
+
+LOGGED: NodeKey[RateLimit] = NodeKey("durable.lost_casts")
+STALE = (
+    "%d broadcasts or plain messages to %s %r may be lost: they have reached a stale instance, whose changes the store "
+    "has refused. The methods of a worker's handle are retried in that case"
+)
+
+NODE_WORKERS: NodeKey[NodeWorkers] = NodeKey("durable.node_workers")
+# On a node that stops, for each kind whose ``Workers`` have no ``shutdown_s``: until when its handlers may run.
+HANDLER_DEADLINES: NodeKey[dict[str, float]] = NodeKey("durable.handler_deadlines")
+
+SENT_CASTS: NodeKey[SentCasts] = NodeKey("durable.sent_casts")
 
 
 def current_writer() -> StateWriter:
@@ -253,12 +274,12 @@ class AwakeServers(UseOrder):
         self.check_after_s = math.inf  # see ``count_shards``
         self._shards_count = 0
         self.has_workers = False  # whether ``Workers`` of the kind run on this node, or ever did
-        self.classes: dict[Any, None] = {}  # their DurableFields: several after ``sys.change_code``
+        self.classes: dict[Any, None] = {}  # DurableFields of the kind: several after ``sys.change_code``
         self._on_added: Callable[[], None] | None = None
         self.kept_awake: frozenset[str] = frozenset()  # the keys in ``start=`` of the ``Workers``
-        self.with_old_letters: frozenset[str] | None = None  # their keys; None before the first scan of the inboxes
+        self.with_old_letters: frozenset[str] | None = None  # keys; None before the first scan of the inboxes
         self.falling_asleep: dict[Pid, None] = {}
-        self.evicted_count = 0  # by ``max_awake``
+        self.evicted_count = 0  # the servers that ``max_awake`` has stopped
         self.with_garbage: dict[SavedState, None] = {}
         self.warned: set[str] = set()  # the problems that were logged
         self.recent = self.new_cursor()  # the servers behind it have had a message since the last idle round
@@ -267,7 +288,7 @@ class AwakeServers(UseOrder):
         self.sleepy = self.new_cursor()  # for ``sleep_after_s``
         self.over_limit = self.new_cursor()  # for ``max_awake``
         self._scheduler = current_scheduler()
-        self._pids: list[dict[str, Pid]] = [{} for _ in range(PARTS)]  # of the latest instance of each key, by its hash
+        self._pids: list[dict[str, Pid]] = [{} for _ in range(PARTS)]  # each key's latest instance, by the key's hash
         for part in self._pids:
             hide_from_collector(part)
 
@@ -439,3 +460,105 @@ class StartGate:
             self._job_calls[key].remove(interruption)
             if not self._job_calls[key]:
                 del self._job_calls[key]
+
+
+class Orphans[T](dict[Key, list[T]]):
+    """What crashed durable servers leave for their restart on this node, such as the casts in their mailboxes.
+
+    The next instance of a server pops the orphans of its key. ``on_dropped`` gets the orphans that no instance has
+    taken within KEPT_S.
+    """
+
+    def __init__(self, on_dropped: Callable[[Key, list[T]], None]) -> None:
+        self._on_dropped = on_dropped
+
+    def keep(self, key: Key, orphans: list[T]) -> None:
+        scheduler = current_scheduler()
+        kept = self[key] = [*self.get(key, ()), *orphans]
+        scheduler.loop.call_later(KEPT_S, self._drop, key, kept, context=scheduler.context.copy())
+
+    def close(self) -> None:
+        for key, orphans in list(self.items()):
+            self._drop(key, orphans)
+
+    def _drop(self, key: Key, orphans: list[T]) -> None:
+        if self.get(key) is orphans:
+            self._on_dropped(key, self.pop(key))
+
+
+# --- lost casts: those that no durable server has handled, or none has confirmed
+
+
+def report_lost_casts(kind: str, name: str, count: int, why: str, *, is_certain: bool = True) -> None:
+    """Log one line a minute per server and reason. The rest appears in the totals of runtime/overload.py."""
+    if _count(kind, name, count, why):
+        log.warning("%d casts to %s %r %s: %s", count, kind, name, "are lost" if is_certain else "may be lost", why)
+
+
+def report_lost_messages(kind: str, name: str, count: int) -> None:
+    """As ``report_lost_casts``, for the other messages that a stale instance takes along, such as broadcasts.
+
+    They cannot be passed to the next instance, because that may have got its own copy.
+    """
+    if _count(kind, name, count, STALE):
+        log.warning(STALE, count, kind, name)
+
+
+def _count(kind: str, name: str, count: int, why: str) -> bool:
+    """Return whether the loss is to be logged."""
+    scheduler = current_scheduler()
+    count_dropped(count)
+    logged = scheduler.node_local.setdefault(LOGGED, RateLimit())
+    is_logged = logged.allows((kind, name, why), int(scheduler.loop.time() * 1000))
+    report_overload(scheduler, "cast_lost", kind, count, is_logged=is_logged)
+    return is_logged
+
+
+# --- the interfaces of ``Workers``
+
+
+class NodeWorkers(Protocol):
+    """The ``Workers`` of all kinds on one node. A node has it under NODE_WORKERS once any of them has started there."""
+
+    def wake_job(self, kind: str, key: str, job_id: str) -> None:
+        """Resume a suspended job of a worker, in the background. The wake-up may be lost."""
+
+    def start_again(self, worker: Key, *, has_moved: bool) -> None:
+        """Start a worker that has crashed or moved, unless it is running again by itself."""
+
+    def leave_stopped(self, worker: Key) -> None:
+        """Undo ``start_again``."""
+
+    def is_worker(self, worker: Key, pid: Pid) -> bool:
+        """Return whether ``Workers`` have started a server of this node."""
+        ...
+
+
+def handlers_time_left_s(kind: str) -> float:
+    """Return how much longer a stopping node waits for the handlers of a kind; 0 if only ``shutdown_s`` applies."""
+    scheduler = current_scheduler()
+    deadline_s = scheduler.node_local.get(HANDLER_DEADLINES, {}).get(kind)
+    return 0.0 if deadline_s is None else max(0.0, deadline_s - scheduler.loop.time())
+
+
+class SentCasts(Protocol):
+    """The unconfirmed casts of one node. A node that has cast has it under SENT_CASTS, even without ``Workers``."""
+
+    async def wait_for_casts(self, kind: str, name: str) -> None:
+        """Wait, for a limited time, until a worker has confirmed the casts that this node has sent to it."""
+
+
+class Wakers(Protocol):
+    """Tells the receivers of new letters to read their inboxes, and starts those that sleep.
+
+    The code that commits letters gets it as an argument, because a node may send letters without running ``Workers``.
+    """
+
+    def admit(self, to: Key) -> None:
+        """Count a letter that is about to be sent. Raises InboxFull if its receiver is too far behind."""
+
+    def on_mail(self, changes: list[RowChange]) -> None:
+        """Notify the receivers of the letters that this node has committed in one transaction."""
+
+    def on_inserted(self, letter: Letter) -> None:
+        """Notify the receiver of a letter that a transaction of the user has committed."""

@@ -25,7 +25,7 @@ from secrets import token_hex
 from typing import cast
 
 from zmqcluster.core import current_scheduler, decode, encode
-from zmqcluster.durable.alarms.alarms import claim_running_attempts
+from zmqcluster.durable.alarms import claim_running_attempts
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.current_node import node

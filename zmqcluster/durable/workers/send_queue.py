@@ -46,9 +46,7 @@ from zmqcluster.core import (
     with_this_sender,
 )
 from zmqcluster.core import self as current_pid
-from zmqcluster.durable.state.lost_casts import report_lost_casts
-from zmqcluster.durable.state.state_writer import END_S_MAX, current_writer
-from zmqcluster.durable.state.workers_interface import SENT_CASTS
+from zmqcluster.durable.state.state_writer import END_S_MAX, SENT_CASTS, current_writer, report_lost_casts
 from zmqcluster.durable.workers.starter import START_S_MAX, Place, WorkerStarter, WorkerVia, node_at
 from zmqcluster.errors import (
     CallTimeout,

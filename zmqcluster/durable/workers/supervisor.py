@@ -31,8 +31,13 @@ from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.sweeper import AwakeLimit
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.transactional.node_lookup import SCHEDULERS
-from zmqcluster.durable.state.state_writer import STORE_ADVICE, awake_servers
-from zmqcluster.durable.state.workers_interface import HANDLER_DEADLINES, NODE_WORKERS, handlers_time_left_s
+from zmqcluster.durable.state.state_writer import (
+    HANDLER_DEADLINES,
+    NODE_WORKERS,
+    STORE_ADVICE,
+    awake_servers,
+    handlers_time_left_s,
+)
 from zmqcluster.durable.workers.call import start_for_call, wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.directory import Directory, directory_of
 from zmqcluster.durable.workers.revival import leave_stopped, start_again

@@ -37,11 +37,11 @@ cdef class CommitTracker(UseEntry):
     cdef public dict extra_fields       # saved with the fields: alarms, stored replies, unknown attributes
     cdef public object rows             # the PendingRows of durable/commit/pending_rows.py; None until it has any
     cdef public dict indexed            # the attributes from which its index entries were made; None without an index
-    cdef public dict entries            # of indexes, for the next commit: see durable/indexes/server_entries.py
+    cdef public dict entries            # of indexes, for the next commit: see durable/indexes/maintenance.py
     cdef readonly bytes encoded         # the last settled state
     cdef public dict kept_objects       # None, or what a rollback restores in place: see durable/server/rollback.py
     cdef public list undo_log           # None, or functions that the rollback calls
-    cdef public object unannotated      # None, or what checks assignments: see durable/state/unannotated.py
+    cdef public object unannotated      # None, or what checks assignments: see durable/server/field_checks.py
     cdef object wake_ms                 # when the server must be started if it sleeps, or None
     cdef readonly uint64_t change_number
     cdef uint64_t sent_number
@@ -64,7 +64,7 @@ cdef class CommitTracker(UseEntry):
     cdef readonly Flag is_refused       # the store has refused a change: nothing is saved any more
     cdef readonly Flag has_served       # it has taken a call or a cast
     cdef public Flag ends_by_itself     # by an exception or a Stop, other than in an alarm
-    cdef public Flag is_restarting      # after a refusal: see durable/server/restart.py
+    cdef public Flag is_restarting      # after a refusal: see durable/server/rollback.py
     cdef readonly Flag has_set_timer    # the program's code has called ``send_after`` in it
     cdef Flag has_notes                 # a state had some, which durable/state/state_format.py must move
     cdef Flag is_hurried                # see draining.pxi, also for the next two

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 lazy from zmqcluster.core import Call
-lazy from zmqcluster.durable.assembly.durable_class import define_class, start_writer
+lazy from zmqcluster.durable.assembly import define_class, start_writer
 lazy from zmqcluster.errors import UsageError
 lazy from zmqcluster.ids import Pid
 lazy from zmqcluster.otp.server.callback_arguments import Alarm
@@ -80,7 +80,7 @@ class StreamState(Protocol):
 
 
 class EventStore(Protocol):
-    """The postponed casts and inserted events of a durable state machine: see durable/state/saved_events.py."""
+    """The postponed casts and inserted events of a durable state machine: see durable/server/state_machine.py."""
 
     def resume(self) -> list[tuple[Any, Event]]: ...
     def add(self, event: Event, state: Any) -> None: ...

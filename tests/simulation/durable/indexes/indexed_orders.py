@@ -15,7 +15,7 @@ from tests.life_events.life import TIMING
 from zmqcluster.cluster.supervisor import child_processes
 from zmqcluster.durable.indexes import backfill
 from zmqcluster.durable.indexes.catalog import Catalog
-from zmqcluster.durable.indexes.hosts import hosted_classes
+from zmqcluster.durable.indexes.maintenance import hosted_classes
 from zmqcluster.durable.state.state_format import encode_state
 from zmqcluster.durable.workers.waker import waker_of
 from zmqcluster.stores.store import Key, Saved

@@ -24,7 +24,7 @@ from tests.simulation.durable.indexes.indexed_orders import (
     release,
 )
 from zmqcluster.durable.indexes.backfill import LEASE_S
-from zmqcluster.durable.indexes.hosts import rewrite_here
+from zmqcluster.durable.indexes.maintenance import rewrite_here
 from zmqcluster.stores.store import Key
 from zmqcluster.tools.monitoring.metrics import METRICS
 

@@ -15,7 +15,7 @@ from zmqcluster.durable.cleanup import row_sweep
 from zmqcluster.durable.cleanup.expiry import ExpiryHost
 from zmqcluster.durable.cleanup.sweep_clock import SWEEPS
 from zmqcluster.durable.jobs.record import ENDED
-from zmqcluster.durable.once.reply_rows import GENERATIONS
+from zmqcluster.durable.once.replies import GENERATIONS
 from zmqcluster.durable.state.state_format import REPLIES, entry_of, noted_entries, with_entries
 from zmqcluster.durable.state.state_writer import StartGate
 from zmqcluster.stores.store import Key

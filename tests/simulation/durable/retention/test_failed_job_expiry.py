@@ -11,8 +11,8 @@ import zmqcluster as zc
 from tests.simulation.durable.retention.test_expiry import TIMING, YEAR_S, Site
 from tests.support.durable.quick_expiry import quick_expiry
 from tests.support.layouts import both_layouts
-from zmqcluster.durable.cleanup import expiry_rules
-from zmqcluster.durable.indexes.server_entries import job_entries_in
+from zmqcluster.durable.cleanup import expiry
+from zmqcluster.durable.indexes.maintenance import job_entries_in
 from zmqcluster.durable.jobs.outcomes import keep_s_of
 from zmqcluster.durable.jobs.record import FAILED
 from zmqcluster.durable.state.state_format import JOBS, entry_of
@@ -101,8 +101,8 @@ def test_each_failure_is_kept_for_its_own_period(site: Site, is_awake: bool, mon
         site.run_on("a", lambda: work(seconds), within_ms=100_000)
         return kept(site)
 
-    monkeypatch.setattr(expiry_rules, "READ_JOBS_MAX", 4)
-    monkeypatch.setattr(expiry_rules, "DELETED_ROWS_MAX", 3)
+    monkeypatch.setattr(expiry, "READ_JOBS_MAX", 4)
+    monkeypatch.setattr(expiry, "DELETED_ROWS_MAX", 3)
     first, *_ = [fail(site, note) for note in ("inline", *[LONG] * 8)]
     assert kept_after(KEEP_S - 2) == (9, 16)
     fail(site)

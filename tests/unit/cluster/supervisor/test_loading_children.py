@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from tests.support.running import run
 from zmqcluster.cluster.supervisor.loading_children import LoadingChildren, StatesLoaded
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX
-from zmqcluster.durable.assembly.durable_class import LoadingChild
+from zmqcluster.durable.assembly import LoadingChild
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.process import receive
 from zmqcluster.stores.store import Key, Saved

@@ -6,7 +6,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.alarms.schedule import DAY_MS, Schedule, time_of, unix_ms_of
+from zmqcluster.durable.alarms import DAY_MS, Schedule, time_of, unix_ms_of
 
 BERLIN = ZoneInfo("Europe/Berlin")
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from zmqcluster.core import encode
 from zmqcluster.durable.cleanup.stored_state import StoredState
-from zmqcluster.durable.indexes.server_entries import job_entries
+from zmqcluster.durable.indexes.maintenance import job_entries
 from zmqcluster.durable.jobs.record import FAILED
 from zmqcluster.durable.state.state_format import ALARMS, DEADLINE, JOBS, NOTES, split_entries
 from zmqcluster.native.codec import encode_noted

@@ -6,7 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.durable.alarms import alarms
+from zmqcluster.durable import alarms
 from zmqcluster.durable.commit import pending_rows
 from zmqcluster.stores.store import Change, Key
 

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import zmqcluster as zc
-from zmqcluster.durable.indexes.keys import encode_value, json_of
+from zmqcluster.durable.indexes.definition import encode_value, json_of
 
 
 def define(hint=str, index=None, **members):

@@ -11,7 +11,7 @@ from tests.support.running import run
 from zmqcluster.durable.indexes import backfill, job_search
 from zmqcluster.durable.indexes.catalog import change_catalog, read_catalog
 from zmqcluster.durable.indexes.job_search import JobIndex
-from zmqcluster.durable.indexes.server_entries import job_entries_in
+from zmqcluster.durable.indexes.maintenance import job_entries_in
 from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.stores.index_store import Repair
 from zmqcluster.stores.memory import MemoryStore

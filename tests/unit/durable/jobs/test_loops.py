@@ -6,8 +6,8 @@ import random
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.indexes import server_entries
-from zmqcluster.durable.indexes.hosts import rewrite_here
+from zmqcluster.durable.indexes import maintenance
+from zmqcluster.durable.indexes.maintenance import rewrite_here
 from zmqcluster.durable.jobs import host, pool, steps
 
 passes = []
@@ -142,8 +142,8 @@ async def test_only_so_many_jobs_linger_and_their_places_are_used_again(node, mo
 def indexings(monkeypatch):
     """Has an item for each time that the index entries of a worker's jobs are computed."""
     calls = []
-    compute = server_entries.JobCounts.entries
-    monkeypatch.setattr(server_entries.JobCounts, "entries", lambda counts: calls.append(None) or compute(counts))
+    compute = maintenance.JobCounts.entries
+    monkeypatch.setattr(maintenance.JobCounts, "entries", lambda counts: calls.append(None) or compute(counts))
     return calls
 
 
@@ -174,8 +174,8 @@ async def test_a_signal_to_one_of_many_jobs_does_not_count_the_others_again(tree
     job_ids = [await radios["a"].rounds.start(2) for _ in range(20)]
     await asyncio.sleep(1)
     decoded = []
-    entry_of = server_entries.entry_of
-    monkeypatch.setattr(server_entries, "entry_of", lambda state, name: decoded.append(name) or entry_of(state, name))
+    entry_of = maintenance.entry_of
+    monkeypatch.setattr(maintenance, "entry_of", lambda state, name: decoded.append(name) or entry_of(state, name))
     for job_id in job_ids[:5] + job_ids[:3]:
         assert await radios["a"].rounds.signal("next", job_id=job_id)
         await asyncio.sleep(1)
@@ -185,7 +185,7 @@ async def test_a_signal_to_one_of_many_jobs_does_not_count_the_others_again(tree
 
 async def test_a_wait_that_opens_again_after_a_backfill_is_found(tree, monkeypatch):
     """The backfill removes the entry of the ended wait, which the worker had left in the index."""
-    monkeypatch.setattr(server_entries, "FEW_ENTRIES", 1)
+    monkeypatch.setattr(maintenance, "FEW_ENTRIES", 1)
     job = radios["a"].any_order
     await job.start(["b"])  # so the index has the entry for "b" all the time
     job_id = await job.start([*"x" * 12, "a", "b", "a"])
@@ -204,15 +204,15 @@ async def test_a_wait_that_opens_again_after_a_backfill_is_found(tree, monkeypat
 
 async def test_the_kept_counts_always_find_each_job(tree, monkeypatch):
     """Jobs share the names of their signals, so an entry that one needs may be left over from another."""
-    monkeypatch.setattr(server_entries, "FEW_ENTRIES", 2)
-    add_to = server_entries.JobEntries.add_to
+    monkeypatch.setattr(maintenance, "FEW_ENTRIES", 2)
+    add_to = maintenance.JobEntries.add_to
     differences = []
 
     def compare(self, entries, state):
         add_to(self, entries, state)
-        differences.append((self._sent or {}).keys() ^ server_entries.job_entries_in(state).keys())
+        differences.append((self._sent or {}).keys() ^ maintenance.job_entries_in(state).keys())
 
-    monkeypatch.setattr(server_entries.JobEntries, "add_to", compare)
+    monkeypatch.setattr(maintenance.JobEntries, "add_to", compare)
     chance = random.Random(1)
     job = radios["a"].any_order
     job_ids = [await job.start([chance.choice("abcdef") for _ in range(30)]) for _ in range(8)]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.mail import inbox_removal
+from zmqcluster.durable.cleanup import forgetting
 from zmqcluster.durable.mail.inbox import PAUSE_S, pause_inbox
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation, check_faults
@@ -99,7 +99,7 @@ def assert_nothing_is_left(bank: Any) -> None:
 def test_letters_of_other_workers_return_and_the_rest_is_counted(
     bank: Simulation, way: str, held_bytes: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(inbox_removal, "HELD_BYTES_MAX", held_bytes)
+    monkeypatch.setattr(forgetting, "HELD_BYTES_MAX", held_bytes)
     caplog.set_level(logging.INFO)
     bank.run_on("a", fill_inbox)
     bank.run_on("a", WAYS[way])
@@ -131,7 +131,7 @@ def test_a_busy_worker_handles_the_first_letters_and_the_others_return(
     bank: Any, host: str, pauses: int, least_count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without pauses it is as for the command."""
-    monkeypatch.setattr(inbox_removal, "PAUSES_MAX", pauses)
+    monkeypatch.setattr(forgetting, "PAUSES_MAX", pauses)
     monkeypatch.setattr("zmqcluster.durable.mail.inbox.BULK_LETTERS_MAX", 300)  # so that it is busy for longer
     amounts = list(range(1, 3_001))
     bank.run_on("a", lambda: ada.pay("eve", amounts))

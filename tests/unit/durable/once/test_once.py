@@ -6,7 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.unit.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.durable.once.kept_replies import REPLIES_MAX
+from zmqcluster.durable.once.replies import REPLIES_MAX
 from zmqcluster.durable.state.state_format import decode_state
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key

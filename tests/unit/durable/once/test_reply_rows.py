@@ -10,9 +10,9 @@ import pytest
 import zmqcluster as zc
 from tests.unit.durable.slow_store import SlowStore
 from zmqcluster.core import current_scheduler
-from zmqcluster.durable.once import kept_replies, reply_rows
+from zmqcluster.durable.once import replies
 from zmqcluster.durable.once.once import TOO_LATE, TRY
-from zmqcluster.durable.once.reply_rows import SLICE_ROWS, WINDOW_S, Generations
+from zmqcluster.durable.once.replies import SLICE_ROWS, WINDOW_S, Generations
 from zmqcluster.durable.state.state_format import decode_state, encode_state
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.native.notes import Undecoded
@@ -96,8 +96,7 @@ class CountingStore(SlowStore):
 
 @pytest.fixture
 def store(node: zc.Node, monkeypatch: pytest.MonkeyPatch) -> CountingStore:
-    monkeypatch.setattr(kept_replies, "REPLIES_MAX", LAST)
-    monkeypatch.setattr(reply_rows, "REPLIES_MAX", LAST)
+    monkeypatch.setattr(replies, "REPLIES_MAX", LAST)
     node.store = CountingStore()
     return node.store
 
@@ -263,7 +262,7 @@ async def test_a_server_that_knows_its_keys_queries_nothing_and_its_blob_stays_s
 
 
 async def test_a_server_with_too_many_keys_queries_for_many_calls_at_once(store: CountingStore, monkeypatch) -> None:
-    monkeypatch.setattr(reply_rows, "KEYS_MAX", 10)
+    monkeypatch.setattr(replies, "KEYS_MAX", 10)
     till = await Till.start_link(name="x")
     assert await add(till, keys("a", 1_000)) == list(range(1, 1_001))
     assert 0 < store.queries_count <= 4 and store.commits_count <= 10
@@ -280,11 +279,11 @@ async def test_large_replies_are_not_loaded_for_their_keys_again_and_again(store
 
 
 async def test_the_keys_in_a_nodes_memory_are_bounded(store: CountingStore, monkeypatch) -> None:
-    monkeypatch.setattr(reply_rows, "NODE_KEYS_MAX", 25)
+    monkeypatch.setattr(replies, "NODE_KEYS_MAX", 25)
     tills = [await Till.start_link(name=name) for name in "abcd"]
     for till in tills * 2:
         assert await add(till, keys("a", 10)) == list(range(1, 11))
-    budget = current_scheduler().node_local[reply_rows.BUDGET]
+    budget = current_scheduler().node_local[replies.BUDGET]
     assert budget.used_count == 20
     for till in tills:
         await zc.stop(till)

@@ -9,8 +9,8 @@ import pytest
 import zmqcluster as zc
 from tests.unit.durable.rows.scripted import Chat, Note, contents, row_count, run, running, use
 from tests.unit.durable.slow_store import SlowStore
-from zmqcluster.durable.once import kept_replies
-from zmqcluster.durable.rows.garbage import DELETED_ROWS_MAX
+from zmqcluster.durable.once import replies
+from zmqcluster.durable.rows.collection import DELETED_ROWS_MAX
 from zmqcluster.durable.state.state_writer import CHECK_S, current_writer
 from zmqcluster.otp.state_machine import Answer, Called, Event, Keep, Result, State
 from zmqcluster.stores.row_store import RowChange, Stage
@@ -116,7 +116,7 @@ async def test_repeated_once_call_writes_its_rows_once(store: SlowStore) -> None
 async def test_clear_leaves_the_record_of_dropped_replies_alone(store: SlowStore) -> None:
     async with running() as chat:
         await run(chat, lambda self: self.notes.clear())
-        assert not await run(chat, lambda self: kept_replies.DROPPED in self._saved.extra_fields)
+        assert not await run(chat, lambda self: replies.DROPPED in self._saved.extra_fields)
 
 
 async def test_saved_commits_the_rows_before_it_only(store: SlowStore) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
-from zmqcluster.durable.rows import garbage, log
+from zmqcluster.durable.rows import collection, log
 from zmqcluster.durable.rows.collection import rows_of
 from zmqcluster.durable.server.server_state import ServerState
 from zmqcluster.otp.state_machine import Called, Keep, Next, Postpone, Received, Told
@@ -282,7 +282,7 @@ ACTIONS = {
     "is busy": lambda desk: desk._saved.is_busy,
     "write": lambda desk: desk.notes.extend(range(9)),
     "trim": lambda desk: desk.notes.trim(keep=3),
-    "empty": lambda desk: (desk.notes.trim(keep=0), garbage.collect_garbage(desk._saved)),
+    "empty": lambda desk: (desk.notes.trim(keep=0), collection.collect_garbage(desk._saved)),
     "write later": lambda desk: bool(asyncio.get_running_loop().call_later(0.01, desk.notes.append, 7)),
     "answer": lambda desk: desk._waiting.reply(desk.notes.append(1)),
 }

@@ -8,8 +8,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.unit.durable.slow_store import SlowStore, saved_fields
-from zmqcluster.durable.state.lost_casts import report_lost_casts
-from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.state.state_writer import current_writer, report_lost_casts
 from zmqcluster.durable.workers import send_queue
 from zmqcluster.stores.store import Change, Key
 

@@ -18,7 +18,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 import zmqcluster as zc
 from zmqcluster.core import decode
-from zmqcluster.durable.alarms import alarms
+from zmqcluster.durable import alarms
 from zmqcluster.durable.jobs import pool
 from zmqcluster.durable.state.tracing import Destination
 from zmqcluster.stores.store import Key

@@ -27,8 +27,7 @@ from zmqcluster.durable.mail.enqueuer import KIND, SENDER_KIND, current_enqueuer
 from zmqcluster.durable.mail.letter import Body, body_of, new_letter
 from zmqcluster.durable.mail.transactional.node_lookup import is_on_node, lazy_node, running_loop
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction, Transaction
-from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.durable.state.workers_interface import Wakers
+from zmqcluster.durable.state.state_writer import Wakers, current_writer
 from zmqcluster.errors import CallTimeout, ClusterError, ConfigError
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.wall_clock import wall_clock

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from zmqcluster.core import decode, encode
-from zmqcluster.durable.once.reply_rows import GENERATIONS
+from zmqcluster.durable.once.replies import GENERATIONS
 from zmqcluster.durable.state.state_format import ALARMS, JOBS, TIMEOUTS, next_wake_ms, noted_entries, with_entries
 from zmqcluster.errors import ConfigError
 from zmqcluster.otp.server.job_info import LATER

@@ -17,10 +17,8 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from zmqcluster.durable.indexes.catalog import Catalog, Definition, read_catalog
-from zmqcluster.durable.indexes.cursors import secret_of
-from zmqcluster.durable.indexes.definition import MACHINE_STATE
-from zmqcluster.durable.indexes.index import Query
-from zmqcluster.durable.indexes.keys import EncodedValue, encode_value, first_value
+from zmqcluster.durable.indexes.definition import MACHINE_STATE, EncodedValue, encode_value, first_value
+from zmqcluster.durable.indexes.index import Query, secret_of
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
 from zmqcluster.durable.state.state_format import JOBS, noted_entries
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
@@ -49,7 +47,7 @@ PAGE_HITS = 250
 FIRST_AFTER_NONE = b"\x02"
 NO_VALUE = EncodedValue(b"\xfe")  # no value has this tag
 
-# The types of indexes/keys.py but the tuple, in the order in which a text is tried as them.
+# The types of indexes/definition.py but the tuple, in the order in which a text is tried as them.
 TYPES: dict[str, type[Any]] = {
     "bool": bool, "number": Decimal, "date": date, "datetime": datetime, "uuid": UUID, "bytes": bytes, "str": str,
 }

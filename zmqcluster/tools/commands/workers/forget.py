@@ -5,10 +5,9 @@ $ python -m zmqcluster forget donors aisha --store donors.db
 
 import argparse
 
-from zmqcluster.durable.cleanup.forgetting import delete_state, remove_rows
+from zmqcluster.durable.cleanup.forgetting import InboxRemoval, delete_state, remove_rows
 from zmqcluster.durable.limits.recovery import check_not_active
 from zmqcluster.durable.limits.settings import is_limit
-from zmqcluster.durable.mail.inbox_removal import InboxRemoval
 from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import UsageError
 from zmqcluster.stores.row_store import row_store_of

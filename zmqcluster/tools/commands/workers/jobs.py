@@ -32,7 +32,7 @@ from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.unstarted import Unstarted, cancel_unstarted, unstarted_work
 from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX
 from zmqcluster.durable.mail.letter import describe, short_id
-from zmqcluster.durable.once.reply_rows import WINDOW_S
+from zmqcluster.durable.once.replies import WINDOW_S
 from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of

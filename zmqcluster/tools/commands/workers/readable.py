@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
-from zmqcluster.durable.alarms.schedule import time_of
+from zmqcluster.durable.alarms import time_of
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
 from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps

@@ -29,8 +29,7 @@ from zmqcluster.durable.cleanup.row_sweep import IMPORT_MS_MAX, names_a_life, re
 from zmqcluster.durable.commit.pending_rows import LIFE
 from zmqcluster.durable.indexes.catalog import Catalog, change_catalog
 from zmqcluster.durable.jobs.record import COUNT as JOBS_COUNT
-from zmqcluster.durable.once.kept_replies import REPLIES_MAX
-from zmqcluster.durable.once.reply_rows import GENERATIONS, Generations
+from zmqcluster.durable.once.replies import GENERATIONS, REPLIES_MAX, Generations
 from zmqcluster.durable.rows.stored_format import ROWS
 from zmqcluster.durable.state.state_format import (
     FORMER_LIVES,

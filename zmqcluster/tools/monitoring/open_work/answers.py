@@ -3,7 +3,7 @@
 from typing import Any, cast
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.durable.indexes.hosts import hosted_classes
+from zmqcluster.durable.indexes.maintenance import hosted_classes
 from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers.waker import WAKERS

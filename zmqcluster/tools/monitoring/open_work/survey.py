@@ -8,9 +8,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
-from zmqcluster.durable.indexes.hosts import wanted_here
 from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob, shown_status
-from zmqcluster.durable.indexes.server_entries import job_entries_in
+from zmqcluster.durable.indexes.maintenance import job_entries_in, wanted_here
 from zmqcluster.durable.jobs.suspects import LENDING_LOSSES
 from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import IndexNotReady

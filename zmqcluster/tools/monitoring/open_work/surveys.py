@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 
 from zmqcluster.core import Scheduler
-from zmqcluster.durable.indexes.hosts import HOSTED
+from zmqcluster.durable.indexes.maintenance import HOSTED
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.support.node_local import NodeKey

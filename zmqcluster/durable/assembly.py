@@ -1,32 +1,48 @@
-"""DurableClass: the object that a class with ``durable=`` gets as its ``_durable``, and the checks of such a class.
+"""Assembly: puts the features of durable servers together, for a class and for a node.
 
-Servers, supervisors and streams reach durability only through this object. Its interface is ``Durability``, in
-otp/server/durability.py, which documents each method. Here each method is passed on to the feature that implements it.
-The *kind* of a class is its argument ``durable=``: its name in the store.
+This is the only durable module that lower layers import, and no other durable module imports it.
 
-This is the only durable module that lower layers import, so it also passes on ``start_writer``, which assembles a node.
+A class with ``durable=`` is checked, and gets a ``DurableClass`` as its ``_durable``. That argument is the *kind* of
+the class: its name in the store. Servers, supervisors and streams reach durability only through this object. Its
+interface is ``Durability``, in otp/server/durability.py, which documents each method. Here each method is passed on to
+the feature that implements it.
+
+A node gets a ``WriterProcess``: its state writer, with a process that runs the background work between the commits.
+
+    start ──> read the store's identity ──> migrate the store ──> compare it with the stores of other nodes
+      Wake ──────────────> commit, load and query
+      SweepRoundDue ─────> poll the store's stage and indexes; sweep the durable servers
+      NodeUp, NodeDown ──> compare stores; poll the indexes
+    stop ──> commit the last changes ──> close the store
+
+A second process, the *listener*, receives the news of other nodes, because the first one may be waiting for the store.
 """
 
 import re
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from functools import partial
 from typing import Any, ClassVar, get_origin
 
-from zmqcluster.core import current_scheduler, end_callback_keys, new_pair
-from zmqcluster.durable.alarms.alarms import Alarms
-from zmqcluster.durable.alarms.saved_timers import SavedTimers
-from zmqcluster.durable.assembly.writer_process import start_writer as start_writer
+from zmqcluster.core import STATE_WRITER, Call, current_scheduler, end_callback_keys, new_pair
+from zmqcluster.core import self as current_pid
+from zmqcluster.durable.alarms import Alarms
+from zmqcluster.durable.cleanup.row_sweep import RowSweep
+from zmqcluster.durable.cleanup.sweeper import Sweeper, SweepRoundDue
+from zmqcluster.durable.commit.committer import Wake
+from zmqcluster.durable.indexes.backfill import NodeIndexes
 from zmqcluster.durable.indexes.definition import Hints
 from zmqcluster.durable.indexes.index import Index, indexes_in, install_indexes
 from zmqcluster.durable.jobs.commands import add_durable_methods, is_repair
 from zmqcluster.durable.jobs.host import ServerJobs
 from zmqcluster.durable.jobs.outcomes import keep_s_of, warn_of_unusable_handler
-from zmqcluster.durable.limits.permits import GRANT_METHOD
+from zmqcluster.durable.limits.permits import GRANT_METHOD, NodeLimits
 from zmqcluster.durable.once.once import call_once
 from zmqcluster.durable.rows.collection import CollectionAttribute
 from zmqcluster.durable.rows.declarations import changing_code, install_collections
+from zmqcluster.durable.server.field_checks import ClassContainer, watch_containers
 from zmqcluster.durable.server.lost_starts import may_be_suspect
+from zmqcluster.durable.server.other_stores import NAME, OtherStores
 from zmqcluster.durable.server.server_state import (
     ServerState,
     begin_to_end,
@@ -36,22 +52,27 @@ from zmqcluster.durable.server.server_state import (
     wait_until_saved,
 )
 from zmqcluster.durable.server.settled_state import SettledState
+from zmqcluster.durable.server.state_machine import SavedEvents, SavedTimers
+from zmqcluster.durable.server.store_upgrade import StoreUpgrade
 from zmqcluster.durable.state.fields import DurableFields, check_annotations_in_init, claim_kind
-from zmqcluster.durable.state.saved_events import SavedEvents
-from zmqcluster.durable.state.state_writer import StateWriter, current_writer
-from zmqcluster.durable.state.unannotated import ClassContainer, watch_containers
-from zmqcluster.durable.state.workers_interface import NODE_WORKERS
+from zmqcluster.durable.state.state_writer import LISTENER, NODE_WORKERS, STORE_ADVICE, StateWriter, current_writer
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ConfigError, StateUnreachable
 from zmqcluster.native.annotations import Scope, annotations_of, named_by, scope_of
 from zmqcluster.native.declarations import declare
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.otp.server.durability import DurableHandlers, StateReceiver
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
 from zmqcluster.otp.server.server_classes import DURABLE_SETTINGS, SETTINGS
-from zmqcluster.stores.store import Key, Saved
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.lifecycle.phase import shutdown_plan
+from zmqcluster.runtime.process import receive, register, spawn
+from zmqcluster.stores.store import Key, Saved, Store
 
-CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # in an annotation that is text
+CLASS_VARIABLE = re.compile(r"(\w+\.)?ClassVar\b")  # matches an annotation that is text
+
+DUPLICATE_ENDED = "duplicate ended"  # message to the listeners of other nodes
 
 
 def define_class(cls: type[Any], kind: str | None, base: type[Any], local: Scope) -> DurableClass | None:
@@ -327,3 +348,143 @@ class LoadingChild:
 
     def _load_again(self) -> None:
         self._writer.gate.load(self._key, self)
+
+
+# --- the process of a node's state writer
+
+
+def start_writer() -> StateWriter:
+    """Create the state writer of the running node, and start its process.
+
+    Raises:
+        ConfigError: the node has no store.
+    """
+    store = node().store
+    if store is None:
+        raise ConfigError(f"a durable server needs a store for its state: {STORE_ADVICE}")
+    writer = WriterProcess(store)
+    current_scheduler().node_local[STATE_WRITER] = writer
+    writer.spawn_process()
+    return writer
+
+
+class WriterProcess(StateWriter):
+    """The state writer of a node with all of its features. ``run`` is its process."""
+
+    def __init__(self, store: Store) -> None:
+        self._node_indexes = NodeIndexes(self, store)
+        super().__init__(store, self._node_indexes, NodeLimits())
+        self._sweeper = Sweeper(self, RowSweep(self), self._serve)
+        self._upgrade = StoreUpgrade(self)
+        self._other_stores = OtherStores(store)
+        self._is_telling_of_duplicates = False
+        shutdown_plan().finish_checks.append(lambda: not (self.count_work() or self.backlogs))
+
+    def spawn_process(self) -> None:
+        self.pid = spawn(self.run)
+
+    async def run(self) -> None:
+        """Serve until the node stops. Then commit the last changes of the servers, until all have exited."""
+        register(NAME)
+        self._sweeper.plan()
+        node().monitor_sessions(current_pid(), "all")
+        spawn(self._listen)
+        try:
+            await self._open_store()
+            while True:
+                message = await receive()
+                if isinstance(message, Wake):
+                    self._is_woken = False
+                    await self._serve()
+                elif isinstance(message, SweepRoundDue):
+                    self.stages.poll()
+                    self._node_indexes.poll()
+                    await self._sweeper.run()
+                    self._sweeper.plan()
+                else:
+                    self._on_node_message(message)
+        finally:
+            with closing(self.orphaned_casts):
+                await self.save_last_changes(self._has_awake_servers)
+            await self.store.close()
+
+    async def _serve(self) -> None:
+        """Send the store the changes, loads and queries that are waiting."""
+        if self.has_work:
+            if not self._other_stores.own_identity:
+                await self._open_store()  # the opening has failed before, and the problem may have been fixed
+            await self.save_and_load()
+
+    def _on_node_message(self, message: object) -> None:
+        self._other_stores.on_message(message)
+        if isinstance(message, NodeUp | NodeDown):
+            self._node_indexes.poll()
+        # The new node may have run a second instance of any server here. One that starts later loads a newer state.
+        if isinstance(message, NodeUp) and self._has_servers() and message.node in node().nodes_without_clients():
+            self._sweeper.check_all()
+
+    def _has_awake_servers(self) -> bool:
+        return any(servers.count for servers in self._kinds.values())
+
+    def _has_servers(self) -> bool:
+        """Whether a durable server is awake on this node, or is starting in a shard."""
+        addresses = current_scheduler().addresses
+        return self._has_awake_servers() or bool(addresses and addresses.starts)
+
+    # --- opening the store
+
+    async def _open_store(self) -> None:
+        """Read the store's identity and compare it with those of other nodes. If that fails, every load fails too."""
+
+        async def identity(requests: list[None]) -> list[str]:
+            reads = (self.store.identity, partial(self.stages.update, []), self._upgrade.read_schema)
+            identity, *_ = await self.read_all(reads)
+            return [str(identity)]
+
+        (found,) = await self.requests.ask(identity, [None])
+        if not isinstance(found, Exception):
+            await self._upgrade.begin(partial(self._other_stores.compare, found))
+
+    def check_stores(self) -> None:
+        self._other_stores.check()
+        self._upgrade.check()
+
+    # --- stale servers
+
+    def on_pause(self) -> None:
+        """The core calls this when the clock is past ``awake_until_s``: the node was paused, or its checks were."""
+        if self._staleness is not None:
+            self._staleness.doubt()
+            return
+        self.trusted_from_s = self.now_s()
+        self._sweeper.resume()
+
+    def on_duplicate_ended(self) -> None:
+        if self._staleness is not None and not self._is_telling_of_duplicates:
+            self._is_telling_of_duplicates = True  # the duplicates that end in this turn share one message
+            current_scheduler().loop.call_soon(self._tell_of_duplicates)
+
+    def _tell_of_duplicates(self) -> None:
+        self._is_telling_of_duplicates = False
+        self._sweeper.check_all()
+        self.doubt()
+        self._tell_listeners(DUPLICATE_ENDED)
+
+    # --- the listener
+
+    async def _listen(self) -> None:
+        """Receive the news of other nodes: a forgotten key, a problem of the store, or the end of a duplicate."""
+        register(LISTENER)
+        while True:
+            match await receive():
+                case Call((str(kind), str(name))) as forgetting:
+                    spawn(self._end_forgotten, Key(kind, name), forgetting)
+                case (str(peer), str(problem)):
+                    self.requests.heard.add(peer, problem)
+                case news if news == DUPLICATE_ENDED and self._staleness is not None:
+                    self.doubt()
+                    self._sweeper.check_all()
+
+    async def _end_forgotten(self, key: Key, forgetting: Call) -> None:
+        await self.end_if_stale(key)
+        forgetting.reply(None)

@@ -8,53 +8,71 @@ returned. An attempt may be what kills its node, so one that may not be the firs
 The next instance then knows that the attempt was lost, and pauses before the next one.
 
 An alarm that comes due while its server runs has had no attempt yet. In a cluster it needs no mark, and costs one
-commit. A node that may share its store with an unconnected program marks it too, for the *claim* of claims.py. The
-alarms that are due together are marked together, and after a loss one by one.
+commit. The alarms that are due together are marked together, and after a loss one by one.
+
+Of several unconnected programs on one store, only one attempts an occurrence of an alarm or a timeout. So a node that
+may share its store marks each attempt, and the mark has the node's *claim*. If two programs commit a claim at once, the
+store refuses the later one, whose next instance then finds the other claim:
+
+    a claim of another program ──> wait ──> that program commits the end of the attempt: nothing is left to do
+                                     └────> it has ended, or has not renewed its claim for SILENCE_S: attempt the timer
+
+The other programs still handle the server's messages, and a change of theirs interrupts the attempt. That could repeat
+for ever, so the next claims are *contested*: the messages then wait for the attempt in all programs. A claim only
+delays an attempt, so no occurrence is lost. The claims of the node's own cluster are ignored, because a cluster knows
+by itself where its workers run: see state/rivals.py for partitions.
 
     set_alarm, cancel_alarm, get_alarm   the functions for handlers
     DurableTimers                        marks and retries, which the timeouts of a state machine share
     Alarms                               the alarms of one running server
     trace_of, save_trace                 the traces that alarms continue
+    TimerClaim                           the claim of an attempt
+    Schedule                             the times at which a repeating alarm rings
 
-state_format.py has the stored tables, but for TRACES: ``{name: [the first time for which the alarm was set, trace]}``.
+state/state_format.py has the stored tables but TRACES: ``{name: [the first time for which the alarm was set, trace]}``.
 Release 0.2 may have moved an alarm without changing its trace, so the time shows whether an entry still applies.
 """
 
 import asyncio
 import logging
 import math
+import os
 from collections.abc import Generator
 from contextlib import contextmanager
-from datetime import datetime
-from functools import partial
+from datetime import UTC, datetime, timedelta, timezone
+from functools import cache, partial
 from itertools import islice
 from types import CoroutineType, SimpleNamespace
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
+from weakref import WeakValueDictionary
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from zmqcluster.core import current_scheduler, hide_from_collector, runs_handler
-from zmqcluster.durable.alarms.claims import TimerClaim, claim_in, new_claim
-from zmqcluster.durable.alarms.schedule import Schedule, time_of, unix_ms_of
+from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state import tracing
 from zmqcluster.durable.state.agenda import SKEW_MS, is_failure, spread_backoff_ms
 from zmqcluster.durable.state.feature import Feature, Work
-from zmqcluster.durable.state.rivals import SIGN_EVERY_S
+from zmqcluster.durable.state.rivals import SIGN_EVERY_S, SILENCE_S
 from zmqcluster.durable.state.saved_state import ASLEEP, SavedState, own_state
 from zmqcluster.durable.state.state_format import ALARMS, MARKS, REPEATS, RETRIES, attempts_of, stalled_repeats
 from zmqcluster.errors import CommitTooLarge, ConfigError
 from zmqcluster.exits import Crashed
 from zmqcluster.otp.server.callback_arguments import Alarm
 from zmqcluster.runtime.backoff import BACKOFF_MS_MAX, backoff_ms
+from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX, wall_clock
 from zmqcluster.support.constants import STATE_BYTES_MAX
+from zmqcluster.support.system.processes import has_ended, pid_space
 
 log = logging.getLogger("zmqcluster.durable")
 
 EVERY_S_MIN = 0.001
 
-MARKED_MAX = 100  # in one commit
+MARKED_MAX = 100  # timers that one commit marks
 CLAIMED_CHECK_MS = 500  # how soon a timer that waits for another program notices the end of that program
-CONTESTED_CHECK_S = 0.05  # the same, while messages wait too
+CONTESTED_CHECK_S = 0.05  # the same for a contested claim, for which messages wait too
 REPORTED_LOSSES_MIN = 4  # fewer may be ordinary failovers, and raise no alert
 LOGGED_EVERY = 100  # attempts between two log lines: about eight hours
 FAILED = (
@@ -65,13 +83,19 @@ LOST = "%s %r: the %s %r was lost with its worker or node %d times, and may be t
 
 LOOP_MS = 1_000  # an alarm that is set for so soon after a restart may crash its server in a loop
 SEARCHED_MAX = 100  # with more alarms, a change does not search for the first one, so the timer may be early
-ALARM_BYTES = 10  # in the saved state, beside its name
+ALARM_BYTES = 10  # the size of an alarm in the saved state, without its name
 TOO_MANY = "the alarms of a server are part of its state, which has at most {} bytes"
 HELD = "%s %r: the alarm %r waits for a release in which %s has a method handle_info, or until it is cancelled"
 CONTINUED = "%s %r: the repeating alarm %r continues, after a node of an older release has rung or cancelled it"
 
 TRACES = "zc.alarms.traces"
 TRACES_MAX = 100  # of one server: a trace takes several times the room of its alarm, and each commit writes it
+
+_claimants: WeakValueDictionary[tuple[str, int], Node] = WeakValueDictionary()  # the nodes of this OS process
+
+DAY_MS = 86_400_000
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+MILLISECOND = timedelta(milliseconds=1)
 
 
 def set_alarm(
@@ -177,8 +201,8 @@ class DurableTimers(Feature):
         self._state = state
         self._overdue: dict[str, bool] | None = None  # the timers overdue at the start, or claimed: whether marked
         self._loaded_ms = state.writer.clock.unix_ms()
-        self._held_until_ms = 0  # no timer is attempted before
-        self._renewal: asyncio.TimerHandle | None = None  # of its claims
+        self._held_until_ms = 0  # no timer is attempted before this time
+        self._renewal: asyncio.TimerHandle | None = None  # the timer that renews the claims
         self._attempted: tuple[str, int] | None = None  # the name and the time of the last timer that was attempted
         # Whether each restart may set the failing timer anew. Its retries then have no pause, so the supervisor must
         # count these crashes.
@@ -273,7 +297,7 @@ class DurableTimers(Feature):
                     return False
             overdue = self._overdue or {}
             marked = [name]
-            if not _tells_of_loss(marks.get(name)):  # so the other overdue timers share this commit
+            if not _tells_of_loss(marks.get(name)):  # then the other overdue timers share this commit
                 unmarked = (each for each in overdue if not overdue[each] and not _tells_of_loss(marks.get(each)))
                 marked += islice(unmarked, MARKED_MAX)
             self._mark(marked, losses, has_begun=True)
@@ -673,3 +697,114 @@ def _first_ms(state: SavedState, name: str) -> int | None:
     if name in entries.get(REPEATS, ()):
         return Schedule(*entries[REPEATS][name][1:]).first_ms
     return attempts_of(entries, ALARMS, name, entries[ALARMS][name])[0]
+
+
+# --- claims
+
+
+class TimerClaim(NamedTuple):
+    """The node that attempts a timer, its OS process, and the Unix time at which it last said so."""
+
+    node: str
+    incarnation: int
+    pid_space: str
+    pid: int
+    at_ms: int
+    is_contested: bool = False
+
+    def is_own(self) -> bool:
+        """Whether the running node has made this claim."""
+        return self[:4] == _own_identity()
+
+    def holds_back(self, writer: Committer, loaded_ms: int) -> bool:
+        """Whether another program may still run the attempt. ``loaded_ms`` is when this claim was read."""
+        claimed_ms = min(self.at_ms, loaded_ms)  # the other clock may be ahead
+        if self.is_own() or writer.is_of_cluster(self.node) or writer.clock.unix_ms() >= claimed_ms + SILENCE_S * 1000:
+            return False
+        name, _, space, pid = _own_identity()
+        if (self.pid_space, self.pid) != (space, pid):
+            return self.pid_space != space or not has_ended(self.pid)
+        claimant = _claimants.get((self.node, self.incarnation))
+        is_replaced = self.node == name and node().links is not None  # a simulation keeps a killed node's processes
+        return claimant is not None and not is_replaced and claimant.scheduler.process_count > 0
+
+
+def new_claim(now_ms: int, *, is_contested: bool) -> list[Any]:
+    """Return a claim of the running node, as it is stored."""
+    identity = _own_identity()
+    _claimants[identity[:2]] = node()
+    return [*identity, now_ms, is_contested]
+
+
+def claim_in(mark: list[Any]) -> TimerClaim | None:
+    return TimerClaim(*mark[3][:6]) if len(mark) > 3 else None
+
+
+def _own_identity() -> tuple[str, int, str, int]:
+    scheduler = current_scheduler()
+    space, pid = ("", 0) if scheduler.virtual else (pid_space(), os.getpid())  # a seed always gives the same states
+    return scheduler.node, scheduler.incarnation, space, pid
+
+
+# --- the schedule of a repeating alarm
+
+
+def unix_ms_of(time: datetime) -> int:
+    """Return an aware ``time`` as Unix time, rounded up."""
+    return -((EPOCH - time) // MILLISECOND)
+
+
+def time_of(unix_ms: int) -> datetime:
+    return EPOCH + unix_ms * MILLISECOND
+
+
+class Schedule(NamedTuple):
+    """``first_ms`` and every ``every_ms`` after it. ``offset_ms`` is the UTC offset of ``zone`` at ``first_ms``.
+
+    A period of whole days that begins at a time in a ``ZoneInfo`` keeps that local time when daylight saving time
+    begins or ends. A local time that does not exist on a day is an hour later; one that exists twice counts the first
+    time. All other periods are elapsed time.
+    """
+
+    every_ms: int
+    first_ms: int
+    zone: str = ""  # a name of the IANA database, or "" if the period is elapsed time
+    offset_ms: int = 0
+
+    @classmethod
+    def starting(cls, first: datetime, every_ms: int) -> Schedule:
+        """Return the schedule that begins at an aware time. Raises ConfigError if its time zone cannot be saved."""
+        if every_ms % DAY_MS or isinstance(first.tzinfo, timezone):
+            return cls(every_ms, unix_ms_of(first))
+        offset = first.utcoffset() or timedelta()
+        if isinstance(first.tzinfo, ZoneInfo) and first.tzinfo.key:
+            return cls(every_ms, unix_ms_of(first), first.tzinfo.key, offset // MILLISECOND)
+        if first.tzinfo is not None and first.tzinfo.utcoffset(None) is not None:  # a fixed offset of another library
+            return cls(every_ms, unix_ms_of(first))
+        raise ConfigError(
+            f"a daily alarm saves the name of its time zone, and cannot get it from {first.tzinfo!r}: "
+            'write at.astimezone(zoneinfo.ZoneInfo("Europe/Berlin")), with the name of yours'
+        )
+
+    def next_after(self, after_ms: int) -> int:
+        """Return the first time of the schedule that is later than ``after_ms``."""
+        if after_ms < self.first_ms:
+            return self.first_ms
+        count = max(1, (after_ms - self.first_ms) // self.every_ms)  # an offset changes by less than a period
+        while (next_ms := self._time_ms(count)) <= after_ms:
+            count += 1
+        return next_ms
+
+    def _time_ms(self, count: int) -> int:
+        elapsed_ms = self.first_ms + count * self.every_ms
+        zone = _find_zone(self.zone) if self.zone else None
+        return elapsed_ms if zone is None else unix_ms_of(time_of(elapsed_ms + self.offset_ms).replace(tzinfo=zone))
+
+
+@cache
+def _find_zone(key: str) -> ZoneInfo | None:
+    try:
+        return ZoneInfo(key)
+    except ZoneInfoNotFoundError:
+        log.error("this host lacks the time zone %s, so its alarms ignore daylight saving time: install tzdata", key)
+        return None

@@ -1,20 +1,94 @@
-"""Public class attributes without an annotation, such as ``balance = 0``. They look like fields, but are not saved.
+"""Checks of a running server for two mistakes in its class that would silently lose the value of an attribute.
 
+An attribute that was *renamed* without a migration would start again from its default. The state then has the version
+of the class, lacks a declared attribute, and has an unknown one whose value fits the declared one. A release that only
+adds attributes finds no unknown one, and the release before it lacks none.
+
+An *unannotated* public class attribute, such as ``balance = 0``, looks like a field, but is not saved.
 Most are constants, and some stand for what ``init`` sets up, as ``client = None`` does. So such an attribute is an
 error only when a handler gives it a value that could have been saved, or changes its contents through ``self``.
 """
 
 from collections import deque
+from collections.abc import Iterator
 from typing import Any
 
 from zmqcluster.core import Call, encode
-from zmqcluster.durable.state.fields import IMMUTABLE
-from zmqcluster.errors import EncodeError, UsageError
+from zmqcluster.durable.rows.stored_format import ROWS
+from zmqcluster.durable.state.fields import IMMUTABLE, DurableFields
+from zmqcluster.durable.state.state_format import split_entries
+from zmqcluster.errors import ClusterError, EncodeError, UsageError
 from zmqcluster.ids import Pid, Ref
+from zmqcluster.native.notes import Undecoded
+lazy from zmqcluster.values.converter import Making, Misfit
+lazy from zmqcluster.values.hint import field_hints
+lazy from zmqcluster.values.reader import HintReader
+lazy from zmqcluster.values.rules import BUS
 
 NOT_ASSIGNED = object()
 CONTAINERS = (list, dict, set, deque)
 WATCHED_BYTES_MAX = 1024  # a larger container is a table of constants, which is too slow to compare for each message
+
+
+# --- renamed attributes
+
+
+def check_not_renamed(fields: DurableFields, server: Any, state: bytes, extra_fields: dict[str, Any], key: str) -> None:
+    """Raise UsageError if a server that has just loaded ``state`` seems to have a renamed attribute."""
+    renamed = next(_fields(fields, server, state, extra_fields), None) or next(_collections(fields, extra_fields), None)
+    if renamed is not None:
+        old, new = renamed
+        cls = fields.cls.__qualname__
+        raise UsageError(
+            f"{fields.kind} {key!r} has no saved {new!r}, but has {old!r}, which {cls} does not declare. If the "
+            f"attribute was renamed, raise the version of {cls}, and move self.{old} to self.{new} in code_change. If "
+            f"{new!r} is new, declare {old!r} again, or delete it in code_change. The saved state stays as it is"
+        )
+
+
+def _fields(fields: DurableFields, server: Any, state: bytes, entries: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the old and the new name of each field that may be renamed, and would then lose its value."""
+    unknown = [name for name in entries if "." not in name and name not in fields.collections]
+    if not unknown:
+        return
+    saved = split_entries(state)
+    for new in fields.names:
+        if new not in saved and new not in entries.get(ROWS, ()):
+            for old in unknown:
+                is_default = new in vars(server) and _is_same(vars(server)[new], entries[old])
+                if not is_default and _fits(entries[old], fields.cls, new):
+                    yield old, new
+
+
+def _collections(fields: DurableFields, entries: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """As ``_fields``, for Logs and Tables."""
+    heads = entries.get(ROWS, {})
+    for new, attribute in fields.collections.items():
+        if new not in heads and new not in entries:
+            for old, (saved_as, *_) in heads.items():
+                if saved_as == attribute.cls._TYPE and old not in fields.collections and old not in fields.names_set:
+                    yield old, new
+
+
+def _fits(value: object, cls: type[Any], name: str) -> bool:
+    """Return whether a value has the type of an attribute, without a conversion."""
+    if type(value) is Undecoded:  # this program lacks its class
+        return False
+    try:
+        converter = HintReader(BUS, making=Making.NEVER).converter(field_hints(cls, [])[name])
+        return _is_same(converter.convert(value), value)
+    except (Misfit, ClusterError):
+        return False
+
+
+def _is_same(one: object, other: object) -> bool:
+    try:
+        return encode(one) == encode(other)
+    except ClusterError:
+        return False
+
+
+# --- unannotated attributes
 
 
 def watch_containers(cls: type[Any], names: tuple[str, ...]) -> None:
@@ -62,13 +136,13 @@ class ClassContainer:
 
 
 class UnannotatedAttributes:
-    """Those of one server whose ``init`` has returned. The core calls ``check`` before it settles the state."""
+    """The unannotated attributes of one started server. The core calls ``check`` before it settles the state."""
 
     __slots__ = ("_values", "used")
 
     def __init__(self, server: Any, names: tuple[str, ...]) -> None:
         self._values = {name: _value_of(server, name) for name in names}
-        self.used: set[ClassContainer] = set()  # since the last check
+        self.used: set[ClassContainer] = set()  # the containers that were used since the last check
 
     def check(self, server: Any) -> None:
         """Raise UsageError if one of the attributes has got a value that would be lost."""
@@ -76,7 +150,7 @@ class UnannotatedAttributes:
         for name in [name for name, before in self._values.items() if attributes.get(name, before) is not before]:
             before, value = self._values[name], attributes[name]
             if not (_looks_saved(before) and _looks_saved(value)):
-                del self._values[name]  # it holds a client or the like, and may be None when that is closed
+                del self._values[name]  # the attribute holds a client or the like, and may later be None
             elif before is not NOT_ASSIGNED and encode(value) == encode(before):
                 self._values[name] = value
             else:
