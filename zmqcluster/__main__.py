@@ -31,6 +31,8 @@ from zmqcluster.tools.commands.command import (
 )
 from zmqcluster.tools.commands.node import NODE
 from zmqcluster.tools.commands.selection import parse_words
+lazy from zmqcluster.tools.commands.all_commands import GROUPS
+lazy from zmqcluster.tools.commands.up import UP
 
 RUN_DIR = "ZMQCLUSTER_RUN_DIR"
 
@@ -118,11 +120,7 @@ def _groups(first_word: str | None) -> Mapping[str, Mapping[str, Command]]:
     if first_word == "node":
         return {"": {"node": NODE}}
     if first_word == "up":
-        from zmqcluster.tools.commands.up import UP
-
         return {"": {"up": UP}}
-    from zmqcluster.tools.commands.all_commands import GROUPS
-
     return GROUPS
 
 

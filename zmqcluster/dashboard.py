@@ -10,6 +10,8 @@ lazy from starlette.types import ASGIApp
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.extras import needs_extra
+lazy from zmqcluster.tools.dashboard.application import dashboard_app
+lazy from zmqcluster.tools.web.pages import TokenRequired
 
 __all__ = ["app"]
 
@@ -40,9 +42,7 @@ def app(token: str | EllipsisType | None = ...) -> ASGIApp:
     if token == "":
         raise ConfigError("an empty token would let everybody in; pass token=None if that is intended")
     with needs_extra("dashboard"):
-        from zmqcluster.tools.dashboard.application import dashboard_app
-        from zmqcluster.tools.web.pages import TokenRequired
-    page = dashboard_app()
+        page = dashboard_app()
     if token is None:
         log.warning("the dashboard requires no token: put it behind your own authentication")
         return page

@@ -127,8 +127,8 @@ PLANTED = {
         "zmqcluster/integrations/django/detection.py:1: django.apps is imported outside DJANGO_HOMES",
     ),
     "the integration of Django by another door": (
-        {"zmqcluster/runtime/node.py": "from zmqcluster.integrations.django.lender import name\n"},
-        "zmqcluster/runtime/node.py:1: zmqcluster.integrations.django.lender is imported, not one of DJANGO_DOORS",
+        {"zmqcluster/runtime/node.py": "from zmqcluster.integrations.django.connections import name\n"},
+        "zmqcluster/runtime/node.py:1: zmqcluster.integrations.django.connections is imported, not one of DJANGO_DOORS",
     ),
     "a row imports a higher one": (
         {"zmqcluster/network/wire/frames.py": "import struct\nfrom zmqcluster.runtime.node import Node\n"},

@@ -8,8 +8,7 @@ import time
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError, RemoteError
-from zmqcluster.support.failure_limit import FailureLimit
-from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.node_log import FailureLimit, RateLimit
 
 log = logging.getLogger("zmqcluster.bus")
 

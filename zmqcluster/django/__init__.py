@@ -5,10 +5,9 @@
 
 The worker's key is the id of the result.
 
-    backend.py       ``TaskBackend``, the class that ``TASKS`` names
+    backend.py       ``TaskBackend``, the class that ``TASKS`` names, and the submission of a new task
     options.py       the backend's settings, and the workers and limits that follow from the settings
     records.py       the stored format of a task
-    submission.py    a new task on its way to the store
     lookup.py        finds a task in the store
     worker.py        the worker of one task
     execution.py     one try of a task, with its signals
@@ -20,7 +19,6 @@ The worker's key is the id of the result.
     apps.py          the configuration of the Django application
     management/      the management commands ``runnode`` and ``zmqcluster``
     command_line.py  the options of the management commands
-    unhosted.py      warns of workers and limits that no node runs
 
 What any node does for Django's ORM and caches is in integrations/django.
 """

@@ -23,8 +23,7 @@ from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.errors import UsageError
 from zmqcluster.pydantic_ai.idle_runs import RUN
-from zmqcluster.pydantic_ai.operation import StepBackend
-from zmqcluster.pydantic_ai.runs import current_runs, unused_name
+from zmqcluster.pydantic_ai.steps import StepBackend, current_runs, unused_name
 from zmqcluster.runtime.backoff import Backoff
 
 SCOPE: ContextVar[str] = ContextVar("zmqcluster.pydantic_ai.scope")  # the run, and the tool call within it

@@ -11,7 +11,7 @@ from itertools import pairwise, takewhile
 from pathlib import Path
 
 from zmqcluster.runtime.thread_stack import calls_of
-from zmqcluster.support.private_files import write_private
+from zmqcluster.support.system.files import write_private
 
 LOOP_FILES = (asyncio.events.__file__, asyncio.base_events.__file__, asyncio.runners.__file__)  # uvloop: only runners
 OWN_PACKAGES = {"zmqcluster", "zmq", "uvloop", *sys.stdlib_module_names}

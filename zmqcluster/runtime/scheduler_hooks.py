@@ -20,8 +20,7 @@ from zmqcluster.runtime.overload import OverloadReports
 from zmqcluster.runtime.remote.call_cycles import CycleSearch
 from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
 from zmqcluster.runtime.remote.service import NodeMessage
-from zmqcluster.support.node_log import RateLimit
-from zmqcluster.support.tracebacks import trace_of
+from zmqcluster.support.node_log import RateLimit, trace_of
 
 _log = logging.getLogger("zmqcluster.process")
 

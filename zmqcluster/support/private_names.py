@@ -7,6 +7,7 @@ default: a feature that silently stops working is worse than one that is refused
 
 import sys
 from typing import Any
+lazy from importlib import metadata  # slow to import, and needed only for an error
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.support.constants import VERSION
@@ -38,8 +39,6 @@ def changed_in(library: str, detail: str) -> ConfigError:
 def _version_of(library: str) -> str:
     if library == PYTHON:
         return sys.version.split()[0]
-    from importlib import metadata  # slow to import, and needed only for this error
-
     try:
         return metadata.version(library)
     except metadata.PackageNotFoundError:

@@ -5,6 +5,9 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
+lazy import json
+lazy import shutil
+lazy import tempfile
 
 STORE_VARIABLE = "ZMQCLUSTER_STORE"
 RUN_VARIABLE = "ZMQCLUSTER_PYTEST_RUN"  # a PytestRun as JSON, for the subprocesses of tests
@@ -38,8 +41,6 @@ PYTEST_RUNS: list[PytestRun] = []  # a stack, because a test may run pytest
 @contextmanager
 def running_tests(run: PytestRun) -> Iterator[None]:
     """Make a run known to this process and to its subprocesses."""
-    import json  # slow to import
-
     outer = os.environ.get(RUN_VARIABLE)
     os.environ[RUN_VARIABLE] = json.dumps(run)
     PYTEST_RUNS.append(run)
@@ -63,8 +64,6 @@ def own_run_directory() -> Iterator[None]:
     if outer and not os.path.basename(outer).startswith(RUN_DIR_PREFIX):
         yield
         return
-    import tempfile  # slow to import
-
     parent = "/tmp" if os.access("/tmp", os.W_OK) else tempfile.gettempdir()  # $TMPDIR may be too long for sockets
     directory = os.path.join(parent, RUN_DIR_PREFIX + os.urandom(6).hex())
     atexit.register(_remove_run_directory, directory, os.getpid())
@@ -103,8 +102,6 @@ def cluster_in_run(cluster: str) -> str:
 
 
 def _remove_run_directory(directory: str, owner_pid: int) -> None:
-    import shutil  # slow to import
-
     if os.getpid() == owner_pid:  # a forked child inherits the exit hooks
         shutil.rmtree(directory, ignore_errors=True)
 
@@ -113,6 +110,4 @@ def inherited_run() -> PytestRun | None:
     """Return the run of the test that has started this process, or that runs in it."""
     if not os.environ.get(RUN_VARIABLE):
         return None
-    import json  # slow to import
-
     return PytestRun(*json.loads(os.environ[RUN_VARIABLE]))

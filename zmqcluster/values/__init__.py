@@ -7,7 +7,6 @@ singles.py     numbers, times, enums and literals; text_forms.py reads them from
 containers.py  sequences, mappings and TypedDicts
 unions.py      chooses the member of a union
 records.py     the program's classes; record_layout.py says how each takes a dict
-parsers.py     the parsers of pydantic and msgspec, which go first
-own_code.py    what validators and the converters of attrs get
+parsers.py     the parsers of pydantic and msgspec, which go first, and what validators get
 plain.py       encoded values, and their plain forms if this program lacks their classes
 """

@@ -5,22 +5,31 @@
 
 Both attempts end in the parser, so nothing passes that its tags or constraints refuse. Each covers the whole value,
 with the classes within it. A library is imported here only if the program has used its names.
+
+*Own code* is the program's code that gets a field before its type is checked: a validator of pydantic, or a converter
+of attrs. Own code gets the plain value too. Where the plan decodes Base64, a text stays a text for own code that
+decodes hex or Base64 itself.
 """
 
+import base64
 import dataclasses
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from importlib.util import find_spec
-from typing import Any, NamedTuple, get_args
+from typing import Annotated, Any, NamedTuple, get_args
+
+lazy import pydantic
 
 from zmqcluster.native.notes import warn_once
 from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import has_fields
-from zmqcluster.values.converter import Converter, Plan
+from zmqcluster.values.converter import Converter, Misfit, Plan
 from zmqcluster.values.hint import Hint
-from zmqcluster.values.own_code import Validators, validators_in
+from zmqcluster.values.plain import opened, plain_copy
+
+BEFORE_THE_CHECK = ("BeforeValidator", "WrapValidator", "PlainValidator", "EncodedBytes", "Json")
 
 
 class Parser(NamedTuple):
@@ -53,7 +62,6 @@ def pydantic_fields(cls: type[Any]) -> dict[str, Any] | None:
 
 def pydantic_parser(annotation: Any, *, is_strict: bool = False) -> Parser | None:
     """Return None if pydantic cannot read the annotation."""
-    import pydantic
 
     def knows(cls: type) -> bool:
         is_dataclass = dataclasses.is_dataclass(cls) and not is_strict  # in strict mode it takes only an instance
@@ -132,3 +140,89 @@ class AnnotatedConverter(Converter):
 
     def distance(self, outer: Any) -> int | None:
         return self._inner.distance(outer)
+
+
+# --- the program's own code
+
+
+def validators_in(metadata: Sequence[Any]) -> list[Any]:
+    """Return the metadata of pydantic that gets a value before its type is checked."""
+    return [
+        each
+        for each in metadata
+        if type(each).__name__ in BEFORE_THE_CHECK
+        or (hasattr(each, "__get_pydantic_core_schema__") and not type(each).__module__.startswith("pydantic"))
+    ]
+
+
+def _items(value: Any) -> list[Any]:
+    """Return the items of a collection, or else the value itself."""
+    value = opened(value)
+    if isinstance(value, dict):
+        value = list(value.values())
+    return list(map(opened, value)) if isinstance(value, list | tuple | set | frozenset) else [value]
+
+
+def _decodings(text: str) -> set[bytes]:
+    found = set()
+    with suppress(ValueError):
+        found.add(bytes.fromhex(text.removeprefix("0x")))
+    with suppress(ValueError):
+        found.add(base64.b64decode(text))
+    return found
+
+
+class OwnCode:
+    """``run`` calls the validators or the converter of one field."""
+
+    def __init__(self, run: Callable[[Any], Any]) -> None:
+        self.run = run
+
+    def prepare(self, converter: Converter, value: Any, plan: Plan) -> Any:
+        """Return the input of this code. ``converter`` is that of the annotated type."""
+        found = converter.part(value, "", None, plan.guarded())
+        if any(isinstance(each, bytes | bytearray) for each in _items(found)) and self._decodes(value):
+            return plain_copy(value)
+        return found
+
+    def _decodes(self, value: Any) -> bool:
+        """Only a trial can tell, because most texts in hex are also Base64."""
+        texts = [each for each in _items(value) if type(each) is str]
+        if not texts:
+            return False
+        try:
+            made = {bytes(each) for each in _items(self.run(plain_copy(value))) if isinstance(each, bytes | bytearray)}
+        except Exception:  # it does not take these texts
+            return False
+        return all(made & _decodings(text) for text in texts)
+
+
+class Validators(OwnCode):
+    """``metadata`` is that of pydantic for a value of the type ``annotation``."""
+
+    def __init__(self, annotation: Any, metadata: list[Any]) -> None:
+        super().__init__(lambda value: self._adapter.validate_python(value))
+        self._parts = (annotation, *metadata)
+        self._encoder = next((each.encoder for each in metadata if type(each).__name__ == "EncodedBytes"), None)
+
+    @cached_property
+    def _adapter(self) -> Any:
+        return pydantic.TypeAdapter(Annotated[self._parts])
+
+    def prepare(self, converter: Converter, value: Any, plan: Plan) -> Any:
+        if self._encoder is None:
+            return super().prepare(converter, value, plan)
+        found = converter.part(value, "", None, plan.guarded()._replace(decodes_bytes=False))
+        if type(found) is not bytes:
+            return found
+        # For ``Base64Bytes``, msgpack has the content itself, whereas ``model_dump()`` has its Base64.
+        if _is_encoded(self._encoder, found.replace(b"\n", b"")):
+            raise Misfit(" is ambiguous: these bytes may be the content or its encoding. Send the encoding as a str")
+        return self._encoder.encode(found)
+
+
+def _is_encoded(encoder: Any, content: bytes) -> bool:
+    try:
+        return bool(content) and encoder.encode(encoder.decode(content)).replace(b"\n", b"") == content
+    except ValueError:
+        return False

@@ -10,8 +10,15 @@ from zmqcluster.native.shapes.model_shape import is_model
 from zmqcluster.native.shapes.record_fields import has_fields, init_name, is_attrs, is_struct, record_fields
 from zmqcluster.values.converter import Misfit
 from zmqcluster.values.hint import Hint, field_hints
-from zmqcluster.values.own_code import OwnCode, Validators, validators_in
-from zmqcluster.values.parsers import Parser, msgspec_parser, pydantic_fields, pydantic_parser
+from zmqcluster.values.parsers import (
+    OwnCode,
+    Parser,
+    Validators,
+    msgspec_parser,
+    pydantic_fields,
+    pydantic_parser,
+    validators_in,
+)
 
 
 def is_record(cls: type[Any]) -> bool:

@@ -9,7 +9,7 @@ from django.test import override_settings
 
 import tests.support.django_apps.django_site  # noqa: F401
 import zmqcluster as zc
-from zmqcluster.django.unhosted import JOIN_S, warn_of_unhosted
+from zmqcluster.django.management.commands.runnode import JOIN_S, warn_of_unhosted
 from zmqcluster.support.own_command import python_arguments, set_python_arguments
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.monitoring.open_work.repair_commands import limit_commands

@@ -6,7 +6,7 @@ import traceback
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.support.failure_limit import FAILURES_LOGGED_MAX, INTERVAL_S
+from zmqcluster.support.node_log import FAILURES_LOGGED_MAX, INTERVAL_S
 
 
 def set_exposure(ms: float, password: str = "hunter2", *more: int):

@@ -19,7 +19,7 @@ from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 import zmqcluster as zc
 from tests.life_events.life import HOSTS, TIMING
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.pydantic_ai import JobDurability, idle_runs, runs
+from zmqcluster.pydantic_ai import JobDurability, idle_runs, steps
 from zmqcluster.testing import SimulatedStore, Simulation, check_jobs
 
 SECRET = "sk-0123456789abcdefghijklmn"
@@ -84,7 +84,7 @@ async def output(agent, prompt, **keywords):
 
 
 def is_in_memory():
-    return any(each.active for attempt, each in runs.RUNS.items() if attempt.writer is current_writer())
+    return any(each.active for attempt, each in steps.RUNS.items() if attempt.writer is current_writer())
 
 
 def called():
@@ -192,7 +192,7 @@ async def answer_and_wait(agent, prompt):
 async def test_stored_names_of_steps(job):
     async def body():
         await ai.Agent("test", tools=[quick], capabilities=[JobDurability(name="a")]).run("hello")
-        return [*runs.current_steps().open.names]
+        return [*steps.current_steps().open.names]
 
     await job.start(body)
     tool = "a 1: tool quick 1 pyd_ai_tool_call_id__quick"
@@ -497,7 +497,7 @@ async def test_a_cancelled_job_stops_its_tools_and_frees_its_runs(job):
     await job.start(lambda: output(agent_with(slow), "/slow /slow"), 3)
     await job.work.cancel()
     await asyncio.sleep(60)
-    assert called() == ["request", "slow", "slow"] and not any(each.active for each in runs.RUNS.values())
+    assert called() == ["request", "slow", "slow"] and not any(each.active for each in steps.RUNS.values())
 
 
 async def test_an_agent_in_a_handler_has_no_steps_even_if_a_job_calls_it(job):

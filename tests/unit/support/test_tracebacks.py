@@ -4,7 +4,7 @@ import traceback
 
 import pytest
 
-from zmqcluster.support.tracebacks import trace_of
+from zmqcluster.support.node_log import trace_of
 
 
 def fail(values, key):

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from zmqcluster.bus.message import Message
 from zmqcluster.core import current_scheduler
-from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import REPEATS_MAX, FailureLimit
 
 CRASHES_MAX = 4  # as many instances as the default restart limit allows
 MESSAGES_MAX = 10_000  # for each node. A message that was forgotten gets its three crashes again

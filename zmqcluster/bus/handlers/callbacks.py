@@ -17,7 +17,7 @@ from zmqcluster.bus.handlers.runner import HandlerRunner
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import BaseCallback, current_scheduler
 from zmqcluster.errors import NoConnectionError, Refusal
-from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
+from zmqcluster.support.node_log import REPEATS_MAX, FailureLimit
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.up_channel import LossCause, report_abandoned, report_loss
 

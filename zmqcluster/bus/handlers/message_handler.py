@@ -29,8 +29,8 @@ from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
 from zmqcluster.runtime.subscribers import lagged_of
 from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
-from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import REPEATS_MAX, FailureLimit
 from zmqcluster.support.up_channel import report_abandoned
 
 log = logging.getLogger("zmqcluster.bus")

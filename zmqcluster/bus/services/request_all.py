@@ -30,8 +30,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
-from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import FailureLimit
 
 log = logging.getLogger("zmqcluster.bus")
 

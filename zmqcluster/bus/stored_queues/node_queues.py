@@ -16,9 +16,8 @@ from zmqcluster.runtime.current_node import node
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore
 from zmqcluster.stores.sql_store import SqlStore
-from zmqcluster.support.failure_limit import FailureLimit
 from zmqcluster.support.node_local import NodeKey
-from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.node_log import FailureLimit, RateLimit
 
 log = logging.getLogger("zmqcluster.bus")
 

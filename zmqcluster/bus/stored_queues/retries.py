@@ -35,7 +35,7 @@ from zmqcluster.errors import (
 from zmqcluster.runtime.backoff import RetryOn, backoff_ms, matches_retry_on, retry_after_ms
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
-from zmqcluster.support.failure_limit import FailureLimit
+from zmqcluster.support.node_log import FailureLimit
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.up_channel import LossCause, report_loss
 

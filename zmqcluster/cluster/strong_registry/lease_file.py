@@ -18,7 +18,7 @@ from pathlib import Path
 from zmqcluster.ids import NodeName
 from zmqcluster.network.transport.name_lock import has_process_ended
 from zmqcluster.network.transport.run_directory import LOCK_SUFFIX, is_of_this_host, socket_path
-from zmqcluster.support.private_files import write_private
+from zmqcluster.support.system.files import write_private
 
 UNSEEN = 0  # replaces the id of a process whose exit cannot be observed from this host
 UNKNOWN = f"{UNSEEN} ?"

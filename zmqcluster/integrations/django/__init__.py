@@ -13,10 +13,8 @@ Only a program that has imported Django imports the rest:
 
     integration.py      ``DjangoIntegration``: all that nodes, jobs and the test kit do for Django
     handler_threads.py  the threads in which ``sync_to_async`` and the async ORM run on a node
-    lender.py           lends database connections to each function in a thread
-    connection_set.py   the connections that one function borrows
-    cache_pool.py       lends the clients of caches to each function in a thread
-    cache_proxy.py      ``caches[alias]`` on a node, which forwards to the borrowed client
+    connections.py      lends database connections to each function in a thread
+    caches.py           lends the clients of caches to each function in a thread, behind ``caches[alias]``
 
 The backend for ``django.tasks`` is zmqcluster/django, whose import loads durable workers.
 """

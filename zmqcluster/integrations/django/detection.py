@@ -21,6 +21,4 @@ def ready_django() -> DjangoIntegration | None:
 
 @cache
 def _integration() -> DjangoIntegration:
-    from zmqcluster.integrations.django.integration import DjangoIntegration
-
     return DjangoIntegration()

@@ -21,8 +21,8 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.db import connections
 
-from zmqcluster.integrations.django.cache_pool import call_with_caches, holds_caches, release_all_caches, release_caches
-from zmqcluster.integrations.django.lender import ConnectionLender
+from zmqcluster.integrations.django.caches import call_with_caches, holds_caches, release_all_caches, release_caches
+from zmqcluster.integrations.django.connections import ConnectionLender
 from zmqcluster.support.daemon_threads import DaemonThreads, perform
 from zmqcluster.support.private_names import changed_in
 

@@ -20,10 +20,9 @@ from django.utils import timezone, translation
 
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.integrations.django.cache_pool import call_with_caches
-from zmqcluster.integrations.django.cache_proxy import use_cache_proxies
+from zmqcluster.integrations.django.caches import call_with_caches, use_cache_proxies
+from zmqcluster.integrations.django.connections import ConnectionLender
 from zmqcluster.integrations.django.handler_threads import HandlerThreads, uses_database_server
-from zmqcluster.integrations.django.lender import ConnectionLender
 from zmqcluster.support.private_names import private_attribute
 
 

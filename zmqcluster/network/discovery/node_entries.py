@@ -51,9 +51,9 @@ from zmqcluster.network.transport.node_entry import (
 )
 from zmqcluster.network.transport.run_directory import FRAMES_SUFFIX, GOSSIP_SUFFIX, RunDirectories, socket_path
 from zmqcluster.network.transport.security.keyring import Keyring
-from zmqcluster.support.private_files import write_private
+from zmqcluster.support.system.files import write_private
 from zmqcluster.support.system.processes import process_status
-from zmqcluster.support.system.unix_sockets import listening_paths
+from zmqcluster.support.system.sockets import listening_paths
 
 log = logging.getLogger("zmqcluster.discovery")
 

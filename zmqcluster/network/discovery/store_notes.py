@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zmqcluster.core import hash64
-from zmqcluster.support.private_files import write_private
+from zmqcluster.support.system.files import write_private
 
 NOTES_MAX = 100
 

@@ -63,8 +63,8 @@ from zmqcluster.otp.server.handler_call_format import Ticket, handler_call_of, n
 from zmqcluster.otp.server.init_origin import record_origins
 from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.runtime.scheduler_hooks import reason_of
-from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
+from zmqcluster.support.node_log import REPEATS_MAX, FailureLimit
 
 log = logging.getLogger("zmqcluster.bus")
 

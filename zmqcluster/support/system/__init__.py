@@ -18,8 +18,8 @@ package needs POSIX, ``flock`` and Unix sockets. Each entry says what a file nee
                     The table of mounts; without it a network file system is not refused.
                     ``/dev/shm`` and ``/run/user``; without them nodes meet in ``/tmp``
     sockets.py      Linux's options of TCP; without them retransmissions back off, handshakes are not limited, and
-                    the key of an open port cannot change
-    unix_sockets.py ``/proc/net/unix``; without it a script misses programs whose run directory was just removed
+                    the key of an open port cannot change.
+                    ``/proc/net/unix``; without it a script misses programs whose run directory was just removed
     threads.py      the default size of a thread's stack; where it is unknown, our threads ask for their own
     file_identity.pyx
                     ``statx``; without it ``stat``

@@ -1,10 +1,11 @@
-"""Files: the directories that only some systems have, the types of file systems, lasting locks, and flushes."""
+"""Files: directories that only some systems have, types of file systems, lasting locks, flushes, and private files."""
 
 import contextlib
 import fcntl
 import os
 import struct
 import sys
+from functools import partial
 from pathlib import Path
 
 LOGIN_DIRECTORY = "/run/user"  # Source: systemd, pam_systemd(8)
@@ -55,3 +56,9 @@ def file_system(path: Path, mounts: Path = Path("/proc/self/mountinfo")) -> str:
         return ""
     found = {line.split()[4]: line.partition(" - ")[2].split()[0] for line in lines}
     return next((found[str(place)] for place in (path, *path.resolve().parents) if str(place) in found), "")
+
+
+def write_private(path: Path, text: str) -> None:
+    """Write ``text`` to a file. Only its owner can read a new file, whatever the umask. Raises OSError."""
+    with open(path, "w", encoding="utf-8", opener=partial(os.open, mode=0o600)) as file:
+        file.write(text)

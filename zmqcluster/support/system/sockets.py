@@ -1,9 +1,12 @@
-"""Sockets: the options that only some systems have, and what a refused connection proves."""
+"""Sockets: the options that only some systems have, what a refused connection proves, and who listens on this host."""
 
 import errno
+import os
 import socket
 import struct
 import sys
+from pathlib import Path
+lazy import ctypes  # slow to import, and a client has no port
 
 IS_LINUX = sys.platform == "linux"
 SOCKET_PATH_BYTES_MAX = 107 if IS_LINUX else 103  # sun_path, without the zero at its end
@@ -17,6 +20,10 @@ COUNT = struct.Struct("=Q")
 TCP_THIN_LINEAR_TIMEOUTS = 16
 TCP_RTO_MAX_MS = 44  # since Linux 6.15
 RTO_MS_MAX = 1_000  # the lowest that the kernel accepts
+
+SOCKETS = Path("/proc/net/unix")  # Source: proc_net(5)
+LISTENING = b" 00010000 "  # in the column of flags
+PATH_COLUMN = 7
 
 CAN_CHOOSE_LISTENER = IS_LINUX
 SO_ATTACH_REUSEPORT_CBPF = 51
@@ -75,8 +82,16 @@ def share_udp_port(unbound: socket.socket) -> None:
 
 def choose_listener(member: socket.socket, index: int) -> None:
     """Give all new connections of ``member``'s SO_REUSEPORT group to the member that joined it as number ``index``."""
-    import ctypes  # slow to import, and a client has no port
-
     instruction = ctypes.create_string_buffer(BPF_INSTRUCTION.pack(BPF_RETURN, 0, 0, index))
     program = BPF_PROGRAM.pack(1, ctypes.addressof(instruction))
     member.setsockopt(socket.SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, program)
+
+
+def listening_paths() -> list[str]:
+    """Return the path of each listening Unix socket, even of a removed file. The list is empty except on Linux."""
+    try:
+        lines = SOCKETS.read_bytes().splitlines()
+    except OSError:
+        return []
+    rows = (line.split(maxsplit=PATH_COLUMN) for line in lines if LISTENING in line)
+    return [os.fsdecode(row[PATH_COLUMN]) for row in rows if len(row) > PATH_COLUMN]
