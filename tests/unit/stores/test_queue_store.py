@@ -13,7 +13,10 @@ from tests.support.stores.either_store import execute, remove_stored_queues
 from zmqcluster.__main__ import main as command
 from zmqcluster.bus.stored_queues.node_queues import NODE_QUEUES
 from zmqcluster.stores.postgres.store import PostgresStore
+from zmqcluster.stores.queues.appending import MessageBatch
+from zmqcluster.stores.queues.records import NewMessage
 from zmqcluster.stores.queues.store import QueueStore
+from zmqcluster.stores.sqlite.queue_database import FileQueueDatabase
 
 
 async def enqueue():
@@ -33,6 +36,25 @@ def test_first_enqueue_migrates_a_store_of_format_1(tmp_path):
     zc.run(enqueue, store=store)
     assert execute(store, "SELECT format FROM zmqcluster_store") == [(2,)]
     assert execute(store, "SELECT count(*) FROM zmqcluster_messages") == [(1,)]
+
+
+@pytest.mark.parametrize("topics", ["tttt", "tutu"], ids=["similar", "mixed"])
+def test_row_that_sqlite_refuses_undoes_its_whole_batch(tmp_path, topics):
+    store = tmp_path / "docs.db"
+    zc.run(enqueue, store=str(store))
+    execute(str(store), "CREATE UNIQUE INDEX of_an_administrator ON zmqcluster_messages (value)")
+    messages = [NewMessage(str(number), topic, 0, "", b"v%d" % (number % 3)) for number, topic in enumerate(topics)]
+
+    async def main():
+        database = FileQueueDatabase(store, is_synced=True)
+        try:
+            with pytest.raises(zc.ConfigError, match="UNIQUE constraint failed"):
+                await database.run(MessageBatch("docs", "publisher", 0, messages, {"t": [], "u": []}))
+        finally:
+            await database.close()
+
+    asyncio.run(main())
+    assert execute(str(store), "SELECT count(*) FROM zmqcluster_messages") == [(1,)]
 
 
 def test_command_in_the_log_lists_the_failed_and_the_running_messages(tmp_path, caplog, capsys):

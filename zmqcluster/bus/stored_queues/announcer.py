@@ -169,5 +169,4 @@ class Announcer:
         self._wake_consumers(announcements)
         self._queues.note_enqueued(self._scope, [topic for each in announcements for topic in each.topics])
         for each in announcements:
-            for copy in each.copies:
-                self._topics.publish_best_effort(copy)
+            self._topics.publish_best_effort(*each.copies)

@@ -16,7 +16,7 @@ from zmqcluster.bus.stored_queues.group_commit import PendingMessages
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id
 from zmqcluster.bus.stored_queues.reused_ids import note_results
 from zmqcluster.bus.values import encode_value
-from zmqcluster.core import Delivery, current_tracer, split_enum_values
+from zmqcluster.core import Delivery, current_tracer, new_tuple, split_enum_values
 from zmqcluster.errors import ConfigError, FrameTooLarge
 from zmqcluster.native.codec import ENUM_HEADER, with_enum_header
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
@@ -111,7 +111,7 @@ class EnqueueOptions(NamedTuple):
                 enum_values = enum_values.rstrip()
                 headers = json.dumps(self.headers | {ENUM_HEADER: enum_values})
                 prefix = with_enum_header(prefix, enum_values)
-            stored.append(NewMessage(message_id, topic, keep_ms, headers, value, delay_ms))
+            stored.append(new_tuple(NewMessage, message_id, topic, keep_ms, headers, value, delay_ms))
             copies.append(Delivery(topic, prefix + value, time_ns=time_ns))
             size_bytes += len(value) + len(headers)
         return PendingMessages(topic, stored, copies, size_bytes, timeout_s, refuses_reuse)

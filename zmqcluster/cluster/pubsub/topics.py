@@ -28,6 +28,7 @@ from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers
 lazy from zmqcluster.cluster.pubsub.subscriber_index import SubscriberIndex
+lazy from zmqcluster.runtime.broadcasts.offer import Offer
 
 KIND = "zmqcluster.pubsub"  # before the colon in the names of the registries
 INVALIDATED_MAX = 256  # with more, all routes become stale, so that many changes of a broad pattern stay cheap
@@ -168,24 +169,32 @@ class Topics(ScopeRoutes):
         """Whether anything on this node subscribes in this scope. Any thread may ask."""
         return self.subscribers is not None or not self._sinks.is_empty
 
-    def publish_best_effort(self, message: Delivery) -> None:
-        """Publish a message for which nobody waits, not even a close. Where it has no room, it is a gap."""
-        from zmqcluster.runtime.broadcasts.offer import Offer  # most programs never need it
-
+    def publish_best_effort(self, *messages: Delivery) -> None:
+        """Publish messages for which nobody waits, not even a close. Where a message has no room, it is a gap."""
         if self.driver is None:
-            self.publish(message)
+            for message in messages:
+                self.publish(message)
             return
-        self.driver.publishing.offering_scopes.add(self.scope)
-        offer = Offer(self.addressing, self.scope, message)
-        try:
-            self._may_wait = False
-            self.offer(message, offer.narrow)
-        except (FrameTooLarge, LinkBusy):
-            self._report_dropped(message.topic, 1)
-        else:
-            offer.on_sent()
-        finally:
-            self._may_wait = True
+        offers: list[Offer] = []  # that of the current message, if it goes to another node or to a queue
+
+        def narrow(route: Route) -> None:
+            if route.links or route.latest_links or route.queues:
+                offers.append(Offer(self.addressing, self.scope, message))
+                offers[0].narrow(route)
+
+        for message in messages:
+            self.driver.publishing.offering_scopes.add(self.scope)
+            try:
+                self._may_wait = False
+                self.offer(message, narrow)
+            except (FrameTooLarge, LinkBusy):
+                self._report_dropped(message.topic, 1)
+            else:
+                for offer in offers:
+                    offer.on_sent()
+            finally:
+                self._may_wait = True
+                offers.clear()
 
     # --- subscriptions
 

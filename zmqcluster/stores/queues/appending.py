@@ -12,6 +12,7 @@ A message whose id is in use is dropped. The result then has the earlier message
 import json
 from collections.abc import Container
 from itertools import accumulate
+from operator import attrgetter
 from typing import Any, NamedTuple
 lazy import sqlite3
 
@@ -21,18 +22,25 @@ from zmqcluster.stores.queues.records import NewMessage, cancelled_scope
 from zmqcluster.stores.sqlite.statements import write
 from zmqcluster.support.constants import MESSAGE_BYTES_MAX
 
+OPTIONS_OF = attrgetter("topic", "keep_ms", "headers", "delay_ms")  # of a NewMessage
+
 # No number is used again while a backfill may still read it. AUTOINCREMENT would write a further page in each commit.
 SQLITE_HEAD = """
 SELECT coalesce((SELECT version FROM zmqcluster_queues WHERE scope = ? LIMIT 1), 0), max(
     (SELECT coalesce(max(number), 0) FROM zmqcluster_messages),
     (SELECT coalesce(max(backfill_end), 0) FROM zmqcluster_queues)
 )"""
+# With OR FAIL, SQLite keeps no undo journal for a statement. An error still rolls back the whole transaction.
 SQLITE_ADD_MESSAGES = """
-INSERT INTO zmqcluster_messages (number, scope, publisher, time_ms, status, id, topic, expires_ms, headers, value)
-VALUES {rows} ON CONFLICT (id, topic, scope) DO NOTHING
+INSERT OR FAIL INTO zmqcluster_messages
+    (scope, publisher, topic, status, time_ms, expires_ms, headers, number, id, value)
+SELECT %s, * FROM (VALUES {rows}) WHERE true ON CONFLICT (id, topic, scope) DO NOTHING
 """
+# The statement and its row. Messages are *similar* if they have the same options, which are then bound only once.
+SQLITE_ADD_SIMILAR = SQLITE_ADD_MESSAGES % "?, ?, ?, ?, ?, ?, ?", "(?, ?, ?)"
+SQLITE_ADD_ANY = SQLITE_ADD_MESSAGES % "?, ?", "(?, ?, ?, ?, ?, ?, ?, ?)"
 SQLITE_ADDED = "SELECT json_group_array(number) FROM zmqcluster_messages WHERE number > ?"
-SQLITE_ADD_TASKS = "INSERT INTO zmqcluster_tasks (number, queue, due_ms) VALUES {rows}"
+SQLITE_ADD_TASKS = "INSERT OR FAIL INTO zmqcluster_tasks (number, queue, due_ms) VALUES {rows}"
 # A tombstone may outlast its message for a moment, so the time tells whose it is.
 IS_CANCELLED = """EXISTS (
     SELECT 1 FROM zmqcluster_messages
@@ -151,13 +159,16 @@ class MessageBatch(NamedTuple):
         if version != self.version:
             return None
         new = dict(enumerate(self.messages, last_number + 1))
+        is_similar = len(set(map(OPTIONS_OF, self.messages))) == 1
+        shared = self._columns_of(self.messages[0], now_ms) if is_similar else ()
         rows: list[object] = []
-        for number, (message_id, topic, keep_ms, headers, value, delay_ms) in new.items():
-            status = "matched" if self.queues[topic] else "unmatched"
-            rows += (number, self.scope, self.publisher, now_ms + delay_ms, status)
-            rows += (message_id, topic, now_ms + delay_ms + keep_ms, headers, bytearray(value))
+        for number, message in new.items():
+            if not is_similar:
+                rows += self._columns_of(message, now_ms)
+            rows += (number, message.id, bytearray(message.value))
+        statement, row = SQLITE_ADD_SIMILAR if is_similar else SQLITE_ADD_ANY
         earlier = {}
-        if write(connection, SQLITE_ADD_MESSAGES, "(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows) < len(new):
+        if write(connection, statement, row, rows, self.scope, self.publisher, *shared) < len(new):
             [(numbers,)] = connection.execute(SQLITE_ADDED, (last_number,))
             new = {number: new[number] for number in json.loads(numbers)}
             earlier = self._earlier_on_sqlite(connection, {(each.id, each.topic) for each in new.values()})
@@ -168,6 +179,12 @@ class MessageBatch(NamedTuple):
                 tasks += (number, queue, due_ms)
         write(connection, SQLITE_ADD_TASKS, "(?, ?, ?)", tasks)
         return Appended([(each.id, each.topic) for each in new.values()], min(new, default=0), earlier)
+
+    def _columns_of(self, message: NewMessage, now_ms: int) -> tuple[str, str, int, int, str]:
+        """Return the columns that follow from the message's options."""
+        status = "matched" if self.queues[message.topic] else "unmatched"
+        time_ms = now_ms + message.delay_ms
+        return message.topic, status, time_ms, time_ms + message.keep_ms, message.headers
 
     def _earlier_on_sqlite(
         self, connection: sqlite3.Connection, new: Container[tuple[str, str]]

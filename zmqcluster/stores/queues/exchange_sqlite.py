@@ -1,12 +1,14 @@
 """A consumer's exchange on SQLite: see exchange.py. The caller has begun a transaction, and is the only writer.
 
 The statements that run for every message have positional parameters, which are faster. Each of them handles a whole
-batch, whose message numbers replace ``{rows}``, because all other consumers wait for the lock meanwhile.
+batch, whose message numbers replace ``{rows}``, because all other consumers wait for the lock meanwhile. They have
+``OR FAIL`` for the reason that appending.py gives.
 """
 
 import json
 from sqlite3 import Connection
 
+from zmqcluster.core import new_tuple
 from zmqcluster.stores.queues.exchange_records import (
     BACKOFF_MS_MAX,
     FETCH_BYTES_MAX,
@@ -30,7 +32,9 @@ DELETE FROM zmqcluster_tasks WHERE number = :number AND queue = :queue
     AND EXISTS (SELECT 1 FROM zmqcluster_queues WHERE id = :queue AND NOT is_ordered)
     AND (SELECT id, topic, time_ms FROM zmqcluster_messages WHERE number = :number) = (:id, :topic, :time_ms)
 """
-EXAMINE_AGAIN = "UPDATE zmqcluster_messages SET status = 'matched' WHERE +status = 'expired' AND number IN ({rows})"
+EXAMINE_AGAIN = """
+UPDATE OR FAIL zmqcluster_messages SET status = 'matched' WHERE +status = 'expired' AND number IN ({rows})
+"""
 END_ATTEMPT = """
 UPDATE zmqcluster_tasks
 SET state = :state, due_ms = CASE WHEN :state = 'paused' THEN :now_ms + :backoff_ms ELSE 0 END,
@@ -79,7 +83,7 @@ WHERE queue = ? AND state = ? AND (due_ms, t.number) > (?, ?) AND due_ms <= ? AN
 ORDER BY due_ms, t.number LIMIT ?
 """
 LEASE = """
-UPDATE zmqcluster_tasks SET state = 'running', holder = ?, token = ?, beat = ?, due_ms = ?
+UPDATE OR FAIL zmqcluster_tasks SET state = 'running', holder = ?, token = ?, beat = ?, due_ms = ?
 WHERE +queue = ? AND number IN ({rows})
 """
 LOOKAHEAD = """
@@ -112,7 +116,7 @@ def exchange_on_sqlite(exchange: Exchange, connection: Connection, now_ms: int) 
         values = exchange.lookahead._asdict() | {"queue": exchange.queue, "now_ms": now_ms, "skipped": skipped}
         [row] = connection.execute(LOOKAHEAD, values)
         outlook = Outlook._make(row)
-    return ExchangeResult(fetched, is_full, (), outlook, heartbeat)
+    return new_tuple(ExchangeResult, fetched, is_full, (), outlook, heartbeat)
 
 
 def _execute_for(numbers: list[int], connection: Connection, statement: str, *values: object) -> int:
@@ -164,8 +168,8 @@ def _fetch(exchange: Exchange, fetch: Fetch, connection: Connection, now_ms: int
     for number, *details, publisher, headers, value in rows:
         if number in skipped:
             continue
-        lease = TaskLease(number, holder, token, *details)
-        fetched.append(FetchedMessage(lease, publisher, headers, value))
+        lease = new_tuple(TaskLease, number, holder, token, *details)
+        fetched.append(new_tuple(FetchedMessage, lease, publisher, headers, value))
         size_bytes += len(headers) + len(value)
         if size_bytes >= FETCH_BYTES_MAX or (skipped and len(fetched) == fetch.count_max):
             rows.close()

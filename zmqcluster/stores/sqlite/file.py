@@ -215,6 +215,7 @@ class SqliteFile:
                     for watch in unaffected:
                         watch.begin_commit()
                     yield self._database
+                    self._database.execute("COMMIT")  # unlike that of ``with``, this statement stays prepared
             except sqlite3.OperationalError as error:
                 if not is_busy(error):
                     self._try_checkpoint()  # the log may fill the disk: the retry begins a new one

@@ -33,19 +33,21 @@ def read(
         yield first, json.loads(database.execute(prepared(statement, row, count), values).fetchone()[0])
 
 
-def write(database: sqlite3.Connection, statement: str, row: str, values: list[object]) -> int:
+def write(database: sqlite3.Connection, statement: str, row: str, values: list[object], *leading: object) -> int:
     """Execute a statement with all rows, in parts of 1, 2, 4, 8 ... rows. Return how many it has written.
 
     ``values`` are those of one row after another: a tuple for each row would keep the garbage collector busy.
+    ``leading`` are the values that precede those of the rows in the statement.
     """
     first = written_count = 0
     width = row.count("?")
     if len(values) == width:
-        return database.execute(prepared(statement, row, 1), values).rowcount
+        return database.execute(prepared(statement, row, 1), (*leading, *values)).rowcount
+    rows_max = _rows_max(database, width, len(leading))
     while first < len(values):
-        count = 1 << min((len(values) - first) // width, _rows_max(database, width)).bit_length() - 1
+        count = 1 << min((len(values) - first) // width, rows_max).bit_length() - 1
         part = values[first : first + count * width]
-        written_count += database.execute(prepared(statement, row, count), part).rowcount
+        written_count += database.execute(prepared(statement, row, count), (*leading, *part)).rowcount
         first += len(part)
     return written_count
 
