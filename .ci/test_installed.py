@@ -6,6 +6,7 @@
 import contextlib
 import importlib
 import importlib.metadata
+import json
 import re
 import shlex
 import subprocess
@@ -114,6 +115,13 @@ def test_orders_of_the_readme_are_settled_after_a_kill() -> None:
 def test_demo_counts_every_donation_once() -> None:
     output = output_of(sys.executable, "-m", "zmqcluster", "demo")
     assert "donations count once, and the totals are right to the cent" in output
+
+
+@pytest.mark.skipif("from-sdist" in sys.prefix, reason="it takes half a minute, so `make dist` runs it for the wheel")
+def test_bench_measures_the_bus_and_pyzmq() -> None:
+    results = json.loads(output_of(COMMAND, "bench", "--json"))["results"]
+    assert [each["workload"] for each in results] == ["publish", "request", "stream"]
+    assert all(each[library]["messages_count"] > 0 for each in results for library in ("zmqcluster", "pyzmq"))
 
 
 def test_pages_are_served_with_all_their_files() -> None:

@@ -14,7 +14,8 @@ import iceoryx2
 
 from benchmarks.bus import roles
 from benchmarks.bus.driver import Library, System
-from benchmarks.bus.roles import FEED, IMAGE_BYTES, Role
+from benchmarks.bus.roles import IMAGE_BYTES, Role
+from zmqcluster.tools.bench.with_bus import FEED
 
 
 def prefix_of(folder: str) -> str:

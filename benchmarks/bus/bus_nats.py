@@ -11,9 +11,10 @@ import nats
 
 from benchmarks.bus import roles
 from benchmarks.bus.driver import Library, System
-from benchmarks.bus.roles import SERVICE, TICK, Role, decode_tick, encode_tick
+from benchmarks.bus.roles import TICK, Role, decode_tick, encode_tick
 from benchmarks.messages.loads import Tick, run_on_best_loop, running_broker
 from benchmarks.messages.with_nats import SERVER
+from zmqcluster.tools.bench.with_bus import SERVICE
 
 TIMEOUT_S = 5.0
 SCRIPT = f"""

@@ -14,9 +14,11 @@ from typing import Any
 import zmqcluster as zc
 from benchmarks.bus import roles
 from benchmarks.bus.driver import Library, System
-from benchmarks.bus.roles import FEED, SERVICE, Role, Shape
+from benchmarks.bus.roles import Role, Shape
 from benchmarks.harness.contender import SMALL
 from benchmarks.messages.loads import Tick, run_on_best_loop
+from zmqcluster.tools.bench import with_bus
+from zmqcluster.tools.bench.with_bus import FEED, SERVICE
 
 SCOPE = "bus"
 SCRIPT = f"""
@@ -106,11 +108,6 @@ async def serve_method(role: Role) -> None:
         await bus.wait()
 
 
-def read_stream(bus: zc.Bus, shape: Shape, value: Tick) -> Tick:
-    with bus.stream(SERVICE, value) as items:
-        return roles.last_of_stream(shape, items)
-
-
 async def async_read_stream(bus: zc.AsyncBus, shape: Shape, value: Tick) -> Tick:
     async with bus.stream(SERVICE, value) as items:
         return roles.last_of_stream(shape, [item async for item in items])
@@ -124,22 +121,14 @@ def run_blocking(role: Role) -> None:
                 for value in burst:
                     bus.publish(FEED, value, wait=True)
         elif role.job == "publish":
-            for burst in roles.bursts(role.shape):
-                for value in burst:
-                    bus.publish(FEED, value)
+            with_bus.publish(bus, roles.bursts(role.shape))
         elif role.job == "subscribe":
-            take = roles.new_counter(role.shape)
-            with bus.subscribe(**subscription_of(role)) as messages:
-                roles.report_ready()
-                for message in messages:
-                    take(message.value)
+            with_bus.subscribe(bus, roles.new_counter(role.shape), roles.report_ready, **subscription_of(role))
         elif role.job == "serve":
             stream = partial(repeat, role.shape.items_count, roles.long_item_of(role.shape))
-            bus.serve(SERVICE, stream if role.shape.items_count else echo)
-            roles.report_ready()
-            bus.wait()
+            with_bus.serve(bus, stream if role.shape.items_count else echo, roles.report_ready)
         elif role.shape.items_count:
-            roles.call_blocking(partial(read_stream, bus, role.shape))
+            roles.call_blocking(partial(with_bus.read_stream, bus, partial(roles.last_of_stream, role.shape)))
         else:
             roles.call_blocking(partial(bus.request, SERVICE))
 
@@ -163,9 +152,7 @@ async def run_async(role: Role) -> None:
         elif role.shape.items_count:
             await roles.call_in_tasks(partial(async_read_stream, bus, role.shape), role.shape.callers_count)
         elif role.job == "serve":
-            await bus.serve(SERVICE, async_echo)
-            roles.report_ready()
-            await bus.wait()
+            await with_bus.serve_async(bus, async_echo, roles.report_ready)
         else:
             await roles.call_in_tasks(partial(bus.request, SERVICE), role.shape.callers_count)
 

@@ -1,6 +1,7 @@
 """Baseline pyzmq: blocking sockets, over ipc or over TCP with CURVE.
 
-Messages use PUB and SUB, a queue or a pipeline PUSH and PULL, and requests DEALER and ROUTER.
+Messages use PUB and SUB, a queue or a pipeline PUSH and PULL, and requests DEALER and ROUTER. The loops that the
+command ``bench`` runs too are in zmqcluster/tools/bench/with_pyzmq.py.
 """
 
 from __future__ import annotations
@@ -8,20 +9,21 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import zmq
 
 from benchmarks.bus import roles
 from benchmarks.bus.driver import Library, System
-from benchmarks.bus.roles import FEED, TICK, Role, decode_tick, encode_tick
+from benchmarks.bus.roles import TICK, Role, decode_tick, encode_tick
 from benchmarks.messages.loads import Tick, run_on_best_loop
+from zmqcluster.tools.bench import with_pyzmq
+from zmqcluster.tools.bench.with_bus import FEED
+from zmqcluster.tools.bench.with_pyzmq import REQUEST_ID_BYTES, compiled_send
 
-PREFIX = FEED.encode()
-REQUEST_ID_BYTES = 4
-SOCKET_BUFFER_BYTES = 4 << 20
 SCRIPT = f"""
 import sys, zmq
 
@@ -33,8 +35,7 @@ with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
 
 
 def prepare(system: System) -> None:
-    _, secret_key = zmq.curve_keypair()
-    Path(system.folder, "key").write_bytes(secret_key)
+    Path(system.folder, "key").write_text(with_pyzmq.new_secret_key())
 
 
 def address_of(role: Role, number: int = 0) -> str:
@@ -44,20 +45,11 @@ def address_of(role: Role, number: int = 0) -> str:
 
 
 def new_socket(role: Role, kind: int) -> zmq.Socket[bytes]:
-    socket = zmq.Context.instance().socket(kind)
+    secret_key = Path(role.folder, "key").read_bytes() if role.shape.is_encrypted else None
+    is_long = role.shape.load == "frames" or bool(role.shape.long_item)
+    socket = with_pyzmq.new_socket(kind, secret_key, is_listening=role.number == 0, is_long=is_long)
     if not role.shape.payload_bytes:  # a pipeline keeps the default, which gives it back-pressure
         socket.hwm = 0
-    if role.shape.load == "frames" or role.shape.long_item:
-        socket.sndbuf = SOCKET_BUFFER_BYTES
-        socket.rcvbuf = SOCKET_BUFFER_BYTES
-    if role.shape.is_encrypted:
-        secret_key = Path(role.folder, "key").read_bytes()
-        socket.curve_secretkey = secret_key
-        socket.curve_publickey = zmq.curve_public(secret_key)
-        if role.number == 0:
-            socket.curve_server = True
-        else:
-            socket.curve_serverkey = zmq.curve_public(secret_key)
     return socket
 
 
@@ -74,22 +66,31 @@ def publisher_socket(role: Role) -> tuple[zmq.Socket[bytes], int]:
     return socket, awaited_count
 
 
+def unchanged(value: Any) -> Any:
+    return value
+
+
 def publish(role: Role) -> None:
     socket, awaited_count = publisher_socket(role)
-    send = super(zmq.Socket, socket).send  # the compiled method, without its wrapper in Python
-    encode, _ = roles.codec_of(role.shape)
-    for burst in roles.bursts(role.shape):
-        while awaited_count:
+
+    def bursts() -> Iterator[list[Any]]:
+        source = roles.bursts(role.shape)
+        first = next(source)  # the subscribers start when this program has reported that it is ready
+        for _ in range(awaited_count):
             socket.recv()
-            awaited_count -= 1
-        if role.shape.load == "frames":
-            socket.send_multipart([PREFIX, *burst], copy=False)
-        elif role.shape.payload_bytes:
+        yield first
+        yield from source
+
+    encode, _ = roles.codec_of(role.shape)
+    if role.shape.load == "frames":
+        with_pyzmq.publish_long(socket, bursts(), unchanged)
+    elif role.shape.payload_bytes:
+        send = compiled_send(socket)
+        for burst in bursts():
             for value in burst:
                 send(encode(value))
-        else:
-            for value in burst:
-                send(PREFIX + encode(value))
+    else:
+        with_pyzmq.publish(socket, bursts(), encode)
 
 
 def subscriber_socket(role: Role) -> zmq.Socket[bytes]:
@@ -108,16 +109,12 @@ def subscribe(role: Role) -> None:
     take = roles.new_counter(role.shape)
     roles.report_ready()
     if role.shape.load == "frames" and role.topic == FEED:
-        decode_image = roles.image_decoder()
-        while True:
-            take(decode_image(socket.recv_multipart(copy=False)[1]))
+        with_pyzmq.subscribe_long(socket, take, roles.image_decoder())
     receive = socket.recv
     _, decode = roles.codec_of(role.shape)
     while role.shape.payload_bytes:
         take(decode(receive()))
-    start = len(PREFIX)
-    while True:
-        take(decode(receive()[start:]))
+    with_pyzmq.subscribe(receive, take, decode)
 
 
 def server_socket(role: Role) -> zmq.Socket[bytes]:
@@ -128,28 +125,16 @@ def server_socket(role: Role) -> zmq.Socket[bytes]:
 
 def serve(role: Role) -> None:
     socket = server_socket(role)
-    send = super(zmq.Socket, socket).send
-    receive = socket.recv
-    more = int(zmq.SNDMORE)
     long_item = roles.long_item_of(role.shape)
     roles.report_ready()
     if role.shape.token_s:
         run_on_best_loop(serve_tokens(role, socket))
-    while role.shape.long_item:
-        caller, _ = socket.recv_multipart()
-        for _ in range(role.shape.items_count):
-            socket.send_multipart([caller, long_item], copy=False)
-    while role.shape.items_count:
-        caller = receive()
-        tick = decode_tick(receive())
-        for _ in range(role.shape.items_count):
-            send(caller, more)
-            send(encode_tick(tick))
-    while True:
-        caller = receive()
-        request = receive()
-        send(caller, more)
-        send(request[:REQUEST_ID_BYTES] + encode_tick(decode_tick(request[REQUEST_ID_BYTES:])))
+    elif role.shape.long_item:
+        with_pyzmq.serve_long(socket, role.shape.items_count, unchanged, lambda _: long_item)
+    elif role.shape.items_count:
+        with_pyzmq.serve_streams(socket, role.shape.items_count, encode_tick, decode_tick)
+    else:
+        with_pyzmq.serve(socket, encode_tick, decode_tick)
 
 
 def watch(socket: zmq.Socket[bytes], on_frame: Callable[[], None]) -> Callable[[], None]:
@@ -165,7 +150,7 @@ def watch(socket: zmq.Socket[bytes], on_frame: Callable[[], None]) -> Callable[[
 
 
 async def serve_tokens(role: Role, socket: zmq.Socket[bytes]) -> None:
-    send, more = super(zmq.Socket, socket).send, int(zmq.SNDMORE)
+    send, more = compiled_send(socket), int(zmq.SNDMORE)
 
     async def generate(caller: bytes, request: bytes) -> None:
         stream_id, tick = request[:REQUEST_ID_BYTES], decode_tick(request[REQUEST_ID_BYTES:])
@@ -213,45 +198,21 @@ def caller_socket(role: Role) -> zmq.Socket[bytes]:
 
 
 def call(role: Role) -> None:
-    socket = caller_socket(role)
-    send = super(zmq.Socket, socket).send
-    receive = socket.recv
-    numbers = itertools.count()
-    replies: dict[bytes, bytes] = {}
-
-    def request_alone(tick: Tick) -> Tick:
-        send(next(numbers).to_bytes(REQUEST_ID_BYTES) + encode_tick(tick))
-        return decode_tick(receive()[REQUEST_ID_BYTES:])
-
-    async def request(tick: Tick) -> Tick:
-        """As with Zenoh, a task blocks the loop for its reply. It has no timeout."""
-        request_id = next(numbers).to_bytes(REQUEST_ID_BYTES)
-        send(request_id + encode_tick(tick))
-        await asyncio.sleep(0)  # the other callers send theirs
-        while request_id not in replies:
-            reply = receive()
-            replies[reply[:REQUEST_ID_BYTES]] = reply[REQUEST_ID_BYTES:]
-        return decode_tick(replies.pop(request_id))
-
-    def read_stream(tick: Tick) -> Tick:
-        send(encode_tick(tick))
-        return roles.last_of_stream(role.shape, [decode_tick(receive()) for _ in range(role.shape.items_count)])
-
-    def read_long_stream(view: Callable[[zmq.Frame], object], tick: Tick) -> Tick:
-        send(encode_tick(tick))
-        return roles.last_of_stream(role.shape, (view(receive(copy=False)) for _ in range(role.shape.items_count)))
-
-    if role.shape.token_s:
+    socket, shape = caller_socket(role), role.shape
+    if shape.token_s:
         run_on_best_loop(read_tokens(role, socket))
-    elif role.shape.long_item:
-        view = roles.image_decoder() if role.shape.long_item == "image" else memoryview
-        roles.call_blocking(partial(read_long_stream, view))
-    elif role.shape.items_count:
-        roles.call_blocking(read_stream)
-    elif role.shape.callers_count == 1:
-        roles.call_blocking(request_alone)
+    elif shape.items_count:
+        read_replies, decode = with_pyzmq.read_stream, decode_tick
+        if shape.long_item:
+            read_replies = with_pyzmq.read_long
+            decode = roles.image_decoder() if shape.long_item == "image" else memoryview
+        read = partial(read_replies, socket, shape.items_count, encode_tick, decode)
+        roles.call_blocking(lambda tick: roles.last_of_stream(shape, read(tick)))
+    elif shape.callers_count == 1:
+        roles.call_blocking(with_pyzmq.requester(socket, encode_tick, decode_tick))
     else:
-        run_on_best_loop(roles.call_in_tasks(request, role.shape.callers_count))
+        request = with_pyzmq.async_requester(socket, encode_tick, decode_tick)
+        run_on_best_loop(roles.call_in_tasks(request, shape.callers_count))
 
 
 JOBS = {"publish": publish, "subscribe": subscribe, "serve": serve, "call": call}

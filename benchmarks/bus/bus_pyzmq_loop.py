@@ -7,14 +7,17 @@ import asyncio
 import itertools
 import sys
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 
 import zmq
 
 from benchmarks.bus import bus_pyzmq, roles
-from benchmarks.bus.bus_pyzmq import PREFIX, REQUEST_ID_BYTES
 from benchmarks.bus.driver import Library
-from benchmarks.bus.roles import FEED, Role, decode_tick, encode_tick
+from benchmarks.bus.roles import Role, decode_tick, encode_tick
 from benchmarks.messages.loads import Tick, run_on_best_loop
+from zmqcluster.tools.bench import with_pyzmq
+from zmqcluster.tools.bench.with_bus import FEED
+from zmqcluster.tools.bench.with_pyzmq import PREFIX, REQUEST_ID_BYTES, compiled_send
 
 MORE = int(zmq.SNDMORE)
 NOBLOCK = int(zmq.NOBLOCK)
@@ -39,7 +42,7 @@ def add_reader(socket: zmq.Socket[bytes], read_all: Callable[[], None]) -> Calla
 
 async def publish(role: Role) -> None:
     socket, awaited_count = bus_pyzmq.publisher_socket(role)
-    send = super(zmq.Socket, socket).send
+    send = compiled_send(socket)
     async for burst in roles.async_bursts(role.shape):
         while awaited_count:
             socket.recv()
@@ -54,23 +57,17 @@ async def publish(role: Role) -> None:
 async def subscribe(role: Role) -> None:
     socket = bus_pyzmq.subscriber_socket(role)
     take = roles.new_counter(role.shape)
-    receive, start = socket.recv, len(PREFIX)
-    decode_image = roles.image_decoder() if role.shape.load == "frames" and role.topic == FEED else None
-
-    def read_all() -> None:
-        while decode_image:
-            take(decode_image(socket.recv_multipart(NOBLOCK, copy=False)[1]))
-        while True:
-            take(decode_tick(receive(NOBLOCK)[start:]))
-
-    add_reader(socket, read_all)
+    if role.shape.load == "frames" and role.topic == FEED:
+        add_reader(socket, partial(with_pyzmq.subscribe_long, socket, take, roles.image_decoder(), NOBLOCK))
+    else:
+        add_reader(socket, partial(with_pyzmq.subscribe, partial(socket.recv, NOBLOCK), take, decode_tick))
     roles.report_ready()
     await asyncio.Event().wait()
 
 
 async def serve(role: Role) -> None:
     socket = bus_pyzmq.server_socket(role)
-    send, receive = super(zmq.Socket, socket).send, socket.recv
+    send, receive = compiled_send(socket), socket.recv
 
     async def repeat(tick: Tick) -> AsyncIterator[Tick]:
         for _ in range(role.shape.items_count):
@@ -99,7 +96,7 @@ async def serve(role: Role) -> None:
 
 async def call(role: Role) -> None:
     socket = bus_pyzmq.caller_socket(role)
-    send, receive = super(zmq.Socket, socket).send, socket.recv
+    send, receive = compiled_send(socket), socket.recv
     loop = asyncio.get_running_loop()
     numbers = itertools.count()
     futures: dict[bytes, asyncio.Future[Tick]] = {}

@@ -16,8 +16,9 @@ import zenoh
 
 from benchmarks.bus import roles
 from benchmarks.bus.driver import Library, System
-from benchmarks.bus.roles import FEED, IMAGE_BYTES, SERVICE, TICK, Role, Shape, decode_tick, encode_tick
+from benchmarks.bus.roles import IMAGE_BYTES, TICK, Role, Shape, decode_tick, encode_tick
 from benchmarks.messages.loads import Tick, run_on_best_loop
+from zmqcluster.tools.bench.with_bus import FEED, SERVICE
 
 POOL_BYTES = 16 << 20
 CHANNEL_SIZE = 10_000

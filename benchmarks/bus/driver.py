@@ -20,11 +20,12 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.bus.roles import FEED, Role, Shape
+from benchmarks.bus.roles import Role, Shape
 from benchmarks.harness.contender import Figures, answer, percentile, scaled
 from benchmarks.harness.peer import free_ports, running_peer
 from benchmarks.messages.loads import ROUND_S, Requests, serve_rows
 from tests.support.process_usage import cpu_time_s
+from zmqcluster.tools.bench.with_bus import FEED
 
 Program = subprocess.Popen[bytes]
 ROOT = Path(__file__).parents[2]

@@ -20,9 +20,8 @@ import msgspec
 
 from benchmarks.harness.contender import STREAM
 from benchmarks.messages.loads import BATCH, ROUND_S, Tick
+from zmqcluster.tools.bench.program import time_calls, time_tasks
 
-FEED = "feed"
-SERVICE = "echo"
 IMAGE = (1080, 1920, 3)
 IMAGE_BYTES = 1080 * 1920 * 3
 LONG_ITEM_BYTES = 1_000_000
@@ -247,15 +246,7 @@ def call_blocking(request: Callable[[Tick], object]) -> None:
     """Make one request after another, and report the latency of each."""
     assert request(TICK) == TICK
     for _ in parts():
-        latencies_s = []
-        start_s = time.monotonic()
-        end_s = start_s + ROUND_S
-        while start_s < end_s:
-            request(TICK)
-            now_s = time.monotonic()
-            latencies_s.append(now_s - start_s)
-            start_s = now_s
-        report(latencies_s)
+        report(time_calls(request, TICK, ROUND_S))
 
 
 def long_item_of(shape: Shape) -> Any:
@@ -280,20 +271,6 @@ def last_of_stream(shape: Shape, items: Iterable[Any]) -> Tick:
 
 async def call_in_tasks(request: Callable[[Tick], Awaitable[object]], callers_count: int) -> None:
     """As ``call_blocking``, in several tasks at once."""
-    latencies_s: list[float] = []
-
-    async def caller() -> None:
-        start_s = time.monotonic()
-        end_s = start_s + ROUND_S
-        while start_s < end_s:
-            reply = await request(TICK)
-            now_s = time.monotonic()
-            latencies_s.append(now_s - start_s)
-            start_s = now_s
-        assert reply == TICK
-
     assert await request(TICK) == TICK
     async for _ in await async_parts():
-        await asyncio.gather(*(caller() for _ in range(callers_count)))
-        report(latencies_s)
-        latencies_s.clear()
+        report(await time_tasks(request, TICK, ROUND_S, callers_count))

@@ -49,7 +49,7 @@ ROWS = [
     ["bus"],
     ["dashboard", "gateway", "adapters", "launcher"],
     ["__init__"],
-    ["demo", "lab", "chaos"],
+    ["demo", "lab", "chaos", "bench"],
     ["commands"],
     ["__main__"],
     ["django"],
@@ -74,6 +74,7 @@ HOME_OF = {
     "msgpack": f"{PACKAGE}/network/wire/msgpack_codec.py",
     "aiohttp": f"{PACKAGE}/network/etcd/client.py",
 }
+PLAIN_PYZMQ = f"{PACKAGE}.tools.bench"  # it measures zmq and msgpack without the package
 DJANGO_LIBRARIES = {"django", "asgiref"}
 DJANGO_INTEGRATION = f"{PACKAGE}.integrations.django"
 DJANGO_DOORS = {f"{DJANGO_INTEGRATION}.detection", f"{DJANGO_INTEGRATION}.private_names"}
@@ -143,7 +144,8 @@ def broken_rules(each: Import) -> Iterator[str]:
     if each.by_string:
         yield f"{each.target} is imported by a string"
     top = each.target.split(".")[0]
-    if top in HOME_OF and each.path != HOME_OF[top] and not each.for_types:
+    is_exempt = each.for_types or is_within(module_of(each.path), PLAIN_PYZMQ)
+    if top in HOME_OF and each.path != HOME_OF[top] and not is_exempt:
         yield f"{top} is imported outside {HOME_OF[top]}"
     importer = group_of(module_of(each.path))
     if is_protocol(module_of(each.path)):

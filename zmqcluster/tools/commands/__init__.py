@@ -11,6 +11,7 @@ Commands that run something:
     config.py          prints the settings of a node
     cookie.py          generates a cookie
     demo.py            three nodes that survive a kill
+    bench.py           measures the Bus
     lab.py             faults in a simulated cluster, in the browser
     chaos.py           faults in a real cluster
 

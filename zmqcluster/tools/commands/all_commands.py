@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from zmqcluster.tools.commands.backups import BACKUP, RESTORE
+from zmqcluster.tools.commands.bench import BENCH
 from zmqcluster.tools.commands.call import CALL
 from zmqcluster.tools.commands.chaos import CHAOS
 from zmqcluster.tools.commands.command import Command
@@ -34,7 +35,7 @@ from zmqcluster.tools.commands.workers.mail import MAIL
 from zmqcluster.tools.commands.workers.states import STATES
 
 GROUPS: Mapping[str, Mapping[str, Command]] = {
-    "running programs": {"up": UP, "node": NODE, "config": CONFIG, "cookie": COOKIE, "demo": DEMO},
+    "running programs": {"up": UP, "node": NODE, "config": CONFIG, "cookie": COOKIE, "demo": DEMO, "bench": BENCH},
     "the Bus": {"topics": TOPICS, "tap": TAP, "pub": PUB, "request": REQUEST, "queues": QUEUES, "gateway": GATEWAY},
     "nodes and their processes": {
         "ls": LS,
