@@ -62,7 +62,7 @@ RESULTS_PAGE = """\
 # Benchmark results
 
 These are the recorded results of zmqcluster's benchmarks. [The benchmarks](README.md) describes each workload and how
-each peer was tuned. To measure on your own machine, run `make bench`.
+each peer was tuned. To measure on your own machine, run `python -m zmqcluster bench` or `make bench`.
 
 ## Summary
 
@@ -109,7 +109,8 @@ run, because separate runs differ too much.
 {releases}
 ## Missed goals and floors
 
-A goal is an ambition, and a floor guards against regressions. [Both](README.md#floors-and-goals) limit the ratio of
+A goal is an ambition, and a floor guards against regressions.
+[Both](../docs/internals/benchmarks.md#floors-and-goals) limit the ratio of
 zmqcluster's figure to that of a baseline. [plan.py](plan.py) lists all goals, and
 [floors.json](floors.json) all floors.
 
