@@ -18,7 +18,7 @@ from benchmarks.harness.contender import answer, scaled
 from benchmarks.harness.fleet import Fleet, fleet
 from benchmarks.harness.peer import free_ports, running_peer
 from benchmarks.messages.loads import Requests, serve_rows
-from zmqcluster.runtime.broadcasts.protocol.own_interest import LINGER_S
+from zmqcluster.runtime.broadcasts.protocol.interest import LINGER_S
 
 
 @dataclass(frozen=True)

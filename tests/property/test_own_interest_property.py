@@ -6,10 +6,9 @@ from unittest import mock
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zmqcluster.runtime.broadcasts.protocol import own_interest
+from zmqcluster.runtime.broadcasts.protocol import interest
+from zmqcluster.runtime.broadcasts.protocol.interest import FILTER_BYTES, LINGER_S, OwnInterest, PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.notices import Confirmed, Filter, Interest
-from zmqcluster.runtime.broadcasts.protocol.own_interest import FILTER_BYTES, LINGER_S, OwnInterest
-from zmqcluster.runtime.broadcasts.protocol.peer_interest import PeerInterest
 
 TOPICS = "abcd"
 FILTERS_COUNT_MAX = 3
@@ -92,7 +91,7 @@ class Pair:
 
 @given(st.lists(steps, min_size=30, max_size=50))
 def test_a_filter_in_effect_is_sent_and_in_the_end_no_other(steps: list[str]) -> None:
-    with mock.patch.multiple(own_interest, **SMALL_BOUNDS):
+    with mock.patch.multiple(interest, **SMALL_BOUNDS):
         pair = Pair()
         for step in steps:
             if step in TOPICS:

@@ -15,7 +15,7 @@ from zmqcluster.errors import UsageError
 from zmqcluster.native.long_payload import Payload
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.notices import EarlierValuesWanted, Retaining, ValuesWanted
-from zmqcluster.runtime.broadcasts.protocol.topic_index import TopicIndex
+from zmqcluster.runtime.broadcasts.protocol.patterns import TopicIndex
 
 RETAINED_MAX = 50_000  # topics of one scope on one node
 RETAINED_BYTES_MAX = 16 * 1024 * 1024

@@ -14,7 +14,7 @@
                                           bytes
 
 All other rules are the same for both, and stand in the converters. The gateway's JSON follows the rules of the Bus,
-except that its Base64 is also decoded for a parser: see runtime/broadcasts/base64_senders.py.
+except that its Base64 is also decoded for a parser: see runtime/broadcasts/driver.py.
 """
 
 import json

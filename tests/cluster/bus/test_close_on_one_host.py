@@ -113,8 +113,8 @@ def test_ctrl_c_ends_the_wait_for_a_suspended_subscriber(start):
     """Otherwise the exit would go on waiting, here until the script's alarm."""
     subscriber = start_suspended(start, SUBSCRIBER.format(""))
     patient = """
-    import zmqcluster.runtime.broadcasts.bus_close
-    zmqcluster.runtime.broadcasts.bus_close.PATIENCE_S = 60
+    import zmqcluster.runtime.broadcasts.stopping
+    zmqcluster.runtime.broadcasts.stopping.PATIENCE_S = 60
     signal.signal(signal.SIGINT, signal.default_int_handler)
     """
     script = start(LOG_EACH_WAIT + patient + SCRIPTS["Bus"].format(""))
@@ -308,7 +308,7 @@ def test_close_does_not_review_a_program_that_was_killed_earlier(start):
     """)
     script = start(f"""
     from unittest.mock import patch
-    from zmqcluster.runtime.broadcasts.bus_close import BusClose
+    from zmqcluster.runtime.broadcasts.stopping import BusClose
 
     has_crashed = threading.Event()
     with zc.Bus("f") as bus:

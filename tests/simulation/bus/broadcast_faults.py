@@ -37,8 +37,8 @@ from tests.support.bus.broadcast_checks import Reception, Stream
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.cluster.replica_keys import GROUPS
 from zmqcluster.runtime.broadcasts import link
-from zmqcluster.runtime.broadcasts.protocol import own_interest
-from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
+from zmqcluster.runtime.broadcasts.protocol import interest
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import STARTING_S
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
 from zmqcluster.runtime.lifecycle.phase import phase_of
 from zmqcluster.testing import Simulation
@@ -344,7 +344,7 @@ def run_seed(seed: int, *, prints: bool = False, kind: type[Campaign] = Campaign
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(link, "PUBLISHER_BYTES_MAX", PUBLISHER_BYTES_MAX)
         patch.setattr(link, "EXCUSED_BYTES_MAX", PUBLISHER_BYTES_MAX * (3 if seed % 2 else 1))
-        patch.setattr(own_interest, "EARLY_FILTERS_MAX", 2 if seed % 3 else own_interest.EARLY_FILTERS_MAX)
+        patch.setattr(interest, "EARLY_FILTERS_MAX", 2 if seed % 3 else interest.EARLY_FILTERS_MAX)
         patch.setattr(link, "GAP_KEYS_MAX", 1 if seed % 5 == 4 else link.GAP_KEYS_MAX)
         links = SlowLinks(patch)
         with kind.simulation(seed, patch) as cluster:

@@ -11,8 +11,8 @@ from tests.support.bus.quiet_simulation import QuietSimulation
 from zmqcluster.network.protocol.failure_detector.watch_list import QuietPeers
 from zmqcluster.runtime.broadcasts import attendance
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING
+from zmqcluster.runtime.broadcasts.protocol.interest import EARLY_FILTERS_MAX
 from zmqcluster.runtime.broadcasts.protocol.notices import Inquiry
-from zmqcluster.runtime.broadcasts.protocol.own_interest import EARLY_FILTERS_MAX
 
 TIMING = zc.Timing.lan()
 SILENCE_MS = TIMING.silence_ms

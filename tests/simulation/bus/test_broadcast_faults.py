@@ -11,9 +11,9 @@ from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts
+from zmqcluster.runtime.broadcasts.protocol.interest import OwnInterest, ToldInterest
 from zmqcluster.runtime.broadcasts.protocol.ledger import Ledger
 from zmqcluster.runtime.broadcasts.protocol.notices import LISTED, Dropped, Filter
-from zmqcluster.runtime.broadcasts.protocol.own_interest import OwnInterest, ToldInterest
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

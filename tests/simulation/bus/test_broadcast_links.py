@@ -10,9 +10,8 @@ from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.core import Delivery
 from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.runtime.broadcasts import link
-from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, SessionSource
 from zmqcluster.runtime.broadcasts.protocol.ledger import RETURN_S
-from zmqcluster.runtime.broadcasts.source import SessionSource
 from zmqcluster.testing import Simulation
 
 

@@ -11,7 +11,7 @@ from tests.support.bus.bus_world import BusWorld
 from zmqcluster.bus import queue_groups
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.runtime.broadcasts import routes
-from zmqcluster.runtime.broadcasts.protocol import queue_losses
+from zmqcluster.runtime.broadcasts.protocol import queue_table
 from zmqcluster.testing import Simulation
 
 # Whether it has a handler, whether it is in a queue group, whether the publisher waits, and the publisher's node.
@@ -127,7 +127,7 @@ def test_memory_does_not_grow_with_10_000_jobs(world, monkeypatch):
     published once in advance. The other bounds are lowered, so that the first jobs reach them.
     """
     monkeypatch.setattr(routes, "CACHED_ROUTES_MAX", 32)
-    monkeypatch.setattr(queue_losses, "QUEUES_MAX", 32)
+    monkeypatch.setattr(queue_table, "QUEUES_MAX", 32)
     monkeypatch.setattr(queue_groups, "ENDED_MAX", 16)
     topics = [f"job.{number}" for number in range(10_000)]
     read_all_once(world, topics)

@@ -11,7 +11,7 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.queue_receiver import QueueReceiver
 from zmqcluster.runtime.broadcasts.back_pressure import subscriber
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import BackPressure
-from zmqcluster.runtime.broadcasts.protocol.consumer_window import ConsumerWindow
+from zmqcluster.runtime.broadcasts.protocol.queue_table import ConsumerWindow
 from zmqcluster.runtime.broadcasts.protocol.wait_cycles import Deadlocks
 from zmqcluster.runtime.broadcasts.returns import Returns
 from zmqcluster.runtime.broadcasts.stopping import Stopping

@@ -22,7 +22,7 @@ from tests.support.bus.broadcast_world import (
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol import own_interest
+from zmqcluster.runtime.broadcasts.protocol import interest
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.testing import Simulation
 
@@ -174,7 +174,7 @@ def test_changes_of_other_topics_leave_a_route_cached_and_go_only_to_publishers(
     world.cluster.run_on("b", churn)
     world.cluster.run_ms(4_000)
     assert world.gets("b")
-    assert notices["Interest", "a"] > 1_000 and notices["Interest", "c"] <= own_interest.EARLY_FILTERS_MAX
+    assert notices["Interest", "a"] > 1_000 and notices["Interest", "c"] <= interest.EARLY_FILTERS_MAX
 
 
 @pytest.mark.parametrize("excess", [["x" * 5_000], [f"user.{number}" for number in range(200)]], ids=["long", "many"])
@@ -184,7 +184,7 @@ def test_filters_above_their_bound_ask_for_everything_until_they_end(world, exce
             bus.subscribe(topic)
         await asyncio.sleep(1)
 
-    monkeypatch.setattr(own_interest, "FILTERS_BYTES_MAX", 10_000)
+    monkeypatch.setattr(interest, "FILTERS_BYTES_MAX", 10_000)
     world.start("a", "b", subscribers="b")
     world.start_publishing()
     world.cluster.spawn("b", greedy)
@@ -503,4 +503,4 @@ def test_subscriber_that_is_blocked_before_the_first_broadcast_is_a_receiver(wor
     world.publish()
     world.cluster.stop("a")
     assert "may not have reached b@" in caplog.text
-    assert notices["Interest", "a"] <= own_interest.EARLY_FILTERS_MAX + 2
+    assert notices["Interest", "a"] <= interest.EARLY_FILTERS_MAX + 2

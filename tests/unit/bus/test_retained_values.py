@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from zmqcluster.bus.retained import RetainedValues
 from zmqcluster.core import Delivery
-from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-from zmqcluster.runtime.broadcasts.protocol.topic_index import TOKENS_MAX
+from zmqcluster.runtime.broadcasts.protocol.patterns import TOKENS_MAX, matches
 
 TOPICS = st.lists(st.sampled_from(["a", "b", "", "*", ">"]), min_size=1, max_size=3).map(".".join)
 PATTERNS = st.builds(

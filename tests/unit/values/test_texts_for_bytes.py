@@ -10,7 +10,7 @@ from pydantic import BaseModel, ConfigDict, create_model
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign, imported, received
 from zmqcluster.network.protocol.session.handshake import TEXTS
-from zmqcluster.runtime.broadcasts.base64_senders import DEPARTED_MAX, Base64Senders
+from zmqcluster.runtime.broadcasts.driver import DEPARTED_MAX, Base64Senders
 
 
 class Speed(Enum):

@@ -27,8 +27,8 @@ from zmqcluster.errors import LinkBusy
 from zmqcluster.runtime.barrier import Barrier
 from zmqcluster.runtime.broadcasts.interest import CONFIRMATION_S_MAX
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.consumer_window import COUNT_MIN, ConsumerWindow
 from zmqcluster.runtime.broadcasts.protocol.notices import JOINED, LEAVING, LEFT, GivenBack, QueueMember
+from zmqcluster.runtime.broadcasts.protocol.queue_table import COUNT_MIN, ConsumerWindow
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.support.up_channel import report_abandoned

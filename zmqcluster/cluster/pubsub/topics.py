@@ -22,8 +22,7 @@ from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.runtime.broadcasts.addressing import Addressing, addressing_of
 from zmqcluster.runtime.broadcasts.promises import TopicTimes
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter, PlainFilter
-from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex, matches
-from zmqcluster.runtime.broadcasts.protocol.topic_index import LazyTopicIndex
+from zmqcluster.runtime.broadcasts.protocol.patterns import LazyTopicIndex, PatternIndex, matches
 from zmqcluster.runtime.broadcasts.publishing import Publishing, new_histories
 from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.subscribers import Subscribers

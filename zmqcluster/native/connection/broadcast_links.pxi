@@ -4,7 +4,7 @@
 #
 #    BROADCAST | uptime | stamp | head | payload
 #
-#    uptime    only of a first broadcast: see runtime/broadcasts/greeting.py
+#    uptime    only of a first broadcast: see runtime/broadcasts/publishing.py
 #    stamp     0xc1, u64 number, u64 nanoseconds of the wall clock. Only of a Bus's message
 #    head      (scope, key, skipped pid or None), with the address of a subscription as a fourth field; or a notice.
 #              That of a protected message has an address or None, and then True: see bus/admission.pxi.

@@ -9,7 +9,7 @@ cdef enum:
 
 
 cdef class BroadcastSource:
-    """The broadcasts that arrive in one session: see runtime/broadcasts/source.py."""
+    """The broadcasts that arrive in one session: see runtime/broadcasts/driver.py."""
     cdef public Totals totals           # the broadcasts that were received or reported as lost
     cdef public double next_listening_s  # from when on ``on_heard`` is called for a delivery
     cdef public int64_t uptime_ms       # of this node, when the session began

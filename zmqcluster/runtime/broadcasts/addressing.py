@@ -8,7 +8,7 @@ A starting node meets its peers one by one. It assigns its first broadcasts when
 member would get everything.
 
 Invariant: a broadcast that no member finishes is a gap for a member that had joined, however late this node meets that:
-see protocol/queue_losses.py.
+see protocol/queue_table.py.
 """
 
 import logging
@@ -53,8 +53,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     WindowState,
     WindowsWanted,
 )
-from zmqcluster.runtime.broadcasts.protocol.queue_losses import QueueLosses
-from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueTable, QueueTableMember
+from zmqcluster.runtime.broadcasts.protocol.queue_table import QueueLosses, QueueTable, QueueTableMember
 from zmqcluster.runtime.broadcasts.protocol.wait_cycles import Waiters
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.sender import BUS_SENDER

@@ -7,26 +7,25 @@ a deadline passes ─────────┘              └──> Lagged,
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from math import ceil, inf
 from typing import Any
 
-from zmqcluster.core import Gap, Route, Scheduler, current_scheduler
+from zmqcluster.core import BroadcastSource, Gap, Route, Scheduler, current_scheduler, encode
 from zmqcluster.errors import DecodeError, LinkBusy
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES
 from zmqcluster.network.discovery.meetings import MEETINGS, is_meeting
 from zmqcluster.network.node_identity import start_time_s
+from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.network.protocol.session import nodedown_reasons
-from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, NodeDescription
+from zmqcluster.network.protocol.session.handshake import HIDDEN, MESH, TEXTS, NodeDescription
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, Addressing
-from zmqcluster.runtime.broadcasts.base64_senders import Base64Senders
-from zmqcluster.runtime.broadcasts.greeting import end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.interest import InterestDriver
 from zmqcluster.runtime.broadcasts.known_peers import KnownPeers
 from zmqcluster.runtime.broadcasts.link import Link
-from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import STARTING_S
 from zmqcluster.runtime.broadcasts.protocol.ledger import (
     Effect,
     EndOfKept,
@@ -53,9 +52,8 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Total,
     is_well_formed,
 )
-from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.publishing import RECENT_S, Publishing, end_kept, greet, send_kept
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import PositionWanted, ReplayWanted, is_replay_notice
-from zmqcluster.runtime.broadcasts.source import SessionSource
 from zmqcluster.runtime.broadcasts.stopping import Stopping
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.overload import report_overload
@@ -63,6 +61,87 @@ from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import RateLimit, log_fields
 
 log = logging.getLogger("zmqcluster.node")
+
+
+# --- The receiving side of one session: the cases that the core leaves to Python. See broadcast_links.pxi.
+
+LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
+
+
+class SessionSource(BroadcastSource):
+    """One session, as a source of broadcasts. The core calls its methods."""
+
+    def __init__(
+        self, link: Link, on_notice: Callable[[Link, Any, bool, bool], None], uptime_s: Callable[[], float]
+    ) -> None:
+        self.totals = link.account.received
+        self.next_listening_s = -inf
+        self._on_notice = on_notice
+        self._uptime_s = uptime_s
+        self._link = link
+
+    def on_notice(self, notice: Any, is_first: bool, was_running: bool) -> None:
+        """With ``is_first``, it stands among the first broadcasts, which concern only a node that ``was_running``."""
+        if type(notice) is Greeting:
+            self.uptime_ms = ceil(self._uptime_s() * 1000)
+        self._on_notice(self._link, notice, is_first, was_running)
+
+    def on_heard(self, now_s: float) -> None:
+        """A broadcast has a receiver on this node, and the publisher has not been told of one for a while."""
+        self.next_listening_s = now_s + LISTENING_S
+        self._link.notify(Listening())
+
+    def on_discarded(self) -> None:
+        """Many bytes of broadcasts have had no receiver here. If the node has any, the next ones may be for that."""
+        is_receiver = any(routes.has_receivers() for routes in current_scheduler().routes.values())
+        if not is_receiver:
+            self._link.notify(Discarding())
+
+    def on_undecodable(self, scope: str, key: Key, error: Exception) -> None:
+        scheduler = current_scheduler()
+        scheduler.hooks.on_undecodable(self._link.node, error)
+        for subscribers in scheduler.routes[scope].receivers_of(key):
+            subscribers.report_gap(Gap(1, "invalid", self._link.node))
+
+    def on_undecodable_head(self, beginning: bytes) -> None:
+        """The topic is a member of an enum that this node lacks. A pattern may have matched it."""
+        for scope, routes in list(current_scheduler().routes.items()):
+            if encode(scope) in beginning:
+                routes.report_unknown_key(Gap(0, "invalid", self._link.node))
+
+
+# --- The peers whose texts for ``bytes`` are Base64: gateways with JSON.
+#
+# The text "STOP" is also Base64, so only its sender tells what it means for a class that reads texts as UTF-8. A peer
+# is remembered after its session, because its messages may still wait for their readers.
+
+DEPARTED_MAX = 10_000
+
+
+class Base64Senders:
+    """The node's loop changes it, and any thread may read ``names``."""
+
+    def __init__(self) -> None:
+        self.names: set[str] = set()
+        self._departed: dict[str, None] = {}  # the oldest first
+
+    def on_up(self, node: str, capabilities: Container[str]) -> None:
+        self._departed.pop(node, None)
+        if TEXTS in capabilities:
+            self.names.discard(node)
+        else:
+            self.names.add(node)
+
+    def on_down(self, node: str) -> None:
+        if node in self.names:
+            self._departed[node] = None
+        if len(self._departed) > DEPARTED_MAX:
+            oldest = next(iter(self._departed))
+            del self._departed[oldest]
+            self.names.remove(oldest)
+
+
+# --- The driver
 
 BROADCAST_DRIVER: NodeKey[BroadcastDriver] = NodeKey("runtime.broadcasts")  # on a node with a name
 GREETED_CLIENTS_MAX = 200  # a greeting must be short, or later envelopes would pass it

@@ -4,7 +4,7 @@
     a scope starts, or a topic is wanted ──Interest──> the routes that it affects become stale
     ``listen`` is entered <──────────────Confirmed─── says when it last skipped such a broadcast
 
-protocol/own_interest.py defines the terms.
+protocol/interest.py defines the terms.
 """
 
 import asyncio
@@ -14,8 +14,8 @@ from math import inf
 from zmqcluster.core import Gap, Scheduler
 from zmqcluster.network.discovery.local_nodes import LOCAL_NODES, announce_subscription
 from zmqcluster.network.discovery.meetings import meet
-from zmqcluster.runtime.broadcasts.greeting import release_held
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.protocol.ledger import ReportGap
 from zmqcluster.runtime.broadcasts.protocol.notices import (
     ALL_TOPICS,
@@ -26,8 +26,7 @@ from zmqcluster.runtime.broadcasts.protocol.notices import (
     Greeting,
     Interest,
 )
-from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
-from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.publishing import Publishing, release_held
 from zmqcluster.runtime.broadcasts.replay.recoveries import Recoveries
 from zmqcluster.support.shown_text import encodable
 

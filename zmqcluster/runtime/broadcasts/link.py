@@ -6,33 +6,126 @@ A publisher that floods loses only its own broadcasts. If all queues together ar
 Invariant: ``totals`` counts each broadcast that was meant for this incarnation of the node, in any session.
 
 A *notice* is a control message among the broadcasts: see protocol/notices.py. A link also carries the other state of
-its session, each part of which has its own file:
+its session:
 
-    interest      what the peer wants                              protocol/peer_interest.py
-    marks         tells when the peer has read what was sent       marks.py
+    interest      what the peer wants                              protocol/interest.py
+    marks         tells when the peer has read what was sent       promises.py
     promises      whether it lacks more than offered messages      promises.py
     pace          what a review needs to know of the peer          ``LinkPace``
-    retained      asks the peer for its retained values            retained_questions.py
-    conflation    holds broadcasts if it wants only the latest     conflating_link.py, the base class
+    retained      asks the peer for its retained values            ``RetainedQuestions``
+    conflation    holds broadcasts if it wants only the latest     ``ConflatingLink``, the base class
 """
 
 import asyncio
-from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from math import inf
+from typing import NamedTuple
 
-from zmqcluster.core import Delivery, PeerConnection, encode
+from zmqcluster.core import BroadcastLink, Conflation, Delivery, PeerConnection, encode
 from zmqcluster.network.protocol.replication.keys import Key
 from zmqcluster.network.protocol.session.handshake import CLIENT, DEADLOCKS, EARLIER
-from zmqcluster.runtime.broadcasts.conflating_link import ConflatingLink
-from zmqcluster.runtime.broadcasts.promises import LinkPromises
+from zmqcluster.runtime.broadcasts.promises import LinkPromises, Marks
+from zmqcluster.runtime.broadcasts.protocol.interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
-from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Notice
+from zmqcluster.runtime.broadcasts.protocol.notices import ALL_TOPICS, Dropped, Filter, Notice, ValuesWanted
 from zmqcluster.runtime.broadcasts.protocol.pacing import ConnectionSample
-from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters, PeerInterest
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import ReplayNotice
-from zmqcluster.runtime.broadcasts.retained_questions import RetainedQuestions
 from zmqcluster.support.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
+
+# --- Conflation on a link: when the broadcasts are sent that were held for a peer that wants only the latest.
+#
+#     the quota is used ──> a mark is sent, and broadcasts are held ──> the mark is reached ──> they are sent
+#
+# The *quota* bounds the bytes of such broadcasts that the peer has yet to read. promises.py tells when it has read
+# them. native/bus/conflation.pxi holds the broadcasts. It calls ``mark_quota`` and ``send_due`` on the link itself,
+# which is why this part of ``Link`` is a base class.
+
+
+class ConflatingLink(BroadcastLink):
+    """``held_number`` is what ``drop_held`` has returned at the end of the previous session: see ``Conflation``."""
+
+    def __init__(self, connection: PeerConnection, held_number: int, loop: asyncio.AbstractEventLoop) -> None:
+        self.connection = connection
+        self.marks = Marks(connection, loop)
+        self.conflation = Conflation(held_number=held_number)
+
+    def send_held(self, is_due: Callable[[str, str], bool]) -> None:
+        """Send the held broadcasts for which ``is_due(scope, topic)`` is true, whatever the quota."""
+        self.send_all(self.conflation.take_matching(is_due))
+
+    def send_due(self) -> None:
+        """Send the held broadcasts that the quota has room for."""
+        due = self.conflation.take_due()
+        self.send_all(due)
+        if due and self.conflation.is_quota_used:
+            self.mark_quota(due[-1].sender)
+
+    def mark_quota(self, last_sender: int) -> None:
+        self.marks.send(self._on_quota_read, after=last_sender)
+
+    def _on_quota_read(self) -> None:
+        self.conflation.on_mark_reached()
+        self.send_due()
+
+    def drop_held(self) -> int:
+        """The session has ended. Return the ``held_number`` for the next one."""
+        held_number = self.conflation.held_number
+        self.conflation = Conflation()
+        return held_number
+
+
+# --- Questions for retained values: how the subscriptions of this node ask one peer for them.
+#
+#     RetainedWanted, Mark ──> the peer sends its values ──> the mark is reached ──> the next question
+#
+# Invariant: one question is open at a time, because its answer may exceed the peer's bound: see ``Link.send_retained``.
+
+
+class WaitingQuestion(NamedTuple):
+    wanted: ValuesWanted
+    on_answered: Callable[[], None]
+
+
+class RetainedQuestions:
+    """The questions of one session."""
+
+    def __init__(self, connection: PeerConnection, marks: Marks) -> None:
+        self.scopes: set[str] = set()  # in which the peer has retained values
+        self._connection = connection
+        self._marks = marks
+        self._waiting: OrderedDict[tuple[int, str], WaitingQuestion] = OrderedDict()  # by subscription and topic
+        self._is_asking = False
+
+    def ask(self, wanted: ValuesWanted, on_answered: Callable[[], None]) -> None:
+        """Ask after the earlier questions. The end of the session also calls ``on_answered``."""
+        self._waiting[wanted.subscription, wanted.topic] = WaitingQuestion(wanted, on_answered)
+        self._ask_next()
+
+    def withdraw(self, subscription: int, topic: str) -> None:
+        """Forget a question, unless it has been sent."""
+        self._waiting.pop((subscription, topic), None)
+
+    def on_down(self) -> None:
+        while self._waiting:
+            _, question = self._waiting.popitem()
+            question.on_answered()
+
+    def _ask_next(self) -> None:
+        if self._waiting and not self._is_asking:
+            self._is_asking = True
+            _, question = self._waiting.popitem(last=False)
+            self._connection.send_broadcast_notice(encode(question.wanted), None)
+            self._marks.send(partial(self._on_answered, question), behind_queues=True)
+
+    def _on_answered(self, question: WaitingQuestion) -> None:
+        self._is_asking = False
+        question.on_answered()
+        self._ask_next()
+
+
+# --- The link
 
 PUBLISHER_BYTES_MAX = BUFFER_BYTES_MAX  # of one publisher; all plain tasks together are one
 EXCUSED_BYTES_MAX = BUFFER_BYTES_MAX * 3 // 2  # of all publishers, for a node that paces none

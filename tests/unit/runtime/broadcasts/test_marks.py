@@ -4,7 +4,7 @@ import asyncio
 from contextlib import closing
 from unittest.mock import Mock
 
-from zmqcluster.runtime.broadcasts.marks import Marks
+from zmqcluster.runtime.broadcasts.promises import Marks
 
 
 def test_round_trip_outside_of_the_loop_creates_no_other_loop():

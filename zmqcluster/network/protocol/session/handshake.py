@@ -46,7 +46,7 @@ COPIES = "copies"  # has ``store="copies"``: holds replicas of saved states, and
 WATCH = "watch"  # reads WATCH and expects few digests in a large cluster: see failure_detector/watch_list.py
 MEMORY = "memory"  # reads the envelope MEMORY: see native/connection/shared_memory.pxi
 QUIET = "quiet"  # a Bus has started it, and peers of its host need not watch it: see failure_detector/watch_list.py
-TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/base64_senders.py
+TEXTS = "texts"  # its texts for bytes need not be Base64: see runtime/broadcasts/driver.py
 DEADLOCKS = "deadlocks"  # reads ``broadcast.deadlock_probe``: see runtime/broadcasts/protocol/wait_cycles.py
 EARLIER = "earlier"  # answers ``broadcast.earlier_values_wanted``: see bus/retained.py
 CLIENT = "client"  # runs no workers and no cluster supervisor, see program/client.py. Its peers need not have it

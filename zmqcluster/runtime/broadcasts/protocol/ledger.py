@@ -19,7 +19,7 @@ publisher has *departed* once it can no longer say what a node has missed. The n
     Departed arrives                                                               if it is news, reports a gap
 
 The subscriptions of a Bus get only those of its reports that no replay makes needless: see replay/recoveries.py.
-first_sessions.py has the rules for a node that the publisher has not met before.
+first_broadcasts.py has the rules for a node that the publisher has not met before.
 
 Two Buses of one host connect only on need, so a departure says nothing to a Bus that has not met the publisher. Such a
 publisher names its *host scopes* as if it published in them, and any release passes those on with the departure.
@@ -35,8 +35,12 @@ from typing import Any, Literal, NamedTuple
 
 from zmqcluster.core import LatestTimes, Totals
 from zmqcluster.network.protocol.replication.keys import Key
-from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import FirstBroadcasts, KeptBroadcast
-from zmqcluster.runtime.broadcasts.protocol.first_sessions import plan_first_session, uptime_to_report_s
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import (
+    FirstBroadcasts,
+    KeptBroadcast,
+    plan_first_session,
+    uptime_to_report_s,
+)
 from zmqcluster.runtime.broadcasts.protocol.notices import FIRST_USE, Departed, Dropped, Greeting, Notice, Total
 from zmqcluster.support.frozen import frozen
 

@@ -47,7 +47,7 @@ ENDED = "ended"
 DROPPED = "dropped"
 RELAYED = "relayed"  # ENDED, from a node that has only heard of it
 
-# The extents of an interest: see own_interest.py.
+# The extents of an interest: see interest.py.
 NOTHING = "nothing"
 LISTED = "listed"
 EVERYTHING = "everything"

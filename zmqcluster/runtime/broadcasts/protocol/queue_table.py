@@ -1,4 +1,4 @@
-"""The members of queues, as one publisher knows them, and the choice among them.
+"""The members of queue groups: the choice among them, their losses, and how many messages each holds.
 
 A *queue* shares the broadcasts of a topic among its *members*, which are subscriptions of a Bus. The publisher assigns
 each broadcast to the member that has the fewest of its broadcasts *outstanding*: assigned, and not yet handled.
@@ -10,8 +10,10 @@ from collections.abc import Callable
 from math import inf
 
 from zmqcluster.core import BaseMember, BaseQueueTable, hash64
+from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.broadcasts.protocol.notices import LEAVING, LEFT, QueueMember
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
+from zmqcluster.support.frozen import mutable
 
 CACHED_TOPICS_MAX = 16_384  # then the cache is emptied
 CACHED_TOPIC_LENGTH_MAX = 256
@@ -159,3 +161,95 @@ class QueueTable(BaseQueueTable):
 def _queue_of(member: QueueMember) -> tuple[str, str] | None:
     """Return the scope and the queue in which a member takes broadcasts, if it still does."""
     return None if member.state in (LEAVING, LEFT) else (member.scope, member.queue)
+
+
+# --- The losses of a queue that the publisher could not yet report to a member.
+#
+# The publisher skips a broadcast if it knows no member for its topic, and a gap stays unreported if it knows no member
+# of the queue. In both cases there may be one that it has yet to meet. So it remembers when that last happened, and a
+# member that had joined by then gets a gap when it is met.
+
+QUEUES_MAX = 10_000  # the oldest is forgotten. Then each broadcast to its topic so far counts as skipped
+
+
+@mutable
+class Coverage:
+    """What the members of one queue have got of one topic or pattern."""
+
+    until_s: float = -inf  # when such a member last stopped taking broadcasts
+    skipped_s: float = -inf
+
+
+class QueueLosses:
+    def __init__(self) -> None:
+        self._coverages: dict[tuple[str, str, str, bool], Coverage] = {}
+        self._unreported_s: dict[tuple[str, str], float] = {}  # by scope and queue
+
+    def on_first_member(self, member: QueueMember, published_s: float) -> None:
+        """A topic or pattern has a member in its queue again. ``published_s`` is the time of its latest broadcast."""
+        coverage = self._coverage_of(member)
+        if published_s >= coverage.until_s:
+            coverage.skipped_s = published_s
+
+    def on_member_gone(self, member: QueueMember, now_s: float) -> None:
+        self._coverage_of(member).until_s = now_s
+
+    def on_unreported_gap(self, scope: str, queue: str, now_s: float) -> None:
+        self._unreported_s[scope, queue] = now_s
+        forget_oldest(self._unreported_s, QUEUES_MAX)
+
+    def claim_skipped(self, member: QueueMember, since_s: float) -> bool:
+        """Return whether a broadcast for a member was skipped after it had joined. Each is claimed only once."""
+        coverage = self._coverage_of(member)
+        if coverage.skipped_s < since_s:
+            return False
+        coverage.skipped_s = -inf
+        return True
+
+    def claim_unreported(self, member: QueueMember, since_s: float) -> bool:
+        """The same for a gap of its queue."""
+        if self._unreported_s.get((member.scope, member.queue), -inf) < since_s:
+            return False
+        del self._unreported_s[member.scope, member.queue]
+        return True
+
+    def _coverage_of(self, member: QueueMember) -> Coverage:
+        coverage = self._coverages.setdefault((member.scope, member.queue, member.topic, member.is_pattern), Coverage())
+        forget_oldest(self._coverages, QUEUES_MAX)
+        return coverage
+
+
+# --- ``ConsumerWindow``: how many messages with ``wait=True`` a consumer without ``backlog_max`` holds.
+#
+# The window covers ``WORK_S`` of work and one round trip. So slow tasks stay with their publisher, which can give them
+# to whoever becomes free, and a consumer of quick tasks never waits for the next one.
+
+WORK_S = 0.25
+COUNT_MIN = 2  # one that is being handled, and the next
+GROWTH = 4  # messages of the window for each that was handled: a quick first task says little about the others
+
+
+class ConsumerWindow:
+    """The pace of one consumer. Only the time for which it was busy counts, so a window that is too small grows."""
+
+    def __init__(self, count_max: int) -> None:
+        self._count_max = count_max
+        self._total_count = 0
+        self._total_s = 0.0
+        self._recent_count = self._recent_s = 0.0
+
+    def on_progress(self, handled_count: int, busy_s: float) -> None:
+        """Both are totals."""
+        if handled_count <= self._total_count:
+            return
+        weight = min(1.0, WORK_S / self._recent_s) if self._recent_s else 1.0
+        self._recent_count = weight * self._recent_count + handled_count - self._total_count
+        self._recent_s = weight * self._recent_s + busy_s - self._total_s
+        self._total_count, self._total_s = handled_count, busy_s
+
+    def count_for(self, round_trip_s: float, publishers_count: int) -> int:
+        """Return the window of one of the publishers that share the consumer."""
+        count = float(min(self._count_max, GROWTH * self._total_count))
+        if self._recent_s > 0:
+            count = min(count, (WORK_S + round_trip_s) * self._recent_count / self._recent_s)
+        return max(COUNT_MIN, int(count) // publishers_count)

@@ -12,12 +12,8 @@ The publisher also sends its position when it confirms a filter. A subscription 
     recovery.py              the holes in the messages of one publisher, and the questions that fill those holes
     recoveries.py            the subscriptions of a node, and which gaps they are told of
     protocol/notices.py      what a publisher and a subscriber tell each other about a replay
-    protocol/selection.py    the part of a history that answers a question
-    protocol/clock.py        the offset of the publisher's clock, by which a hole finds its beginning
-    protocol/unconfirmed.py  the subscriptions that wait for the publisher to confirm their filters
-    protocol/turns.py        the order in which holes of different sizes are filled
-    protocol/round_size.py   how much is sent at a time, so that live messages wait little
-    protocol/hole.py         what one subscription lacks of one publisher, and the seam with its live messages
+    protocol/selection.py    the part of a history that answers a question, and how much of it is sent at a time
+    protocol/hole.py         what one subscription lacks of one publisher: where that begins, and when it is filled
 
 The history itself is in native/bus/history.pxi.
 Invariant: a subscription gets each message that a Bus has published during its block once and in order, or a gap.

@@ -1,7 +1,7 @@
 """``Recoveries``: the subscriptions of the Buses of one node, and what they are told about each publisher.
 
     what happens                      a subscription gets                            a member of a queue gets
-    a session begins again            a replay, and no gap of the ledger             only its own: see queue_losses.py
+    a session begins again            a replay, and no gap of the ledger             only its own: see queue_table.py
     the publisher stays away          a gap after RETURN_S, or its longer replay_s   a gap after RETURN_S
     it is seen to die                 a gap at once, if it has had or missed a message of that publisher
     it says goodbye                   a gap, if a replay was still due
@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary
 from zmqcluster.core import Delivery, Gap, History, Scheduler
 from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.protocol.ledger import (
     LOST_NODES_MAX,
     RETURN_S,
@@ -27,7 +28,6 @@ from zmqcluster.runtime.broadcasts.protocol.ledger import (
     ReportGap,
     forget_oldest,
 )
-from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed, OwnInterest
 from zmqcluster.runtime.broadcasts.publishing import Publishing
 from zmqcluster.runtime.broadcasts.replay.protocol.hole import Lookback
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, Positions, Replayed

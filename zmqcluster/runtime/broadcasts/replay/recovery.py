@@ -22,11 +22,17 @@ from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.protocol.interest import Missed
 from zmqcluster.runtime.broadcasts.protocol.ledger import PeerAccount
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.protocol.own_interest import Missed
-from zmqcluster.runtime.broadcasts.replay.protocol.clock import ClockOffset
-from zmqcluster.runtime.broadcasts.replay.protocol.hole import HeldItem, Hole, Lookback
+from zmqcluster.runtime.broadcasts.replay.protocol.hole import (
+    ClockOffset,
+    HeldItem,
+    Hole,
+    Lookback,
+    UnconfirmedSubscribers,
+    plan_turns,
+)
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ANSWER,
     CONFIRMATION,
@@ -40,8 +46,6 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayKind,
     ReplayWanted,
 )
-from zmqcluster.runtime.broadcasts.replay.protocol.turns import plan_turns
-from zmqcluster.runtime.broadcasts.replay.protocol.unconfirmed import UnconfirmedSubscribers
 from zmqcluster.support.frozen import mutable
 
 HELD_BYTES_MAX = 64 * 1024 * 1024  # of one publisher. Above it, its holes are gaps

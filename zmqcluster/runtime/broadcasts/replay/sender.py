@@ -31,11 +31,11 @@ from zmqcluster.runtime.broadcasts.replay.protocol.notices import (
     ReplayKind,
     ReplayWanted,
 )
-from zmqcluster.runtime.broadcasts.replay.protocol.round_size import RoundSize
 from zmqcluster.runtime.broadcasts.replay.protocol.selection import (
     STAMP_BYTES,
     HistorySnapshot,
     Matcher,
+    RoundSize,
     matcher_of,
     select_items,
     size_items,

@@ -7,8 +7,7 @@ import pytest
 
 from zmqcluster.core import Histories
 from zmqcluster.runtime.broadcasts.protocol import ledger as ledger_module
-from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import SCOPE_BYTES_MAX, FirstBroadcasts
-from zmqcluster.runtime.broadcasts.protocol.first_sessions import STARTING_S
+from zmqcluster.runtime.broadcasts.protocol.first_broadcasts import SCOPE_BYTES_MAX, STARTING_S, FirstBroadcasts
 from zmqcluster.runtime.broadcasts.protocol.ledger import (
     RETURN_S,
     Effect,

@@ -2,8 +2,7 @@
 
 import pytest
 
-from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Confirmed, Filter, Interest
-from zmqcluster.runtime.broadcasts.protocol.own_interest import (
+from zmqcluster.runtime.broadcasts.protocol.interest import (
     EARLY_FILTERS_MAX,
     FILTER_LENGTH_MAX,
     GREETED_SCOPES_MAX,
@@ -12,6 +11,7 @@ from zmqcluster.runtime.broadcasts.protocol.own_interest import (
     Missed,
     OwnInterest,
 )
+from zmqcluster.runtime.broadcasts.protocol.notices import EVERYTHING, LISTED, NOTHING, Confirmed, Filter, Interest
 
 
 def topic(text: str) -> Filter:

@@ -1,6 +1,6 @@
 """The size of a replay's size follows the time of its rounds."""
 
-from zmqcluster.runtime.broadcasts.replay.protocol.round_size import RoundSize
+from zmqcluster.runtime.broadcasts.replay.protocol.selection import RoundSize
 
 
 def sizes_kib(*rounds_s: float) -> list[int]:

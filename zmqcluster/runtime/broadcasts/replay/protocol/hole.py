@@ -9,12 +9,16 @@ may lack its payload. A hole outlasts its session, with what it holds.
 Invariant: the numbers that it returns rise, and a gap stands wherever one of the subscription's messages is missing.
 """
 
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
+from collections.abc import Mapping
 from enum import Enum, auto
+from itertools import count
 from math import inf
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from zmqcluster.core import Delivery, Gap
+from zmqcluster.runtime.broadcasts.protocol.notices import Filter
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import HistoryPosition, ReplayWanted
 
 JITTER_S = 0.02  # a smaller correction of a hole's beginning is not worth its exact counts
@@ -235,3 +239,134 @@ class Hole:
 def _number_of(item: Delivery | Gap) -> int:
     """A retained value has no place in the order of the messages."""
     return 0 if isinstance(item, Gap) or item.is_retained else item.number
+
+
+# --- Clock offset: how far a publisher's clock is ahead of this node's. Source: Cristian's algorithm.
+#
+# A new subscription needs it to find its own beginning in the publisher's history. The publisher sends its time in
+# notices. Each was sent before this node reads it, which gives a lower bound. The one that precedes a replay was sent
+# after this node asked for that, which gives an upper bound. Only the lower bound is applied, because a replay that
+# began too late would lose messages silently.
+
+ERROR_S_MAX = 0.25
+ATTEMPTS_MAX = 6
+
+
+class ClockOffset:
+    """It is measured anew for each replay, because two clocks drift apart."""
+
+    def __init__(self) -> None:
+        self.lower_s = -inf
+        self._upper_s = inf
+        self._worst_s = inf  # the least of the lower bounds
+        self._told_s = inf
+        self._asked_s = 0.0
+        self._attempts_count = 0
+
+    def on_asked(self, now_s: float) -> None:
+        self._asked_s = now_s
+        self._attempts_count += 1
+
+    def on_time(self, told_s: float, now_s: float) -> None:
+        self._told_s = told_s
+        self.lower_s = max(self.lower_s, told_s - now_s)
+        self._worst_s = min(self._worst_s, told_s - now_s)
+
+    def on_answer(self) -> None:
+        self._upper_s = min(self._upper_s, self._told_s - self._asked_s)
+
+    @property
+    def needs_retry(self) -> bool:
+        """Whether a busy loop has read all times late. A constant delay is the network's, which no retry shortens."""
+        is_inexact = self._upper_s - self.lower_s > ERROR_S_MAX
+        has_varying_delay = self.lower_s - self._worst_s > ERROR_S_MAX
+        return is_inexact and has_varying_delay and self._attempts_count < ATTEMPTS_MAX
+
+
+# --- Shortest job first: the order in which the holes of a scope are filled.
+#
+# The holes of one *turn* share a replay,
+# and hold their live messages until it has ended. So a hole shares its turn only with those of a similar size.
+
+SINGLE_TURN_BYTES = 32 * 1024  # so little is not worth a further round trip
+SIZE_RATIO_MAX = 4  # within a turn
+
+
+def plan_turns[Key](sizes_bytes: Mapping[Key, int]) -> list[list[Key]]:
+    """Return the keys of each turn, those with the smallest sizes first."""
+    if sum(sizes_bytes.values()) <= SINGLE_TURN_BYTES:
+        return [list(sizes_bytes)]
+    turns: list[list[Key]] = []
+    for key in sorted(sizes_bytes, key=sizes_bytes.__getitem__):
+        if not turns or sizes_bytes[key] > SIZE_RATIO_MAX * sizes_bytes[turns[-1][0]]:
+            turns.append([])
+        turns[-1].append(key)
+    return turns
+
+
+# --- The subscriptions whose filters one publisher has yet to confirm.
+#
+#     registrations of a scope    3  4  4  7 │ 8  9
+#                         confirmed up to 7 ─┘
+#
+# A publisher confirms the numbered registrations of a scope in order: see ../../protocol/interest.py. The
+# subscriptions are kept in that order, so a confirmation visits only those that it concerns.
+
+
+class FilteredSubscriber(Protocol):
+    scope: str
+    filters: tuple[Filter, ...]
+
+
+class UnconfirmedSubscribers[S: FilteredSubscriber]:
+    """A subscription is *complete* as long as it cannot have missed a message."""
+
+    def __init__(self) -> None:
+        self._ranks: dict[S, tuple[int, int]] = {}  # its registration, and a number that breaks ties
+        self._by_scope: dict[str, list[S]] = {}  # sorted by rank
+        self._complete: dict[tuple[str, Filter | None], set[S]] = {}  # by scope and filter
+        self._numbers = count()
+
+    def __len__(self) -> int:
+        return len(self._ranks)
+
+    def scopes(self) -> list[str]:
+        return list(self._by_scope)
+
+    def add(self, subscriber: S, registration: int, *, is_complete: bool) -> None:
+        self.discard(subscriber)
+        self._ranks[subscriber] = (registration, next(self._numbers))
+        insort(self._by_scope.setdefault(subscriber.scope, []), subscriber, key=self._ranks.__getitem__)
+        if is_complete:
+            for wanted in subscriber.filters:
+                self._complete.setdefault((subscriber.scope, wanted), set()).add(subscriber)
+
+    def discard(self, subscriber: S) -> None:
+        if subscriber not in self._ranks:
+            return
+        waiting = self._by_scope[subscriber.scope]
+        del waiting[bisect_left(waiting, self._ranks[subscriber], key=self._ranks.__getitem__)]
+        del self._ranks[subscriber]
+        if not waiting:
+            del self._by_scope[subscriber.scope]
+        for wanted in subscriber.filters:
+            complete = self._complete.get((subscriber.scope, wanted), set())
+            complete.discard(subscriber)
+            if not complete:
+                self._complete.pop((subscriber.scope, wanted), None)
+
+    def on_missed(self, scope: str, wanted: Filter | None) -> None:
+        """The publisher has skipped a message of a filter."""
+        self._complete.pop((scope, wanted), None)
+
+    def take(self, scope: str, confirmed: float) -> dict[S, bool]:
+        """Remove those up to the registration ``confirmed``, and return whether each is complete."""
+        waiting = self._by_scope.get(scope, [])
+        end = bisect_right(waiting, (confirmed, inf), key=self._ranks.__getitem__)
+        taken = {each: self._is_complete(each) for each in waiting[:end]}
+        for subscriber in reversed(taken):  # so that the list has little to move
+            self.discard(subscriber)
+        return taken
+
+    def _is_complete(self, subscriber: S) -> bool:
+        return all(subscriber in self._complete.get((subscriber.scope, wanted), ()) for wanted in subscriber.filters)

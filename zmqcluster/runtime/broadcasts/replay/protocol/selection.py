@@ -1,4 +1,4 @@
-"""Selection for a replay: the messages of a history that a subscriber has asked for.
+"""Selection for a replay: the messages of a history that a subscriber has asked for, and how many at a time.
 
     evicted │ too old │ sent again                 │ live
     └── a count for each topic ──┘    until_number ┘
@@ -11,11 +11,12 @@ from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import lru_cache
 from itertools import chain
+from math import inf
 from operator import itemgetter
 
 from zmqcluster.core import Delivery, History
+from zmqcluster.runtime.broadcasts.protocol.interest import Filters
 from zmqcluster.runtime.broadcasts.protocol.notices import Filter
-from zmqcluster.runtime.broadcasts.protocol.peer_interest import Filters
 from zmqcluster.runtime.broadcasts.replay.protocol.notices import Item, ReplayWanted
 
 CACHED_TOPICS_MAX = 1_024
@@ -112,3 +113,30 @@ def _count_of(item: Item | None) -> int:
         return 0
     _topic, _number, _time_ns, _routed_s, content = item
     return 0 if isinstance(content, bytes) else content
+
+
+# --- Delay-based congestion control: how much a replay sends in one *round*, before it waits for the subscriber.
+#
+# Live messages queue behind a round, and so wait until it ends. The size begins small, and is scaled so that a round
+# takes twice as long as the fastest one, plus JITTER_S. Source: Vegas, LEDBAT.
+#
+# A round of the smallest size replaces the fastest one. If that is slow too, the cause is not the replay, but a busy
+# subscriber or a link that live messages fill. The size then grows again, so that these do not starve the replay.
+
+SIZE_BYTES_MIN = 8 * 1024  # 65 ms at 1 Mbit/s
+JITTER_S = 0.05
+
+
+class RoundSize:
+    def __init__(self) -> None:
+        self.size_bytes = SIZE_BYTES_MIN
+        self._fastest_s = inf
+
+    def on_round(self, round_s: float, size_bytes_max: int) -> None:
+        """Adapt the size, by a factor of at most two: a short burst or a single pause says little about a link."""
+        if round_s < self._fastest_s or self.size_bytes == SIZE_BYTES_MIN:
+            self._fastest_s = round_s
+        target_s = 2 * self._fastest_s + JITTER_S
+        bounded_s = min(max(round_s, target_s / 2), target_s * 2)
+        fitting_bytes = round(self.size_bytes * target_s / bounded_s)
+        self.size_bytes = max(SIZE_BYTES_MIN, min(fitting_bytes, size_bytes_max))
