@@ -35,9 +35,8 @@ from zmqcluster.bus.services.servers import Server
 from zmqcluster.bus.services.start import prepare_service
 from zmqcluster.bus.services.streams import AsyncServiceStream
 from zmqcluster.bus.shared_docstrings import documented_like
-from zmqcluster.bus.subscriptions.block import OnLagged
 from zmqcluster.bus.subscriptions.consumers import current_consumer
-from zmqcluster.bus.subscriptions.plan import SubscriptionOptions, SubscriptionPlan
+from zmqcluster.bus.subscriptions.plan import OnLagged, SubscriptionOptions, SubscriptionPlan
 from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers
 from zmqcluster.bus.subscriptions.subscription import AsyncSubscription
 from zmqcluster.core import TaskWaiter

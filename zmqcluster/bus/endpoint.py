@@ -1,7 +1,7 @@
 """``Endpoint``: one open Bus, as its node sees it. All of this runs on the node's loop.
 
 It has the subscriptions, services and handlers of that Bus. What it shares with the other Buses of its scope is in
-scope.py, and lifecycle/closing.py has the order in which a close calls its methods. This module imports no
+scope.py, and lifecycle/attachment.py has the order in which a close calls its methods. This module imports no
 feature: the first use of a feature passes its class to a ``start_`` method. See features.py.
 """
 

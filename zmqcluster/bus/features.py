@@ -27,7 +27,7 @@ lazy from zmqcluster.bus.stored_queues.enqueue import enqueue_in_thread as enque
 lazy from zmqcluster.bus.stored_queues.enqueue_many import EnqueueManyCall as EnqueueManyCall
 lazy from zmqcluster.bus.stored_queues.handle import StoredQueue as StoredQueue
 lazy from zmqcluster.bus.stored_queues.options import ConsumerOptions as ConsumerOptions
-lazy from zmqcluster.bus.subscriptions.block import OnLagged as OnLagged
+lazy from zmqcluster.bus.subscriptions.plan import OnLagged as OnLagged
 lazy from zmqcluster.bus.subscriptions.plan import SubscriptionOptions as SubscriptionOptions
 lazy from zmqcluster.bus.subscriptions.plan import SubscriptionPlan as SubscriptionPlan
 lazy from zmqcluster.bus.subscriptions.subscribers import wait_for_subscribers as wait_for_subscribers

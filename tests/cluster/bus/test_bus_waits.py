@@ -118,7 +118,7 @@ def test_sleep_ends_with_a_message_a_server_a_timeout_and_the_close(run):
 
 def test_sleep_ends_when_the_loop_of_the_host_is_closed_under_a_node(run):
     source = """
-        from zmqcluster.bus.lifecycle.shared_node import SharedNode
+        from zmqcluster.bus.lifecycle.node_choice import SharedNode
         SharedNode._on_ended = lambda *_: None  # as for the node of a Background, which does not know its Buses
         threading.excepthook = lambda _: None
         asyncio.runners._cancel_all_tasks = lambda loop: 1 / 0  # nothing of the node runs again

@@ -13,8 +13,7 @@ from tests.support.bus.services import keeps_what_it_hands_back
 from zmqcluster.bus.handlers.callbacks import BusCallback
 from zmqcluster.bus.handlers.message_handler import MessageHandler
 from zmqcluster.bus.services.caller import ServiceCaller
-from zmqcluster.bus.services.instance import ServiceInstance
-from zmqcluster.bus.services.offers import Offers
+from zmqcluster.bus.services.instance import Offers, ServiceInstance
 from zmqcluster.bus.services.streams import AsyncServiceStream, StreamBlock
 from zmqcluster.bus.subscriptions import plan
 from zmqcluster.bus.subscriptions.backlog import Backlog

@@ -9,7 +9,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.services import ask, started
-from zmqcluster.bus.services import offers, waiting_line
+from zmqcluster.bus.services import caller, instance
 from zmqcluster.bus.services.instance import WAITING_BYTES_MAX, WAITING_MAX
 from zmqcluster.network.node_identity import capabilities_of
 from zmqcluster.testing import Conditions
@@ -199,7 +199,7 @@ def test_running_request_of_a_lost_caller_keeps_no_other_from_moving(shop):
 
 
 def test_line_is_bounded(shop, monkeypatch):
-    monkeypatch.setattr(waiting_line, "REQUESTS_PER_INSTANCE_MAX", 2)
+    monkeypatch.setattr(caller, "REQUESTS_PER_INSTANCE_MAX", 2)
     shop.occupy(a=1, b=1)
     numbers = [shop.ask("x", 0) for _ in range(5)]
     assert shop.outcomes_after(1_000, numbers) == ["done"] * 4 + ["Overloaded"]
@@ -234,8 +234,8 @@ def test_burst_of_quick_requests_may_exceed_the_queues_of_all_servers(shop):
 
 def test_thousands_of_waiting_requests_share_their_tickets(shop, monkeypatch):
     tickets = []
-    on_ticket = offers.Offers.on_ticket
-    monkeypatch.setattr(offers.Offers, "on_ticket", lambda *arguments: tickets.append(on_ticket(*arguments)))
+    on_ticket = instance.Offers.on_ticket
+    monkeypatch.setattr(instance.Offers, "on_ticket", lambda *arguments: tickets.append(on_ticket(*arguments)))
     shop.occupy(a=1, b=1)
     numbers = [shop.ask("x", 0, then_ms=0) for _ in range(2_000)]
     shop.cluster.run_ms(500)

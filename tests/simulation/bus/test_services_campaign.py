@@ -8,7 +8,7 @@ import zmqcluster as zc
 from tests.simulation.planted_bugs import search_from
 from tests.support.bus.services import keeps_what_it_hands_back, started
 from zmqcluster.bus.services import caller as service_caller
-from zmqcluster.bus.services.offers import Offers
+from zmqcluster.bus.services.instance import Offers
 from zmqcluster.cluster.groups.handle import GroupsServer
 from zmqcluster.testing import Conditions
 

@@ -11,7 +11,7 @@ has no replay, so its only consumer stays until the next instance has joined, an
 A kept message may need a retained value of any handler of its server. So the handlers of a later instance start in
 steps, and each step waits for the previous one of all of them:
 
-    1. each handles its *prelude*, and ``init`` returns: see bus/subscriptions/prelude_receiver.py
+    1. each handles its *prelude*, and ``init`` returns: see bus/subscriptions/topic_receiver.py
     2. those with a newer retained value among their kept messages handle all of these messages
     3. the others handle their kept messages
 """
@@ -32,7 +32,7 @@ from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState
 from zmqcluster.bus.subscriptions.open_subscriptions import start_on_node
 from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
-from zmqcluster.bus.subscriptions.prelude_receiver import Prelude
+from zmqcluster.bus.subscriptions.topic_receiver import Prelude
 from zmqcluster.core import Delivery, Gap, current_scheduler, is_in_terminate
 from zmqcluster.core import self as current_pid
 from zmqcluster.exits import Shutdown, is_expected

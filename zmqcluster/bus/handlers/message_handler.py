@@ -13,15 +13,13 @@ from functools import partial
 from typing import Any
 
 from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWork
-from zmqcluster.bus.handlers.bad_messages import CRASHES_MAX, bad_messages, key_of
-from zmqcluster.bus.handlers.binding import HandlerBinding
+from zmqcluster.bus.handlers.binding import CRASHES_MAX, HandlerBinding, bad_messages, key_of
 from zmqcluster.bus.handlers.ownership import warn_once
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.message import Message
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState
-from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
+from zmqcluster.bus.subscriptions.plan import SubscriptionBlock, SubscriptionPlan
 from zmqcluster.core import Gap, Reader, TaskLoop, TaskReader, ThreadReader, current_tracer
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child

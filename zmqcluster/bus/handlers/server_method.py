@@ -21,7 +21,7 @@ from math import inf
 from typing import Any, cast
 
 from zmqcluster.bus.handlers.ownership import MOVES
-from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, HandlerStopped, RequestExpired, ServerFailure
+from zmqcluster.bus.handlers.runner import HandlerNotStarted, HandlerStopped, RequestExpired, ServerFailure
 from zmqcluster.bus.message import Message
 from zmqcluster.core import (
     DEFAULT_TIMEOUT_S,

@@ -19,8 +19,7 @@ from weakref import WeakSet
 
 from zmqcluster.bus.endpoint import Endpoint
 from zmqcluster.bus.lifecycle.signals import is_waiting_for_signal
-from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.readers import Readers
+from zmqcluster.bus.subscriptions.backlog import Backlog, Readers
 from zmqcluster.core import current_scheduler
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import GROUP_UNREAD_S, IdleTime, WaitTime

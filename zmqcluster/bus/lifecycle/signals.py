@@ -12,7 +12,7 @@ which is the greatest ``shutdown_s`` of the blocks and waits:
     SIGTERM ──DRAIN_SHARE of it──> busy loops are interrupted ──> the close gives up ──KILL_DELAY_S──> SIGKILL
 
 support/system/sigterm_watchdog.pyx keeps that time, and ends the process at a second SIGTERM. If the signal has ended
-a wait, the deadline ends with the last block. busy_loops.py knows when the loops have finished.
+a wait, the deadline ends with the last block. ``BusyLoops`` knows when the loops have finished.
 
 SIGTERM raises ``SystemExit`` in blocking code, and cancels a task that has begun a block. Cancelling a task does not
 end a program, so the event loop raises ``SystemExit`` when those tasks have ended. Python ignores ``SystemExit`` after
@@ -26,14 +26,15 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from math import inf
 from types import FrameType
 from typing import Any
+from weakref import ref
 
-from zmqcluster.bus.lifecycle.busy_loops import BusyLoop, BusyLoops, note_enclosing_loops, runs_in_main_thread
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import Consumer, current_consumer
 from zmqcluster.core import ReadingLoop, ThreadLoop
@@ -48,6 +49,93 @@ from zmqcluster.runtime.introspection import (
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE
 from zmqcluster.support.forks import ForkStage, blocked_signals, guard_forks, reset_in_child
 from zmqcluster.support.system import sigterm_watchdog
+
+# --- ``BusyLoops``: the loops over subscriptions that SIGTERM waits for, so that each finishes its current message.
+#
+#     SIGTERM ──> every loop is busy ──it asks for a message, or its block or task ends──> no longer busy
+#
+# A loop that is waiting for a message is woken, and so asks again at once. A loop that has ended with ``break`` stays
+# busy until the end of its block, because the code after the loop may still work on the message.
+#
+# A loop is *enclosed* by the loops in whose body it began, also if that was in another task. It is part of their work,
+# so it gets further messages for as long as one of those loops is busy and has not ended.
+#
+# Rule: all of this runs in the main thread, and some of it in a signal handler.
+
+BEGUN_LOOPS: ContextVar[tuple[ref[ReadingLoop], ...]] = ContextVar("zmqcluster.begun_loops", default=())
+
+
+def note_enclosing_loops(iterator: ReadingLoop) -> None:
+    """The caller begins this loop."""
+    enclosing = tuple(each for each in BEGUN_LOOPS.get() if each() is not None)
+    iterator.begin_within(enclosing)
+    BEGUN_LOOPS.set((*enclosing, ref(iterator)))
+
+
+def runs_in_main_thread(consumer: Consumer) -> bool:
+    if isinstance(consumer, threading.Thread):
+        return consumer is threading.main_thread()
+    return not consumer.done() and consumer.get_loop() is asyncio._get_running_loop()
+
+
+class BusyLoop:
+    """A loop in the block of ``owner``. It has ended when its ``iterator`` is freed."""
+
+    def __init__(self, owner: object, backlog: Backlog, iterator: ReadingLoop, consumer: Consumer) -> None:
+        self.owner = owner
+        self.backlog = backlog
+        self.iterator = ref(iterator)
+        self.enclosing = iterator.enclosing
+        self.consumer = consumer
+
+    def encloses(self, other: BusyLoop) -> bool:
+        return self.iterator() is not None and self.iterator in other.enclosing
+
+    def wake(self) -> None:
+        """If it waits for a message, have it ask again."""
+        self.backlog.wake()
+        if isinstance(self.consumer, asyncio.Task) and runs_in_main_thread(self.consumer):
+            self.consumer.get_loop().call_soon_threadsafe(self.backlog.wake)  # also ends the sleep of that event loop
+
+
+class BusyLoops:
+    """False when no loop is busy."""
+
+    def __init__(self) -> None:
+        self._loops: list[BusyLoop] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._loops)
+
+    def add(self, loop: BusyLoop) -> None:
+        self._loops.append(loop)
+
+    def on_asking(self, loop: BusyLoop) -> bool:
+        """``loop`` asks for a message. Return whether it gets one, because it is enclosed."""
+        if any(each.encloses(loop) for each in self._loops):
+            return True
+        if loop in self._loops:
+            loop.backlog.finish()
+            self.on_consumer_done(loop.consumer)
+        return False
+
+    def on_consumer_done(self, consumer: Consumer) -> None:
+        self._keep([each for each in self._loops if each.consumer is not consumer])
+
+    def on_block_ended(self, owner: object) -> None:
+        self._keep([each for each in self._loops if each.owner is not owner])
+
+    def clear(self) -> None:
+        self._loops = []
+
+    def _keep(self, loops: list[BusyLoop]) -> None:
+        self._loops = loops
+        for loop in loops:
+            if loop.enclosing:
+                loop.wake()
+
+
+# --- The state of the handlers
 
 TERMINATED = 128 + signal.SIGTERM  # the exit status that a shell reports for the default action
 KILL_DELAY_S = 2.0  # for a close that has used all of its time to say goodbye, and for the rest of the exit

@@ -16,8 +16,8 @@ from typing import Any
 from zmqcluster.bus.handlers.runner import result_of_thread
 from zmqcluster.bus.publisher import allocate_shared
 from zmqcluster.bus.services.function import OUTCOMES, Failure, Outcome, ServiceFunction
-from zmqcluster.bus.services.function_kinds import is_async_generator, is_generator
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, VirtualSteps
+from zmqcluster.bus.services.parameters import is_async_generator, is_generator
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import QueuedRequest, StreamWriter
 

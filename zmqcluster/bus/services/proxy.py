@@ -12,8 +12,7 @@ from types import MethodType
 from typing import Any, Union
 
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.services.function_kinds import is_generator
-from zmqcluster.bus.services.parameters import ServiceParameters
+from zmqcluster.bus.services.parameters import ServiceParameters, is_generator
 from zmqcluster.bus.services.requester import REQUESTER
 from zmqcluster.bus.services.streams import AsyncServiceStream, ServiceStream
 from zmqcluster.bus.values import Decoder

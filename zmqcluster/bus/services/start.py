@@ -8,11 +8,10 @@ from zmqcluster.bus.handlers.binding import HandlerBinding, Start
 from zmqcluster.bus.handlers.server_method import ServerMethod
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of, replace_earlier
-from zmqcluster.bus.services.function import ServiceFunction
-from zmqcluster.bus.services.function_kinds import may_be_generator
+from zmqcluster.bus.services.function import ServiceFunction, ServiceMethod
 from zmqcluster.bus.services.generator import ServiceGenerator
 from zmqcluster.bus.services.instance import ServiceInstance
-from zmqcluster.bus.services.method import ServiceMethod
+from zmqcluster.bus.services.parameters import may_be_generator
 from zmqcluster.bus.services.servers import Server, Services
 from zmqcluster.cluster.groups.handle import start_for_node
 from zmqcluster.core import current_scheduler

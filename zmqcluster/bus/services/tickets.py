@@ -8,7 +8,7 @@
       │ ── the next ticket, or an update without requests ──> │  which ends the hold
 
 An instance that hangs makes no offer. These messages only decide where a request is sent, so no loss or delay of them
-can make it run twice. waiting_line.py is the caller's end, and offers.py the instance's.
+can make it run twice. caller.py is the caller's end, and instance.py the instance's.
 Source: the late binding of Sparrow.
 """
 

@@ -22,8 +22,7 @@ from zmqcluster.bus.handlers.background_calls import BackgroundCalls, WaitingWor
 from zmqcluster.bus.handlers.binding import HandlerBinding
 from zmqcluster.bus.handlers.callbacks import Running
 from zmqcluster.bus.handlers.handler import Handlers
-from zmqcluster.bus.handlers.runner import HandlerRunner
-from zmqcluster.bus.handlers.server_errors import HandlerNotStarted, HandlerStopped, ServerFailure
+from zmqcluster.bus.handlers.runner import HandlerNotStarted, HandlerRunner, HandlerStopped, ServerFailure
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
 from zmqcluster.bus.stored_queues.activity import ConsumerActivity

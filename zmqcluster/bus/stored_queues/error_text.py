@@ -4,7 +4,7 @@ import re
 import traceback
 from collections.abc import Iterator
 
-from zmqcluster.bus.handlers.server_errors import ServerFailure
+from zmqcluster.bus.handlers.runner import ServerFailure
 from zmqcluster.bus.stored_queues.poison import LOST_LEASE
 from zmqcluster.errors import RemoteExit, ServerExited
 from zmqcluster.exits import Crashed

@@ -7,7 +7,7 @@ import logging
 import traceback
 from concurrent.futures import BrokenExecutor
 
-from zmqcluster.bus.handlers.server_errors import ServerFailure
+from zmqcluster.bus.handlers.runner import ServerFailure
 from zmqcluster.bus.stored_queues.error_text import storable, traceback_of
 from zmqcluster.errors import (
     CallTimeout,

@@ -21,9 +21,8 @@ from zmqcluster.bus.queue_groups import RememberedGroups
 from zmqcluster.bus.retained import Retainer
 from zmqcluster.bus.subscriptions.backlog import Backlog
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumer, Consumers
-from zmqcluster.bus.subscriptions.prelude_receiver import PreludeReceiver
 from zmqcluster.bus.subscriptions.queue_receiver import DRAIN_S_MAX, QueueReceiver
-from zmqcluster.bus.subscriptions.topic_receiver import TopicReceiver
+from zmqcluster.bus.subscriptions.topic_receiver import PreludeReceiver, TopicReceiver
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.core import current_scheduler
 from zmqcluster.errors import UsageError

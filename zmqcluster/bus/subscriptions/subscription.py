@@ -26,9 +26,8 @@ from zmqcluster.bus.message import Message
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.services.generator_steps import GENERATOR_THREAD, GeneratorReader
 from zmqcluster.bus.subscriptions.backlog import Backlog
-from zmqcluster.bus.subscriptions.block import SubscriptionBlock
 from zmqcluster.bus.subscriptions.consumers import AckState, Consumers, current_consumer
-from zmqcluster.bus.subscriptions.plan import SubscriptionPlan
+from zmqcluster.bus.subscriptions.plan import SubscriptionBlock, SubscriptionPlan
 from zmqcluster.core import Reader, TaskLoop, TaskReader, ThreadLoop, ThreadReader
 from zmqcluster.errors import UsageError
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE

@@ -10,7 +10,7 @@
 #    concurrent requests         share the answers of the last LOAD_FRESH_S, which are renewed before they expire. A
 #                                instance that hangs keeps its open requests, and therefore gets no more than its share
 #
-# If even the shortest wait is long, the request stays with its caller: see bus/services/waiting_line.py.
+# If even the shortest wait is long, the request stays with its caller: see bus/services/caller.py.
 #
 # Rules: an instance has one probe at a time. A probe that is overdue delays nobody. The only instance is never probed.
 # Source: the probes of Sparrow, and their reuse in Prequal.

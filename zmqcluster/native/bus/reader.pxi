@@ -1,7 +1,7 @@
 # The readers of a subscription: each takes the messages of one block from its backlog, and decodes them.
 #
 # A message that waits costs no frame and no coroutine. The ``block`` handles gaps, errors and the end: see
-# bus/subscriptions/block.py.
+# bus/subscriptions/plan.py.
 
 import time as time_module              # the test kit replaces its ``monotonic``
 
@@ -237,7 +237,7 @@ cdef class TaskReader(Reader):
 # tells whether the loop has ended. Its thread or task is the last one that has called ``iter`` on it.
 
 cdef class ReadingLoop:
-    """What SIGTERM needs of a loop: see bus/lifecycle/busy_loops.py."""
+    """What SIGTERM needs of a loop: see bus/lifecycle/signals.py."""
     cdef readonly tuple enclosing
     cdef object may_read
     cdef object __weakref__

@@ -5,7 +5,7 @@
 #               │ └── an answer, a timer ─┘                                               │
 #               └──────────────────────────── it surely did not run: retry ───────────────┘
 #
-# While several instances are all busy, it waits in the *line* of bus/services/waiting_line.py, which then sends it.
+# While several instances are all busy, it waits in the *line* of bus/services/caller.py, which then sends it.
 #
 # Invariant: a request has one call at a time. Only ``retry`` and the reply HANDED_BACK lead to another, so it runs at
 # most once.

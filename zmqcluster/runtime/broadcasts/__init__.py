@@ -11,7 +11,7 @@
     returns.py                    the messages with ``wait=True`` that a consumer returns when it leaves
     handovers.py                  how far a server's subscription has read, for its next instance on any node
     replay/                       sends a Bus's subscriptions what they have missed, from the history
-    stopping.py                   the close of a Bus, and the shutdown of a node: waits for receivers, and reports losses
+    stopping.py                   the close of a Bus or a node: waits for receivers, and reports losses
     known_peers.py                one record for each peer that a close may have to wait for or report
     promises.py                   the broadcasts that a close waits for, and the marks that tell what a peer has read
     offer.py                      sends a message that is best effort

@@ -6,7 +6,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.server_world import TILL, DurableTill, Till, queue_for
-from zmqcluster.bus.handlers import bad_messages
+from zmqcluster.bus.handlers import binding
 
 
 def listening(till, bus):
@@ -525,10 +525,10 @@ def test_only_the_bad_value_is_skipped_and_only_for_its_server(world, caplog):
 
 
 def test_memory_of_bad_messages_is_bounded(world, monkeypatch):
-    monkeypatch.setattr(bad_messages, "MESSAGES_MAX", 2)
+    monkeypatch.setattr(binding, "MESSAGES_MAX", 2)
     world.register("self", listening)
     world.publish(*["crash"] * 5, retain=True, every_ms=1_000)
-    known = world.cluster.run_on("b", bad_messages.bad_messages)
+    known = world.cluster.run_on("b", binding.bad_messages)
     assert len(known._crashes) == sum(map(len, known._repeated.values())) == 2
 
 

@@ -7,7 +7,7 @@
     was never met, and may be running   warn                report
 
 To *report* is to fail in a Bus or a client, which raise ``NoConnectionError``. Any other node has no caller, and warns.
-stopping.py collects the facts for a Bus, and stopping.py for any other node.
+../stopping.py collects the facts.
 """
 
 from enum import Enum, IntEnum
