@@ -23,7 +23,7 @@ def of(place: str) -> float:
 def figures() -> dict[str, list[float]]:
     """Return the figures of each row in their order, by the beginning of its first column."""
     budget = of("support.constants.MAILBOX_BYTES_MAX") / MIB
-    subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.postponed_events.POSTPONED_PERCENT")
+    subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.state_machine.POSTPONED_PERCENT")
     held = of("native.process.durable_backlog.NODE_HELD_BYTES_MAX") / MIB
     casts = of("durable.workers.send_queue.BYTES_MAX") / MIB
     return {
@@ -39,10 +39,10 @@ def figures() -> dict[str, list[float]]:
         "postponed events": [
             postponed,
             round(budget * postponed / 100),
-            of("otp.postponed_events.SAVED_BYTES_MAX") / MIB,
+            of("otp.state_machine.SAVED_BYTES_MAX") / MIB,
         ],
         "functions that run": [of("support.constants.REMOTE_CALLS_MAX"), budget],
-        "requests that wait at one caller": [of("bus.services.waiting_line.REQUESTS_PER_INSTANCE_MAX")],
+        "requests that wait at one caller": [of("bus.services.caller.REQUESTS_PER_INSTANCE_MAX")],
         "requests that wait for one": [
             of("bus.services.instance.WAITING_MAX"),
             of("bus.services.instance.WAITING_BYTES_MAX") / MIB,
@@ -58,7 +58,7 @@ def figures() -> dict[str, list[float]]:
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),
             of("otp.streams.source.BUFFERED_BYTES_MAX") / KIB,
         ],
-        "outcomes of a task stream": [of("otp.task_stream_server.BUFFERED_MAX")],
+        "outcomes of a task stream": [of("otp.task_stream.BUFFERED_MAX")],
         "shared memory of one": [
             of("network.transport.shared_memory.segments.SEGMENT_BYTES") / MIB,
             of("network.transport.shared_memory.arena.SLOTS_MAX"),
@@ -129,7 +129,7 @@ def figures() -> dict[str, list[float]]:
         "retained values of": [of("bus.retained.RETAINED_MAX"), of("bus.retained.RETAINED_BYTES_MAX") / MIB],
         "replaced retained values": [of("bus.retained.REPLACED_BYTES_MAX") / MIB],
         "time for a queue group": [of("bus.subscriptions.queue_receiver.DRAIN_S_MAX")],
-        "combinations of queue group and topic for": [of("runtime.broadcasts.protocol.queue_losses.QUEUES_MAX")],
+        "combinations of queue group and topic for": [of("runtime.broadcasts.protocol.queue_table.QUEUES_MAX")],
         "combinations of queue group and topic that": [of("bus.queue_groups.ENDED_MAX") * each for each in (1, 2)],
         "messages waiting for a lost node": [of("runtime.connections.peer_connections.WAITING_BYTES_MAX") / KIB],
         "changes of groups": [
@@ -148,7 +148,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "what one handler adds": [of("support.constants.COMMIT_BYTES_MAX") / MIB],
         "running callbacks": [
-            of("durable.state.after_commit.RUNNING_MAX"),
+            of("durable.state.saved_state.RUNNING_MAX"),
             of("runtime.lifecycle.first_process.FINISH_S_MAX"),
         ],
         'requests to `"copies"`': [of("stores.copies.store.JOIN_S_MAX")],
@@ -159,7 +159,7 @@ def figures() -> dict[str, list[float]]:
         ],
         "the key of an [index": [
             of("durable.indexes.index.ATTRIBUTES_MAX"),
-            of("durable.indexes.keys.VALUE_BYTES_MAX"),
+            of("durable.indexes.definition.VALUE_BYTES_MAX"),
         ],
         "one `code_change` in": [of("durable.indexes.saved_attributes.CODE_CHANGE_S")],
         "requests to start": [
@@ -218,9 +218,9 @@ def figures() -> dict[str, list[float]]:
         "priorities for which": [of("durable.limits.backlog.CURSORS_MAX")],
         "outcomes of ended jobs": [of("durable.jobs.outcomes.KEPT_MS") / 1000],
         "replies that a server keeps": [
-            of("durable.once.reply_rows.WINDOW_S"),
-            of("durable.once.kept_replies.REPLIES_MAX"),
-            of("durable.once.reply_rows.SLICE_ROWS"),
+            of("durable.once.replies.WINDOW_S"),
+            of("durable.once.replies.REPLIES_MAX"),
+            of("durable.once.replies.SLICE_ROWS"),
         ],
         "counted topics": [
             of(f"native.scheduler.tallies.{name}")
@@ -246,7 +246,7 @@ def figures() -> dict[str, list[float]]:
             of(f"tools.monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
         ],
         "stored [traces]": [
-            of("durable.alarms.alarms.TRACES_MAX"),
+            of("durable.alarms.TRACES_MAX"),
             *(of(f"tools.monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
         ],
     }

@@ -9,6 +9,7 @@ import time
 from zmqcluster.core import Delivery, Gap
 from zmqcluster.errors import DecodeError, RemoteError
 from zmqcluster.support.node_log import FailureLimit, RateLimit
+lazy from zmqcluster.support.secret_text import masked_text
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -40,8 +41,6 @@ class FailureLog(FailureLimit):
         line = last_frame.partition("\n")[0] if has_frames else ""
         if not self.allows((failure.kind, line)):
             return
-        from zmqcluster.support.secret_text import masked_text  # slow to import
-
         summary = (self._name, failure.kind, masked_text(failure.text))
         if has_frames:
             log.warning(FAILED_WITH_TRACE, *summary, masked_text(failure.trace.rstrip()))

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
+lazy import json
 
 from zmqcluster.core import encode, headers_prefix
 from zmqcluster.errors import ConfigError, EncodeError
@@ -37,8 +38,6 @@ def checked_headers(headers: object) -> dict[str, str]:
 
 
 def _is_json_object(text: str) -> bool:
-    import json  # slow to import
-
     try:
         return isinstance(json.loads(text), dict)
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""Payloads of a Bus: their decoder without a type. It is thread-safe."""
+"""Payloads of a Bus: their decoder without a type, which spares a caller the import of values.py. It is thread-safe."""
 
 import json
 from typing import Any

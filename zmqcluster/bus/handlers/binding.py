@@ -35,9 +35,8 @@ from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import TimedCall
 from zmqcluster.otp.server.init_origin import current_origin
 from zmqcluster.otp.supervision.lineage import Lineage, lineage_of
-from zmqcluster.support.failure_limit import REPEATS_MAX, FailureLimit
 from zmqcluster.support.node_local import NodeKey
-from zmqcluster.support.node_log import RateLimit
+from zmqcluster.support.node_log import REPEATS_MAX, FailureLimit, RateLimit
 from zmqcluster.support.up_channel import LossCause, report_loss
 
 log = logging.getLogger("zmqcluster.bus")

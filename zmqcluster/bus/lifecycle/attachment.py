@@ -330,8 +330,6 @@ class BusAttachment:
         if not self.has_ended:  # another thread may have given up on the start
             self.state = AttachmentState.OPEN
             if not self.portal.is_virtual and (channel := channel_of_job()) is not None:
-                from zmqcluster.bus.lifecycle.job_reporter import JobReporter  # other scripts are spared this import
-
                 self._job_reporter = JobReporter(channel, self.endpoint, self._is_active)
         self.portal.open(self.endpoint.topics)
         settle(self.opened)
@@ -417,8 +415,6 @@ class BusAttachment:
         await self._unfinished_tasks().wait(lambda: self.is_closing or phase_of(current_scheduler()) == "stopping")
 
     def _unfinished_tasks(self) -> UnfinishedTasks:
-        from zmqcluster.bus.lifecycle.unfinished_tasks import UnfinishedTasks  # most programs never need it
-
         return UnfinishedTasks(self.scope, self.endpoint, self.outbox.required_queues)
 
     def close(self, failure: Exception | None = None, *, waits_for_peers: bool = True) -> None:

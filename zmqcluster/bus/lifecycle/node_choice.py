@@ -62,6 +62,7 @@ from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.support.forks import ForkStage, guard_forks, precede_other_hooks, reset_in_child
 from zmqcluster.support.interrupts import run_to_end
+lazy from zmqcluster.stores.memory import MemoryStore
 
 log = logging.getLogger("zmqcluster.bus")
 
@@ -460,8 +461,6 @@ def _lacks_network(scheduler: Scheduler) -> bool:
 
 def _in_cluster_of_tests(options: BusOptions) -> BusOptions:
     """Return the options of a node that has neither the store of the program, nor a way to its running copies."""
-    from zmqcluster.stores.memory import MemoryStore  # slow to import
-
     return {"store": MemoryStore(), **options, "cluster": f"test-{pid_of_tests()}", "topologies": [LocalBuses()]}
 
 

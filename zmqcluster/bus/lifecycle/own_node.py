@@ -26,6 +26,7 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions
 from zmqcluster.support.up_channel import name_under_up
+lazy from zmqcluster.tools.monitoring.health import health_service
 
 LABEL = re.compile(r"[A-Za-z0-9_.-]{1,40}")
 DEPTH_MAX = 8
@@ -75,8 +76,6 @@ def _client_node(given: NodeOptions, health: str | None) -> Node:
     options, _ = client_options(given, label)
     options = _with_local_buses(options)
     if health:
-        from zmqcluster.tools.monitoring.health import health_service  # its HTTP server is slow to import
-
         options["services"] = (*options.get("services", ()), health_service(health))
     node = Node(**options)
     # ``listen`` may restrict the addresses, or be the port of a node with the same settings.

@@ -7,7 +7,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 from zmqcluster.bus.services.caller import ServiceCaller
 from zmqcluster.bus.services.tallies import RequestTallies
@@ -24,11 +23,9 @@ from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
 from zmqcluster.runtime.totals import OF_SERVERS, totals_of
 from zmqcluster.support.constants import CLEANUP_S_MAX, SERVICES_PREFIX
-
-if TYPE_CHECKING:  # a program that only makes requests does not import these; start.py does
-    from zmqcluster.bus.handlers.server_method import ServerMethod
-    from zmqcluster.bus.services.function import ServiceFunction
-    from zmqcluster.bus.services.instance import ServiceInstance
+lazy from zmqcluster.bus.handlers.server_method import ServerMethod
+lazy from zmqcluster.bus.services.function import ServiceFunction
+lazy from zmqcluster.bus.services.instance import ServiceInstance
 
 log = logging.getLogger("zmqcluster.bus")
 

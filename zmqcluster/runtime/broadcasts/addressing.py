@@ -154,15 +154,11 @@ class Addressing(BaseAddressing):
 
     def start_inquiries(self) -> Inquiries:
         if self.inquiries is None:
-            from zmqcluster.runtime.broadcasts.attendance import Inquiries  # most programs never need it
-
             self.inquiries = Inquiries(self._scheduler, self.links, self.table, self.addressees.get)
         return self.inquiries
 
     def start_returns(self) -> Returns:
         if self._returns is None:
-            from zmqcluster.runtime.broadcasts.returns import Returns  # most programs never need it
-
             self._returns = Returns(self.table, self._assign_returned, self.addressees.__contains__)
         return self._returns
 
