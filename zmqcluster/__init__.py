@@ -83,12 +83,13 @@ lazy from zmqcluster.bus.message import Message, ServiceReply
 lazy from zmqcluster.cluster import keyring
 lazy from zmqcluster.cluster.groups.handle import Groups
 lazy from zmqcluster.cluster.groups.presence import Presence
-lazy from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
+lazy from zmqcluster.cluster.groups.protocol.memberships import Joined, Left
 lazy from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
 lazy from zmqcluster.cluster.pubsub.handle import PubSub
 lazy from zmqcluster.cluster.registry.handle import ClusterRegistry
 lazy from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 lazy from zmqcluster.cluster.supervisor.handle import ChildState, ClusterSupervisor
+lazy from zmqcluster.cluster.supervisor.placement import UniformRandom
 lazy from zmqcluster.cluster.supervisor.protocol.placement import (
     Affinity,
     ChildId,
@@ -99,7 +100,6 @@ lazy from zmqcluster.cluster.supervisor.protocol.placement import (
     Uniform,
     UniformQuorum,
 )
-lazy from zmqcluster.cluster.supervisor.random_placement import UniformRandom
 lazy from zmqcluster.cluster.supervisor.singleton import Singleton
 lazy from zmqcluster.durable.alarms import cancel_alarm, get_alarm, set_alarm
 lazy from zmqcluster.durable.cleanup.forgetting import forget

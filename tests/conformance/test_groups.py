@@ -11,7 +11,7 @@ import pytest
 from tests.support.bus.group_simulation import HEAL_MS, PUSH_MS, end, member, nodes, settle
 from tests.support.running import arriving, run
 from zmqcluster.cluster.groups.handle import Groups
-from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
+from zmqcluster.cluster.groups.protocol.memberships import Joined, Left
 from zmqcluster.cluster.replica import PeerMessage
 from zmqcluster.core import Down, encode
 from zmqcluster.errors import ConfigError, UsageError

@@ -25,6 +25,7 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
     supersedes,
 )
 from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound, StartProcess
+from zmqcluster.cluster.supervisor.protocol.child_updates import UpdateSender
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
 from zmqcluster.cluster.supervisor.protocol.placement import LeastLoaded, Uniform
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS, ReplicatedSupervisor
@@ -40,7 +41,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     RetryLater,
     StopProcess,
 )
-from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.exits import Crashed
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined, Respond

@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from tests.support.protocols.core_network import work_in
 from tests.support.protocols.map_model import FAULTS, PLANTED_BUGS, MapModel, fails_with
-from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
-from zmqcluster.cluster.groups.protocol.memberships import Memberships
+from zmqcluster.cluster.groups.protocol.memberships import Joined, Left, Memberships
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Presences, Tracked
 from zmqcluster.ids import Ref
 from zmqcluster.network.protocol.effects import Effect

@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from tests.support.protocols.core_network import work_in
 from tests.support.protocols.map_model import FAULTS, NODES, PLANTED_BUGS, MapModel, fails_with
-from zmqcluster.cluster.registry.protocol.precedence import precedence
-from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames
+from zmqcluster.cluster.registry.protocol.unique_names import Conflict, UniqueNames, precedence
 from zmqcluster.errors import AlreadyRegistered
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Broadcast

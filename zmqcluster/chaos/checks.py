@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from zmqcluster.chaos.snapshot import Snapshot
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.tools.monitoring.text_table import listed
 
 NAMES_MAX = 6  # a longer list is abbreviated

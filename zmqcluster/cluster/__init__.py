@@ -13,7 +13,6 @@ public class, ``server.py`` its process, and ``protocol/`` its protocol cores.
 
     replica.py          the base class of replicas, which runs a protocol core
     map_replica.py      the replica of a map in which each node writes only its own entries
-    replica_readers.py  sends each peer no more changes than its mailbox may hold
     replica_keys.py     the keys under which a node keeps the cores of its replicas
     shared_keys.py      refuses a name, lock or group whose identity would depend on the order of a class's fields
 """

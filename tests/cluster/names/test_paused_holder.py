@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.node_process import ROOT, free_name
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 
 pytestmark = pytest.mark.cluster
 

@@ -16,7 +16,7 @@ import pytest
 from tests.support.discovery.etcd_cluster import needs_etcd, running_etcd
 from tests.support.names.strong_node import HUNG_S, SCHEMA
 from tests.support.node_process import ROOT, free_name
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.network.protocol.timing import Timing
 
 pytestmark = pytest.mark.cluster

@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.bus.broadcast_faults import run_seed, run_seeds
 from tests.simulation.planted_bugs import search_from
-from zmqcluster.cluster.groups.routes import GroupRoutes
+from zmqcluster.cluster.groups.handle import GroupRoutes
 from zmqcluster.cluster.pubsub.topics import Topics
 from zmqcluster.otp.registry_table import PartitionTable
 from zmqcluster.runtime.broadcasts.link import Link

@@ -16,7 +16,7 @@ from tests.simulation.faults import RandomFaults
 from tests.simulation.supervisor.scenario import CONDITIONS, JOIN_MS_MAX, TIMING
 from zmqcluster.cluster.groups.handle import Groups
 from zmqcluster.cluster.groups.presence import Presence
-from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
+from zmqcluster.cluster.groups.protocol.memberships import Joined, Left
 from zmqcluster.cluster.groups.protocol.presences import PresenceDiff, Tracked
 from zmqcluster.cluster.pubsub.handle import PubSub
 from zmqcluster.exits import Kill

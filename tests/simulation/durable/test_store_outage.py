@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, only_without_shards
 from zmqcluster import _core
-from zmqcluster.cluster.supervisor import waiting_starts
+from zmqcluster.cluster.supervisor import loading_children
 from zmqcluster.durable.commit import staleness
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers import send_queue
@@ -204,7 +204,7 @@ def test_a_worker_pauses_above_its_bound_until_a_slow_store_commits(world: World
 
 
 def limit_late_starts(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
-    for module in (waiting_starts, shard):
+    for module in (loading_children, shard):
         monkeypatch.setattr(module, "LATE_MAX", count)
 
 

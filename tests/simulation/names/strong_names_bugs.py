@@ -9,8 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from zmqcluster.cluster.strong_registry.protocol.claim import Claim
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.claims import Claim
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     LastToken,
     LeaseRenewal,
@@ -19,6 +18,7 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     NameGranted,
 )
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.network.protocol.effects import Effect, Send
 
 LIMITS = LeaseLimits.of(silence_ms=2_000)

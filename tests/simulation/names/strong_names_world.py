@@ -19,11 +19,10 @@ from functools import partial
 from typing import Any
 
 from tests.support.names.linearizability import Operation
-from zmqcluster.cluster.strong_registry.protocol.claim import Claim
-from zmqcluster.cluster.strong_registry.protocol.claims import LeaseEnding, NameHeld
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.claims import Claim, LeaseEnding, NameHeld
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
 from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.errors import AlreadyRegistered, NoQuorum, Refusal
 from zmqcluster.ids import Pid
 from zmqcluster.native.lease_table import LeaseTable

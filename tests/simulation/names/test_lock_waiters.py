@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.errors import AlreadyRegistered, NoQuorum
 from zmqcluster.exits import Kill
 from zmqcluster.network.protocol.timing import Timing

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.testing import Simulation
 
 LIMITS = LeaseLimits.of(zc.Timing.local().silence_ms)

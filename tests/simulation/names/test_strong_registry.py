@@ -8,7 +8,7 @@ import pytest
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor
 from zmqcluster.cluster.supervisor.singleton import Singleton
 from zmqcluster.core import Exit, call

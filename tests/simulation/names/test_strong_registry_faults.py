@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.names.linearizability import Operation, find_violation, registry_model
 from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.errors import AlreadyRegistered, NoQuorum
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.timing import Timing

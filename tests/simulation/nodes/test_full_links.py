@@ -11,9 +11,9 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from tests.support.nodes.slow_links import SlowLinks
 from zmqcluster.cluster.strong_registry.protocol import voter_leases
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import NameRequest
 from zmqcluster.cluster.strong_registry.protocol.strong_names import StrongNames
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Conditions, Simulation
 

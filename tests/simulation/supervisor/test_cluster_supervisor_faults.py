@@ -10,7 +10,7 @@ from tests.simulation.supervisor.test_cluster_supervisor import alive, start_all
 from zmqcluster.cluster import replica
 from zmqcluster.cluster.replica import Replica
 from zmqcluster.cluster.supervisor import child_processes
-from zmqcluster.cluster.supervisor.protocol import absent_members, replicated_table
+from zmqcluster.cluster.supervisor.protocol import membership, replicated_table
 from zmqcluster.errors import ConfigError, StartFailed
 from zmqcluster.ids import Pid
 from zmqcluster.otp.gen_server import GenServer
@@ -134,7 +134,7 @@ def test_child_ensured_again_is_undisturbed_when_its_old_node_returns(seed: int,
 def test_cut_for_longer_than_tombstones_are_kept_then_terminated_children_stay_so(
     terminated_by: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (absent_members, replicated_table):
+    for module in (membership, replicated_table):
         monkeypatch.setattr(module, "TOMBSTONE_MS", KEPT_MS)
     with Simulation(1, 3, timing=TIMING) as simulation:
         start_all(simulation)

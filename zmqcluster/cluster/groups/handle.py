@@ -23,32 +23,34 @@ from dataclasses import replace
 from typing import Any, cast
 
 from zmqcluster.cluster.groups.drain import MemberDrain, reply_after_calls, reply_after_leave
-from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
-from zmqcluster.cluster.groups.protocol.memberships import Memberships
+from zmqcluster.cluster.groups.protocol.memberships import Joined, Left, Memberships
 from zmqcluster.cluster.groups.protocol.picker import DEFAULT_PROFILE, Candidates, NodeProfile
-from zmqcluster.cluster.groups.routes import GroupRoutes
 from zmqcluster.cluster.map_replica import CatchUp, MapReplica, pause_writer
 from zmqcluster.cluster.replica import PeerMessage, notify_replica, replica_core, running_replica
 from zmqcluster.cluster.replica_keys import GROUPS, replica_name
 from zmqcluster.cluster.shared_keys import check_shared_key
-from zmqcluster.core import Call, NoReply, current_scheduler, get_node_local, relay_send
+from zmqcluster.core import Call, NoReply, Route, Scheduler, current_scheduler, get_node_local, relay_send
 from zmqcluster.core import self as current_pid
 from zmqcluster.errors import AlreadyStarted, ConfigError, LinkBusy, NoMember, UsageError
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
-from zmqcluster.network.protocol.replication.keys import Key, encode_key
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
+from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.server.start import start_server
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.broadcasts.publishing import Publishing
+from zmqcluster.runtime.broadcasts.routes import ScopeRoutes
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import phase_of, shutdown_plan
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import alias, is_alive, receive, unalias
-from zmqcluster.runtime.subscribers import Lagged, publish_locally
+from zmqcluster.runtime.subscribers import Lagged, Subscribers, publish_locally
 
 log = logging.getLogger("zmqcluster.cluster")
 
-KIND = "zmqcluster.groups"  # before the colon in the local name of every replica
+KIND = "zmqcluster.groups"  # the part before the colon in the local name of every replica
 LEAVING = "leaving"  # begins the call that announces the drain of one member
 
 Pids = Pid | Iterable[Pid]
@@ -67,11 +69,11 @@ class GroupsServer(MapReplica):
         self._memberships = self.run_map(name, Memberships(current_pid(), digest_ms=node().timing.digest_ms))
         self._routes = GroupRoutes(scheduler, name, self._memberships, node().timing)
         scheduler.routes[name] = self._routes
-        picker = self._memberships.picker  # after a crash, that of the replica before
+        picker = self._memberships.picker  # after a crash, this is the picker of the previous replica
         is_stopping = phase_of(scheduler) == "stopping"
         is_picking = picker.profile_of(scheduler.node).is_picking
         picker.set_profile(scheduler.node, NodeProfile(labels, is_stopping, is_picking))
-        self._missing_labels: set[str] = set()  # those that the log has named
+        self._missing_labels: set[str] = set()  # the labels that the log has named
         self._drain = MemberDrain(name.partition(":")[2], self._memberships, self._announce_stop)
         shutdown_plan(scheduler).drains[name] = self._drain.begin
 
@@ -483,3 +485,61 @@ def _drop_events(ref: Ref) -> None:
             # A receive with timeout 0 never suspends, so it runs without await.
             with suppress(StopIteration):
                 next(receive(is_event, timeout_s=0).__await__())
+
+
+# --- routes
+
+
+class GroupRoutes(ScopeRoutes):
+    """The routes of the scope ``name``, which follow the view of ``core``.
+
+    A broadcast goes to each node that has members of the group, or may have some.
+
+    The members of a node arrive a round trip after its session has begun. Until then it gets the broadcasts to all
+    groups. So does a hidden node, whose members are in no other node's view.
+    """
+
+    def __init__(self, scheduler: Scheduler, name: str, core: Memberships, timing: Timing) -> None:
+        super().__init__(scheduler, name)
+        self._core = core
+        self._greeting_s_max = timing.hung_ms / 1000  # a node whose replica has not greeted by then has none
+        self._started_s = 0.0 if self.driver is None else self.driver.now_s()
+        core.watch_groups(self.invalidate)
+
+    def find_receivers(self, key: Key) -> tuple[Subscribers, ...]:
+        members = self._core.view.get(key, {}).get(self._core.me.node)
+        if members is None:
+            return ()
+        return (Subscribers(("groups", self.scope.partition(":")[2], decode_key(key)), members.listed()),)
+
+    def has_receivers(self) -> bool:
+        return self._core.has_own_entries
+
+    def all_subscribers(self) -> list[Subscribers]:
+        return [subscribers for group in self._core.view for subscribers in self.find_receivers(group)]
+
+    def choose_links(self, route: Route, publishing: Publishing) -> None:
+        nodes = self._core.view.get(route.key, {})
+        now_s = publishing.now_s()
+        with_members, hidden, unknown = [], [], []
+        for link in publishing.links.values():
+            if not link.interest.may_run(self.scope) and link.node not in nodes:
+                continue
+            if link.is_hidden:
+                if link.account.gets_broadcasts:
+                    hidden.append(link)
+            elif link.node in nodes:
+                with_members.append(link)
+            elif self._has_unknown_members(link, now_s):
+                unknown.append(link)
+        links = (*with_members, *hidden, *unknown)
+        if unknown:  # no event ends that, so the links are chosen again for the next broadcast
+            route.set_links(links, must_encode=bool(with_members))
+        else:
+            route.set_links(links, must_encode=bool(with_members), version=publishing.links_version)
+
+    def _has_unknown_members(self, link: Link, now_s: float) -> bool:
+        if self._core.has_merged(link.node):
+            return False
+        is_recent = now_s < max(link.up_s, self._started_s) + self._greeting_s_max
+        return is_recent or link.node in self._core.readers()

@@ -18,28 +18,42 @@ whether it reads too slowly, its node does, its node was not connected, or it ha
 Source: Phoenix.PubSub. ``Groups`` list their members, and send only to nodes that have some.
 """
 
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from functools import lru_cache, partial
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from weakref import ref
 
-from zmqcluster.cluster.pubsub.listener import Listener
-from zmqcluster.cluster.pubsub.restarts import restarts_of
 from zmqcluster.cluster.pubsub.server import PubSubTree
 from zmqcluster.cluster.pubsub.subscription import MailboxSubscription, check_topic
 from zmqcluster.cluster.pubsub.topics import KIND, Topics, topics_of
 from zmqcluster.cluster.replica_keys import replica_name
-from zmqcluster.core import current_scheduler, relay_send
+from zmqcluster.core import Arrival, Gap, MailboxReader, Scheduler, at_end, current_scheduler, relay_send
 from zmqcluster.core import self as current_pid
-from zmqcluster.errors import ConfigError, LinkBusy, NotInProcess, UsageError
+from zmqcluster.errors import ClusterError, ConfigError, LinkBusy, NotInProcess, ProcessExit, ServerExited, UsageError
+from zmqcluster.exits import Killed, Shutdown, is_expected
 from zmqcluster.ids import NodeName, Pid
+from zmqcluster.network.protocol.restart_policy import PERMANENT, TEMPORARY
 from zmqcluster.otp.child_spec import ChildSpec
 from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.registry_table import TABLES, RegistrySettings
 from zmqcluster.otp.server.start import start_server
+from zmqcluster.otp.supervision.lineage import ChildProcess, child_of
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER, on_subscribed
+from zmqcluster.runtime.broadcasts.protocol.ledger import forget_oldest
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.overload import report_overload
+from zmqcluster.runtime.process import exit, set_label, spawn
+from zmqcluster.runtime.subscribers import Pattern, gap_notice, gaps_of
+from zmqcluster.support.node_local import ScopedKeys
 
 registry_of = lru_cache(256)(partial(Registry, keys="duplicate"))  # creating a handle is slow, keeping it is cheap
+
+LEFT = Shutdown("the listener has left")
+NOTHING = object()
+
+ABSENCES_MAX = 100_000  # subscriptions of crashed servers that are remembered
 
 
 class PubSub:
@@ -272,3 +286,214 @@ class PubSub:
 
     def __repr__(self) -> str:
         return f"PubSub({self.scope!r})"
+
+
+# --- listening without a process
+#
+# For code that is not a process, a process subscribes in its place. The messages wait in that process's mailbox, so the
+# bounds of all subscribers apply, and losses arrive as ``Lagged``. The reader takes them from there itself, and the
+# process only wakes it: see native/process/mailbox_reader.pxi.
+
+
+class Listener(AsyncIterator[Any]):
+    """The messages of a topic or pattern, from the start of ``async with`` until its end. ``listen`` returns it."""
+
+    def __init__(self, topic: str, subscribe: Callable[[], Awaitable[None]]) -> None:
+        self._topic = topic
+        self._subscribe = subscribe
+        self._pid: Pid | None = None
+        self._reader = MailboxReader()
+        self._has_news = asyncio.Event()
+        self._last_messages: deque[Any] = deque()  # the messages that were unread when the PubSub stopped
+        self._error: Exception | None = None
+        self._has_left = False
+        self._is_in_turn = False  # other tasks have not run since ``_begin_turn``
+
+    @property
+    def pid(self) -> Pid:
+        """The subscribed process, which exits with the block: for ``Presence.track`` and ``broadcast_from``."""
+        if self._pid is None:
+            raise self._not_entered()
+        return self._pid
+
+    async def __aenter__(self) -> Self:
+        if self._pid is not None:
+            raise UsageError("a listener is used once: call listen() again")
+        self._pid = spawn(self._wake_reader)
+        at_end(self._pid, Listener, self._on_exit)
+        try:
+            await self._has_news.wait()
+            if self._error is not None:
+                raise self._error
+        except BaseException:
+            await self.__aexit__()
+            raise
+        # Earlier messages are skipped, so that what the block reads first, such as Presence.list, overlaps with none.
+        self._reader.open(self._pid)
+        gaps_of(current_scheduler()).forget(self._pid)
+        self._begin_turn()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._has_left = True
+        self._reader.close()
+        self._last_messages.clear()
+        self._has_news.set()
+        exit(self.pid, LEFT)
+
+    async def __anext__(self) -> Any:
+        """Return the next message. Raises ServerExited if the PubSub has stopped on this node."""
+        while (message := self._reader.take(NOTHING)) is NOTHING:
+            if self._last_messages:
+                return self._last_messages.popleft()
+            await self._wait()
+        return message
+
+    async def _wait(self) -> None:
+        """Wait for a message. If there is one already, let other tasks run, unless they just have."""
+        if self._pid is None:
+            raise self._not_entered()
+        if self._has_left:
+            raise StopAsyncIteration
+        if self._error is not None:
+            raise self._error
+        if self._reader.has_messages:
+            # The reader's time also passes while the task awaits something else. A wait for that reason alone would
+            # be cancelled by `asyncio.timeout(0)`, and a task that polls would never get the message.
+            if self._is_in_turn:
+                await asyncio.sleep(0)
+            self._begin_turn()
+        else:
+            self._has_news.clear()
+            await self._has_news.wait()  # no turn begins here: that would cost a callback for each single message
+        self._reader.renew()
+
+    def _begin_turn(self) -> None:
+        self._is_in_turn = True
+        asyncio.get_running_loop().call_soon(self._end_turn)
+
+    def _end_turn(self) -> None:
+        self._is_in_turn = False
+
+    async def _wake_reader(self) -> None:
+        """The function of the subscribed process."""
+        set_label(f"listener to {self._topic!r}")
+        try:
+            await self._subscribe()
+            while True:
+                self._has_news.set()
+                await Arrival()
+        except ClusterError as error:  # the PubSub does not run here, or the topic cannot be sent
+            self._error = error
+        except ProcessExit as ended:
+            self._last_messages.extend(self._reader.take_all())
+            self._error = self._lost(ended.reason)
+            raise
+
+    def _on_exit(self, _: Pid) -> None:
+        self._reader.close()
+        self._error = self._error or self._lost(Killed())
+        self._has_news.set()
+
+    def _lost(self, reason: Any) -> ServerExited:
+        return ServerExited(f"the subscription to {self._topic!r}", reason)
+
+    def _not_entered(self) -> UsageError:
+        return UsageError("write `async with pubsub.listen(topic) as messages:`, and in it `async for … in messages`")
+
+    if not TYPE_CHECKING:  # only for the error message; type checkers should reject both uses
+
+        def __await__(self):
+            raise self._not_entered()
+
+        __iter__ = __await__
+
+
+# --- restarts of subscribers
+
+
+RESTARTS: ScopedKeys[SubscriberRestarts] = ScopedKeys("pubsub.restarts:")
+
+
+class SubscribedServer(NamedTuple):
+    process: Any
+    child: ChildProcess
+    keys: set[Hashable]  # the keys of its subscriptions
+
+
+def restarts_of(scheduler: Scheduler, name: str) -> SubscriberRestarts:
+    """Return the record of restarts. It outlasts the PubSub ``name``, whose crash also restarts its subscribers."""
+    if RESTARTS[name] not in scheduler.node_local:
+        scheduler.node_local[RESTARTS[name]] = SubscriberRestarts(scheduler, name)
+    return scheduler.node_local[RESTARTS[name]]
+
+
+class SubscriberRestarts:
+    """Gives a restarted server ``Lagged`` for the broadcasts of one PubSub that the server has missed.
+
+        subscribed ──the server crashes──> absent ──its next instance subscribes──> ``Lagged``, unless all was quiet
+
+    Nothing counts the broadcasts of each topic, so any message in the old mailbox, and any broadcast of the scope
+    since, may have been one that the server has missed. The count of its ``Lagged`` is therefore 0.
+    """
+
+    def __init__(self, scheduler: Scheduler, name: str) -> None:
+        self._scheduler = scheduler
+        self._name = name
+        self._servers: dict[Pid, SubscribedServer] = {}
+        # By the path of a server and a key, the traffic at its exit. It is None if a gap is certain.
+        self._absences: dict[tuple[Hashable, Hashable], Hashable] = {}
+
+    def on_subscribed(self, subscription: MailboxSubscription) -> None:
+        """Call this in the process that has subscribed."""
+        scheduler = self._scheduler
+        pid = current_pid()
+        if pid not in self._servers:
+            if scheduler.server_of(pid) is None or (child := child_of(pid)).parent is None:
+                return
+            self._servers[pid] = SubscribedServer(asyncio.current_task(), child, set())
+            at_end(pid, self, self._on_exit)
+        self._servers[pid].keys.add(subscription.key)
+        if self._absences:  # a supervisor learns the pid of its child only after a plain ``init``
+            scheduler.loop.call_soon(self._report, pid, subscription, self._traffic(), context=scheduler.context.copy())
+
+    def _report(self, pid: Pid, subscription: MailboxSubscription, traffic: Hashable) -> None:
+        server = self._servers.get(pid)
+        if server is None or subscription.key not in server.keys:
+            return
+        place = (server.child.lineage().path, subscription.key)
+        if place not in self._absences:
+            return
+        earlier_traffic = self._absences.pop(place)
+        if earlier_traffic is None or earlier_traffic != traffic:
+            topic = Pattern(subscription.topic) if subscription.is_pattern else subscription.topic
+            notice = gap_notice(("pubsub", self._name.partition(":")[2], topic), Gap(0, "lost"))
+            self._scheduler.deliver_unpaused(pid, notice)
+
+    def on_unsubscribed(self, subscription: MailboxSubscription) -> None:
+        """Call this in the process that has unsubscribed."""
+        if (server := self._servers.get(current_pid())) is not None:
+            server.keys.discard(subscription.key)
+
+    def _on_exit(self, pid: Pid) -> None:
+        server = self._servers.pop(pid)
+        lineage = server.child.lineage()
+        restart_type = lineage.restart_type_of(pid)
+        has_failed = not is_expected(server.process.result()) and restart_type != TEMPORARY
+        if has_failed or restart_type == PERMANENT or lineage.expects_restart:
+            traffic = None if server.process.describe()["queued"] else self._traffic()
+            for key in server.keys:
+                place = (lineage.path, key)
+                self._absences[place] = None if place in self._absences else traffic
+                forget_oldest(self._absences, ABSENCES_MAX)
+
+    def _traffic(self) -> Hashable:
+        """Return a value that changes with each broadcast, or None if this node does not get all of them."""
+        topics: Topics | None = self._scheduler.routes.get(self._name)
+        if topics is None or topics.subscribers is None or topics.subscribers.is_routed:
+            return None
+        if topics.driver is None:  # a node without a name does not count its broadcasts
+            return None
+        received = [link.account.received.copy().get(self._name) for link in topics.addressing.links.values()]
+        links_version = topics.driver.publishing.links_version
+        return ref(topics.subscribers), topics.published.totals(), links_version, *received

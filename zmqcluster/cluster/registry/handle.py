@@ -19,9 +19,8 @@ from typing import Any, Final
 
 from zmqcluster.cluster.map_replica import pause_writer, stale_names
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
-from zmqcluster.cluster.registry.registration import register_name, unregister_name
 from zmqcluster.cluster.registry.server import PREFIX, RegistryServer, Resolve
-from zmqcluster.cluster.registry.via import RegistryVia
+from zmqcluster.cluster.registry.via import RegistryVia, register_name, unregister_name
 from zmqcluster.cluster.replica import notify_replica, replica_core, running_replica
 from zmqcluster.cluster.replica_keys import REGISTRIES, replica_name
 from zmqcluster.cluster.shared_keys import check_shared_key

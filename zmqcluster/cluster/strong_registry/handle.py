@@ -21,7 +21,7 @@ from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES, replica_name
 from zmqcluster.cluster.shared_keys import check_shared_key
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
-from zmqcluster.cluster.strong_registry.protocol.lock_names import lock_name
+from zmqcluster.cluster.strong_registry.protocol.lease_messages import lock_name
 from zmqcluster.cluster.strong_registry.server import PREFIX, ClaimWithdrawn, StrongRegistryServer, Ticket
 from zmqcluster.core import current_scheduler, encode, message
 from zmqcluster.core import self as current_pid

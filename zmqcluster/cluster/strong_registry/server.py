@@ -19,18 +19,15 @@ from zmqcluster import core
 from zmqcluster.cluster.map_replica import MapReplica
 from zmqcluster.cluster.replica import SUCCESSOR_S, PeerMessage, running_replica
 from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES
-from zmqcluster.cluster.strong_registry.etcd.voter import ETCD, SILENCE_MS_MIN, EtcdVoter
-from zmqcluster.cluster.strong_registry.lease_expiry import NOT_RENEWED, LeaseExpiry
-from zmqcluster.cluster.strong_registry.lease_file import LeaseFile
-from zmqcluster.cluster.strong_registry.peer_processes import PeerProcesses
+from zmqcluster.cluster.strong_registry.etcd_voter import ETCD, SILENCE_MS_MIN, EtcdVoter
+from zmqcluster.cluster.strong_registry.lease_expiry import NOT_RENEWED, LeaseExpiry, ThreadLease
+from zmqcluster.cluster.strong_registry.peer_processes import LeaseFile, PeerProcesses
 from zmqcluster.cluster.strong_registry.protocol.claims import LeaseEnding, NameHeld
 from zmqcluster.cluster.strong_registry.protocol.held_names import OF_STRONG_NAMES, HeldNames
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
-from zmqcluster.cluster.strong_registry.protocol.lease_messages import BATCH_MAX, LeaseBatch
-from zmqcluster.cluster.strong_registry.protocol.lock_names import user_key
+from zmqcluster.cluster.strong_registry.protocol.lease_messages import BATCH_MAX, LeaseBatch, user_key
 from zmqcluster.cluster.strong_registry.protocol.strong_names import OtherVoters, StrongNames
 from zmqcluster.cluster.strong_registry.protocol.voter import HeartbeatCounted, LeaseStarted, LeaseTooLong
-from zmqcluster.cluster.strong_registry.thread_lease import ThreadLease
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.core import NoReply, call, message
 from zmqcluster.errors import DecodeError, NoProcessError, Refusal, UsageError
 from zmqcluster.exits import is_expected
@@ -269,7 +266,7 @@ class StrongRegistryServer(MapReplica):
                 *(backend, self._scope, self._me.node, self._limits),
                 lambda answer: scheduler.deliver(dest, EtcdAnswer(answer)),
             )
-            self._strong.leases.attach_outside_voter(etcd)
+            self._strong.leases.outside_voter = etcd
             if self._lease.table is not None:
                 etcd.renew_while_blocked(self._lease.table, partial(self._lease.acks_of, ETCD))
         self._act(self._strong.on_node_up(ETCD, self.now_ms()))
@@ -287,7 +284,7 @@ class StrongRegistryServer(MapReplica):
 
     def _close_etcd(self) -> Awaitable[None] | None:
         etcd = self._etcd
-        self._strong.leases.detach_outside_voter()
+        self._strong.leases.outside_voter = None
         return None if etcd is None else etcd.close(self._node.scheduler.is_alive)
 
     def _abandon_core(self, _: Pid | None = None) -> None:

@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, Unpack, c
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import replica_core
 from zmqcluster.cluster.replica_keys import SUPERVISORS, replica_name
-from zmqcluster.cluster.supervisor.joining import MailboxBarrier, wait_until_joined
 from zmqcluster.cluster.supervisor.make_spec import checked_id, make_spec
 from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import WAITING, ReplicatedChildSpec
@@ -42,7 +41,15 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     RestartLimitReached,
     RetryLater,
 )
-from zmqcluster.cluster.supervisor.server import MAX_CHILDREN, PREFIX, HostOptions, SupervisorServer, Terminate
+from zmqcluster.cluster.supervisor.server import (
+    MAX_CHILDREN,
+    PREFIX,
+    HostOptions,
+    MailboxBarrier,
+    SupervisorServer,
+    Terminate,
+    wait_until_joined,
+)
 from zmqcluster.core import call, current_scheduler, message, work_at
 from zmqcluster.errors import (
     CallTimeout,

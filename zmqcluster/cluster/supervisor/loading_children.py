@@ -5,7 +5,9 @@
 No child needs a coroutine that waits for its state, so durable children fail over as fast as others.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator
+from typing import Protocol
 
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_CHILDREN_MAX
 from zmqcluster.core import Scheduler, UndroppableMessage, current_scheduler
@@ -15,9 +17,13 @@ from zmqcluster.otp.server.durability import Durability, LoadedState
 from zmqcluster.runtime.process import send
 
 RELOAD_S = 1.0  # delay between attempts to load a state whose replicas are unreachable
-STEP_S_MAX = 0.005  # of one batch: an ``init`` may block the event loop
+STEP_S_MAX = 0.005  # the time for one batch of starts: an ``init`` may block the event loop
 
 Start = Callable[[LoadedState | None], Pid | None]  # None: the child loads its state by itself
+
+LATE_MAX = 5_000  # waiting requests while the store is slow; each takes about 2 KB, and its worker 4 KB later
+WAITING_MAX = 25_000  # waiting requests while the store answers in time
+RECOUNT_MS = 100  # minimum time between two recounts, which remove the children that have started
 
 
 class StatesLoaded(UndroppableMessage):
@@ -73,3 +79,52 @@ class LoadingChildren:
         del self.loaded[:count]
         if self.loaded:
             send(self.supervisor, StatesLoaded())
+
+
+# --- load shedding
+
+
+class StateLoads(Protocol):
+    """The loads of durable states on this node."""
+
+    @property
+    def has_loads(self) -> bool:
+        """Whether any state is being loaded."""
+        ...
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the store is slow to answer."""
+        ...
+
+
+class WaitingStarts:
+    """Limits the requests that wait for a child to start while states are being loaded.
+
+    The requests are counted by child. Finished ones are removed lazily, which adds no cost to a start.
+
+    Args:
+        is_starting: whether the child with this id has been requested, and does not run yet.
+    """
+
+    def __init__(self, is_starting: Callable[[str], bool]) -> None:
+        self.count = 0
+        self._is_starting = is_starting
+        self._counts: Counter[str] = Counter()
+        self._recount_ms = 0
+
+    def admit(self, child_id: str, loads: StateLoads, now_ms: int) -> bool:
+        """Count a request; False if there is no room for it."""
+        if not loads.has_loads:
+            self._counts.clear()
+            self.count = 0
+            return True
+        count_max = LATE_MAX if loads.is_late else WAITING_MAX
+        if self.count >= count_max and now_ms >= self._recount_ms:
+            self._counts = Counter({each: count for each, count in self._counts.items() if self._is_starting(each)})
+            self.count, self._recount_ms = self._counts.total(), now_ms + RECOUNT_MS
+        if self.count >= count_max:
+            return False
+        self._counts[child_id] += 1
+        self.count += 1
+        return True

@@ -17,7 +17,6 @@ from zmqcluster import telemetry
 from zmqcluster.cluster.registry.via import RegistryVia
 from zmqcluster.cluster.replica import Flush, PeerMessage, Replica, core_before
 from zmqcluster.cluster.replica_keys import SUPERVISORS
-from zmqcluster.cluster.supervisor.checked_placement import CheckedPlacement
 from zmqcluster.cluster.supervisor.child_processes import (
     PROCESSES,
     ChildProcesses,
@@ -25,14 +24,15 @@ from zmqcluster.cluster.supervisor.child_processes import (
     ShutdownTimeout,
     SpawnFailed,
 )
-from zmqcluster.cluster.supervisor.joining import MailboxBarrier, begin_join
-from zmqcluster.cluster.supervisor.loading_children import StatesLoaded
+from zmqcluster.cluster.supervisor.loading_children import StatesLoaded, WaitingStarts
+from zmqcluster.cluster.supervisor.placement import CheckedPlacement
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import STEP_ENDS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, WAITING, ChildRecord, is_spec
 from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure, StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.child_updates import LargeUpdate, UnsentMessages
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostProfile
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, Uniform, UniformQuorum
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
@@ -55,7 +55,6 @@ from zmqcluster.cluster.supervisor.singleton_listings import (
     ListingChanged,
     SingletonListings,
 )
-from zmqcluster.cluster.supervisor.waiting_starts import WaitingStarts
 from zmqcluster.core import (
     STATE_WRITER,
     Call,
@@ -64,6 +63,7 @@ from zmqcluster.core import (
     LocalMessage,
     NoReply,
     UndroppableMessage,
+    at_end,
     current_scheduler,
     message,
 )
@@ -78,16 +78,23 @@ from zmqcluster.network.protocol.node_events import Gossip
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.otp.backoff import Backoff
 from zmqcluster.otp.supervision.child_processes import NotStarted, Started
+from zmqcluster.runtime.barrier import Barrier
+from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
+from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.current_node import node as current_node
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import monitor, receive, send, trap_exits
+from zmqcluster.support.node_local import ScopedKeys
 
 log = logging.getLogger("zmqcluster.cluster")
 
-PREFIX = SUPERVISORS.prefix  # of the names under which replicas are registered
+PREFIX = SUPERVISORS.prefix  # the prefix of the names under which replicas are registered
 MAX_CHILDREN = "max_children"  # first part of the failure reason when a node is at its limit
 NO_REPLY = NoReply()
 STEP_RECORDS_MAX = 5_000  # records freed per turn at shutdown
+
+JOINS: ScopedKeys[asyncio.Task[None]] = ScopedKeys("zmqcluster.joining:")  # by scope, until the replica has joined
 
 
 register_signal(Ensure, "children.ensure")
@@ -141,7 +148,7 @@ class SupervisorServer(Replica):
     A subclass may override ``start_process``, ``belongs_elsewhere`` and ``stop_to_move``, as that of ``Workers`` does.
     """
 
-    BATCH_S = 0.003  # under load; about 50 children start in this time
+    BATCH_S = 0.003  # the delay of a batch under load; about 50 children start in this time
 
     def flush_now(self) -> None:
         self._processes.flush_names()
@@ -497,7 +504,7 @@ class SupervisorServer(Replica):
 
 
 CHILD_REPORTS = (Exit, ShutdownTimeout, NotStarted, SpawnFailed)
-STALE = (Tick, Flush, ReconcileStep, StatesLoaded, Departing, Vacate, PeerMessage, Gossip)  # once this replica ends
+STALE = (Tick, Flush, ReconcileStep, StatesLoaded, Departing, Vacate, PeerMessage, Gossip)  # dropped at the end
 
 
 def _is_for_shutdown(message: Any) -> bool:
@@ -508,3 +515,67 @@ def _is_for_shutdown(message: Any) -> bool:
     if isinstance(message, Call):
         return isinstance(message.request, Ensure | Terminate | MailboxBarrier)
     return isinstance(message, CHILD_REPORTS + STALE)
+
+
+# --- joining
+
+
+class MailboxBarrier(LocalMessage):
+    """Request to reply when the messages before this one are handled."""
+
+
+def begin_join(scope: str, members: SupervisorMembers) -> None:
+    """Let a replica hear from its peers before callers on its node may start or terminate a child.
+
+    Call this in the ``init`` of the replica. The join ends with the replica.
+
+        the node has tried the peers that discovery lists ──> each connected peer has answered one call ──> joined
+
+    A peer greets the replica before that answer, and the replica then waits for the peer's records by itself. A peer
+    that does not run this supervisor refuses the call, which is an answer too.
+
+    A replica answers its peers while it joins, so nodes that start together do not wait for each other. A request from
+    another node waits only for the members that this replica has heard of, because that node has joined before it asks.
+    """
+    scheduler = current_scheduler()
+    if not (_is_connecting() or _peers()):
+        return
+    members.is_joining = True
+    join = scheduler.node_local[JOINS[scope]] = scheduler.loop.create_task(_join(SUPERVISORS.prefix + scope))
+
+    def on_end(_: object) -> None:
+        members.is_joining = False
+        if scheduler.node_local.get(JOINS[scope]) is join:
+            scheduler.node_local.pop(JOINS[scope])
+
+    join.add_done_callback(on_end)
+    at_end(current_pid(), begin_join, lambda _: join.cancel())
+
+
+async def wait_until_joined(scope: str) -> None:
+    """Wait until this node's replica has heard from its peers, or the silence timeout has passed since its start."""
+    while (join := current_scheduler().node_local.get(JOINS[scope])) is not None:
+        await asyncio.wait([join])
+
+
+def _is_connecting() -> bool:
+    driver = current_scheduler().node_local.get(BROADCAST_DRIVER)
+    return driver is not None and driver.stopping.is_joining()
+
+
+def _peers() -> list[str]:
+    return [peer for peer in node().connected_nodes() if not node().is_client(peer)]
+
+
+async def _join(name: str) -> None:
+    scheduler, timing = current_scheduler(), node().timing
+    deadline_s = scheduler.loop.time() + timing.silence_ms / 1000
+    connect_s = max(timing.silence_ms - timing.round_trip_ms, timing.suspect_ms) / 1000  # the rest is for the answers
+    await wait_until(lambda: not _is_connecting(), connect_s)
+
+    async def ask(peer: str) -> object:
+        await scheduler.call_internal(name, MailboxBarrier(), None, None)  # the replica has greeted the peer by then
+        return await scheduler.call_internal((name, peer), (), None, "$get_statistics")
+
+    with Barrier({peer: ask(peer) for peer in _peers()}) as barrier:
+        await barrier.wait(deadline_s - scheduler.loop.time())

@@ -2,7 +2,7 @@
 
     children = [names, workers, zc.Singleton(workers, "scheduler", Scheduler, name=names.via("scheduler"))]
 
-When a node has heard from its peers (see joining.py), it ensures the child, and retries until that succeeds. From then
+When a node has heard from its peers (see server.py), it ensures the child, and retries until that succeeds. From then
 on the cluster supervisor keeps it running on some node, with the class and arguments that this node lists: see
 singleton_listings.py.
 Source: the ``highlander`` library for Elixir.

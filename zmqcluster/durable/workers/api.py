@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Unpack
 
 from zmqcluster.cluster.supervisor.handle import ClusterSupervisor, ManyOptions
 from zmqcluster.cluster.supervisor.make_spec import ChildSettings, checked_id
-from zmqcluster.cluster.supervisor.protocol.placement import Affinity, OnLabels
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX, Affinity, OnLabels
 from zmqcluster.core import HandleSource
 from zmqcluster.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.durable.jobs.attempt import JobFunction

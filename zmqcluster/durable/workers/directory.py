@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from zmqcluster.cluster.replica_keys import REGISTRIES
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.core import WorkerLookup, current_scheduler
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.shards.shard import LocalShards, ShardedLayout, address_prefix

@@ -8,7 +8,7 @@ import math
 import sys
 from typing import Any
 
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.core import CallMethod, CastMethod, running_state
 from zmqcluster.durable.mail.letter import post
 from zmqcluster.durable.state.agenda import misfit

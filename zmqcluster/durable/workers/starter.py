@@ -29,7 +29,7 @@ from zmqcluster.cluster.supervisor.handle import (
     ManyOptions,
     start_each,
 )
-from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
+from zmqcluster.cluster.supervisor.protocol.placement import count_of
 from zmqcluster.core import SLOW_STARTS_CAUSE, current_scheduler, hash64
 from zmqcluster.durable.state.peer_requests import ask_any
 from zmqcluster.errors import (

@@ -6,7 +6,7 @@ also starts the periodic scan of the store, and the search for jobs that wait fo
 
 from typing import Any
 
-from zmqcluster.cluster.supervisor.joining import JOINS
+from zmqcluster.cluster.supervisor.server import JOINS
 from zmqcluster.core import LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer

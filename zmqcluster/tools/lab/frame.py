@@ -15,7 +15,7 @@ from itertools import combinations
 from zmqcluster.cluster.registry.protocol.unique_names import UniqueNames
 from zmqcluster.cluster.replica_keys import REGISTRIES, STRONG_REGISTRIES
 from zmqcluster.cluster.strong_registry.protocol.held_names import HeldNames
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.entries import PID
 from zmqcluster.network.protocol.replication.keys import decode_key

@@ -39,7 +39,7 @@ async def find_children(text: str, count: int) -> list[ChildPlace]:
     """
     found: list[ChildPlace] = []
     for scope, supervisor in SUPERVISORS.items(current_scheduler().node_local):
-        from zmqcluster.cluster.supervisor.protocol.shard_placement import (
+        from zmqcluster.cluster.supervisor.protocol.placement import (
             SHARD_PREFIX,  # slow, unless a supervisor runs
         )
 

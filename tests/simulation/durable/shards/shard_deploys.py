@@ -23,7 +23,7 @@ from unittest import mock
 
 import zmqcluster as zc
 from tests.simulation.durable.durable_campaign import JOIN_MS_MAX, here
-from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of
+from zmqcluster.cluster.supervisor.protocol.placement import count_of
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.switch import server

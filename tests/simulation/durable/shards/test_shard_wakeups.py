@@ -10,7 +10,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.layouts import node_of
-from zmqcluster.cluster.supervisor.protocol.shard_placement import shard_id
+from zmqcluster.cluster.supervisor.protocol.placement import shard_id
 from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.workers import due_scan, inbox_scan
 from zmqcluster.durable.workers.directory import directory_of

@@ -23,7 +23,7 @@ from tests.simulation.durable.shards.sharded_workers import (
     running,
     starts,
 )
-from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
+from zmqcluster.cluster.supervisor.protocol.placement import count_of, shard_id
 from zmqcluster.core import STATE_WRITER, encode
 from zmqcluster.durable.workers.call import CallRetries
 from zmqcluster.durable.workers.directory import directory_of

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from zmqcluster.cluster.strong_registry.lease_file import LeaseFile
+from zmqcluster.cluster.strong_registry.peer_processes import LeaseFile
 
 VOTER, PEER = "a@127.0.0.1:7101", "b@127.0.0.1:7102"
 

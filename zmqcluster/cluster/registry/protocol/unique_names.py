@@ -18,20 +18,12 @@ from collections.abc import Callable
 from typing import Any
 
 from zmqcluster.cluster.registry.protocol.bulk_merge import are_plain, show_unshared
-from zmqcluster.cluster.registry.protocol.precedence import (
-    are_runs_of_one_child,
-    is_child,
-    life_of,
-    outranks,
-    precedence,
-    rank_before,
-)
 from zmqcluster.cluster.registry.protocol.registrar import Registrar
 from zmqcluster.errors import AlreadyRegistered, NotHeld, NotRegistered
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Send
 from zmqcluster.network.protocol.replication.entries import KEY, PID, RANK, TIME, VALUE, Change, Entry
-from zmqcluster.network.protocol.replication.hybrid_clock import HybridClock
+from zmqcluster.network.protocol.replication.hybrid_clock import COUNT_BITS, HybridClock
 from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key
 from zmqcluster.network.protocol.replication.replicated_map import DIGEST_MS, ReplicatedMap
 from zmqcluster.network.protocol.replication.replication_messages import StreamHello, ValuesUpdate
@@ -40,8 +32,11 @@ from zmqcluster.network.protocol.replication.stream_copy import StreamCopy
 from zmqcluster.network.protocol.replication.undecoded_entries import EntryUndecoded, is_visible
 from zmqcluster.support.frozen import frozen
 
-ENDED_LIVES_MAX = 4  # per name
-ENDED_NAMES_MAX = 10_000  # the most recent are kept; older ones matter only to a node that was absent for that many
+ENDED_LIVES_MAX = 4  # lives of children that are remembered for each name
+ENDED_NAMES_MAX = 10_000  # the latest names are kept; older ones matter only to a node that missed that many
+
+SINCE_BITS = 20  # the low bits of a rank
+FIRST_GENERATION = 1  # ``since`` of a child that has never changed its node
 
 
 @frozen
@@ -84,7 +79,7 @@ class UniqueNames(ReplicatedMap):
         self.registrar: Registrar | None = None  # set while the driver runs
         self._clock = HybridClock()
         self.meta = SharedValues(me.node, self._clock)
-        self._ended_lives: dict[Key, tuple[int, ...]] = {}  # of children that were requested again, oldest first
+        self._ended_lives: dict[Key, tuple[int, ...]] = {}  # lives of children that were requested again, oldest first
         self._replaced: dict[Key, Pid] = {}  # the holder that a local child displaced; its entry is ignored
         self._winners: dict[Key, Pid] = {}  # the winner that was reported to a local child that lost the name
         self._stopping: dict[Pid, None] = {}  # local children with names that their supervisor is stopping
@@ -117,7 +112,7 @@ class UniqueNames(ReplicatedMap):
         if (name in self.view or name in self.hidden) and (held := self._present_entry(name)) is not None:
             if held[PID].node == self.me.node or not (self._is_one_child(name, held, entry) or outranks(entry, held)):
                 raise AlreadyRegistered(key, held[PID])
-            if name in self._own.entries.by_key:  # of a child that has lost it
+            if name in self._own.entries.by_key:  # the entry of a child that has lost the name
                 self._remove(name)
             self._replaced[name] = held[PID]
         if self.has_listeners or self.awaited or self.hidden:
@@ -268,7 +263,7 @@ class UniqueNames(ReplicatedMap):
         if not (self.has_listeners or self.awaited or self.hidden or copy.entries.undecoded):
             others = [each.entries.by_key for each in self._copies.values() if each is not copy]
             others.append(self._own.entries.by_key)
-            changes, latest = show_unshared(view, entries, others, changes)  # usually all
+            changes, latest = show_unshared(view, entries, others, changes)  # usually no change is left
         for change in changes:
             name = change[KEY]
             theirs = entries.get(name)
@@ -354,3 +349,56 @@ class UniqueNames(ReplicatedMap):
             self.view[name] = entry
         else:
             self.view.pop(name, None)
+
+
+# --- precedence: which entry holds a name
+
+
+def parse_rank(rank: int) -> tuple[int, int]:
+    """Return ``life`` and ``since`` of a rank."""
+    return rank >> SINCE_BITS, rank & (1 << SINCE_BITS) - 1
+
+
+def precedence(entry: Entry) -> tuple[int, int, int, Pid]:
+    """Return the sort key of entries for one name. The least entry holds the name.
+
+        rank 0               registered by a program              ordered by the time of the registration
+        rank life | since    a child of a cluster supervisor      ordered by the time at which it was first requested
+        rank ms | 0          chosen by ``resolve``                ordered before the entry that it was preferred to
+
+    Invariant: all nodes order two entries in the same way, including nodes of earlier releases.
+
+    The first registration wins. A child of a cluster supervisor is ordered by the time at which it was first requested,
+    wherever it runs now.
+    """
+    _, pid, _, time, rank = entry
+    if not rank:
+        return (time >> COUNT_BITS, 0, time, pid)
+    life_ms, since = parse_rank(rank)
+    return (life_ms, since, 0, pid)
+
+
+def life_of(entry: Entry) -> int:
+    """Return when the supervised child with this entry was first requested, or 0 for any other process."""
+    return parse_rank(entry[RANK])[0]
+
+
+def are_runs_of_one_child(one: Entry, other: Entry) -> bool:
+    """Whether a cluster supervisor will stop one of the two processes."""
+    return is_child(one) and is_child(other) and life_of(one) == life_of(other)
+
+
+def outranks(moved: Entry, held: Entry) -> bool:
+    """Whether ``moved`` is of a child that has changed its node, and was requested before the child of ``held``."""
+    return parse_rank(moved[RANK])[1] > FIRST_GENERATION and is_child(held) and life_of(moved) < life_of(held)
+
+
+def is_child(entry: Entry) -> bool:
+    """Whether a cluster supervisor has started the process."""
+    return parse_rank(entry[RANK])[1] > 0
+
+
+def rank_before(entry: Entry) -> int:
+    """Return the rank that precedes ``entry``."""
+    before_ms = precedence(entry)[0] - 1 or -1  # 0 would mean "no rank"
+    return before_ms << SINCE_BITS

@@ -11,12 +11,13 @@ voter is asked: its grant would only keep the name from others. Of the claims th
 the first alone: see ``WaitQueues``.
 """
 
-from collections.abc import Callable
+import heapq
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from enum import Enum
 from typing import Any
 
-from zmqcluster.cluster.strong_registry.protocol.claim import Claim, ClaimState
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     REQUESTS_MAX,
     ClaimId,
@@ -30,14 +31,54 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     NameRelease,
     NameReleased,
     NameRequest,
+    user_key,
 )
-from zmqcluster.cluster.strong_registry.protocol.lock_names import user_key
-from zmqcluster.cluster.strong_registry.protocol.voter_leases import LONG_AGO_MS, NEVER_MS, VoterLeases, agreed
-from zmqcluster.cluster.strong_registry.protocol.wait_queues import WaitQueues
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import (
+    LONG_AGO_MS,
+    NEVER_MS,
+    LeaseLimits,
+    VoterLeases,
+    agreed,
+)
 from zmqcluster.errors import AlreadyRegistered, NotRegistered, Refusal
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond, Send
 from zmqcluster.network.protocol.replication.keys import Key
+
+
+class ClaimState(Enum):
+    REQUESTED = "requested"
+    GRANTED = "granted"
+    HELD = "held"
+    ENDING = "ending"
+
+
+@dataclass(slots=True, eq=False)
+class Claim:
+    """The claim of the process ``pid`` to ``name``."""
+
+    name: Key
+    pid: Pid
+    value: Any
+    ref: Any  # for the reply to the caller
+    ticket: Any  # by which the caller withdraws the claim
+    until_ms: int | None  # None: the caller waits indefinitely
+    waits: bool  # whether the claim waits until the name is free
+    id: ClaimId
+    state: ClaimState = ClaimState.REQUESTED
+    token: int = 0
+    had_majority: bool = False  # whether a majority granted it in an earlier attempt
+    requester: Key | None = None  # processes of this node that name the same requester share a lock
+    tickets: dict[Pid, list[Any]] = field(default_factory=dict)  # by holder; one ticket for each acquisition
+    attempts: dict[str, int] = field(default_factory=dict)  # by voter, like the next three; 1 if missing
+    granted: dict[str, int] = field(default_factory=dict)
+    confirmed: dict[str, None] = field(default_factory=dict)
+    refused: dict[str, NameRefused] = field(default_factory=dict)
+    unasked: list[str] = field(default_factory=list)  # voters that know nothing of it yet
+
+    @property
+    def is_pending(self) -> bool:
+        return self.state in (ClaimState.REQUESTED, ClaimState.GRANTED)
 
 
 @dataclass(slots=True)
@@ -71,12 +112,12 @@ class Claims:
         self, owner: Pid, voters: VoterLeases, limits: LeaseLimits, now_ms: int, wall_ms: Callable[[], int]
     ) -> None:
         self.by_id: dict[ClaimId, Claim] = {}
-        self.held: dict[Key, Claim] = {}  # HELD or ENDING
+        self.held: dict[Key, Claim] = {}  # the claims that are HELD or ENDING
         self.of_pid: dict[Pid, dict[ClaimId, Claim]] = {}
         self._pending: dict[ClaimId, Claim] = {}
-        self._queues = WaitQueues()  # those behind the first of a queue are in neither ``by_id`` nor ``_pending``
-        self._sharing: dict[tuple[Key, Key], dict[ClaimId, Claim]] = {}  # not yet held, by lock and requester
-        self._partly_asked: dict[ClaimId, Claim] = {}  # those with ``unasked`` voters
+        self._queues = WaitQueues()  # claims behind the first of a queue are in neither ``by_id`` nor ``_pending``
+        self._sharing: dict[tuple[Key, Key], dict[ClaimId, Claim]] = {}  # claims not yet held, by lock and requester
+        self._partly_asked: dict[ClaimId, Claim] = {}  # the claims with ``unasked`` voters
         self._releases: dict[ClaimId, PendingRelease] = {}
         self._owner = owner
         self._voters = voters
@@ -184,7 +225,7 @@ class Claims:
         return self._take_effects()
 
     def _on_answer(self, claim: Claim, voter: str, message: Any, now_ms: int) -> None:
-        kind = type(message)  # patterns take twice as long
+        kind = type(message)  # a match statement takes twice as long
         if kind is NameGranted:
             if message.attempt == claim.attempts.get(voter, 1):
                 if claim.id in self._pending:
@@ -261,7 +302,7 @@ class Claims:
         if holder is None or not holder[2]:
             return None
         if claim.requester is not None and (own := self.by_id.get(holder[0])) and own.requester == claim.requester:
-            return None  # they share it in a moment
+            return None  # the claims will share the lock in a moment
         return holder[1]
 
     def _time_out(self, claim: Claim, now_ms: int) -> None:
@@ -295,7 +336,7 @@ class Claims:
             self._time_out(claim, now_ms)
         for claim in list(self._pending.values()):
             if claim.id not in self._pending:
-                continue  # it shares the lock of one before
+                continue  # it shares the lock of an earlier claim
             if claim.until_ms is not None and now_ms >= claim.until_ms:
                 self._time_out(claim, now_ms)
             elif self._is_stuck(claim, now_ms):
@@ -473,3 +514,74 @@ class Claims:
     def _take_effects(self) -> list[Effect]:
         effects, self._effects = self._effects, []
         return effects
+
+
+# --- wait queues
+
+
+@dataclass(slots=True)
+class WaitQueue:
+    """The claims that wait for one name. ``last_holder`` is what those before ``first`` have heard of it."""
+
+    first: Claim
+    behind: OrderedDict[ClaimId, Claim] = field(default_factory=OrderedDict)
+    last_holder: Pid | None = None
+
+
+class WaitQueues:
+    """The claims of one node that wait for a name, in the order in which they came.
+
+    ``queued`` has the claims that are behind the first of their queue.
+
+        name x    first: claim 7    behind it: 9, 12, 13 ...
+                  └─ requested      └─ no voter has heard of these
+
+    A voter tells each claim that it knows of every new holder. It knows one waiting claim of each node, so a hand-over
+    costs the same however many processes wait. The next claim is requested when the first gets the name, and so before
+    that releases it. It has kept its age, so the oldest claim of the cluster is still next.
+    Invariant: every claim that waits for its name and is not answered is in one queue. A queued claim holds nothing.
+    Source: cohort locks (Dice, Marathe, Shavit 2012), but the name is not passed on within the node.
+    """
+
+    def __init__(self) -> None:
+        self.of_name: dict[Key, WaitQueue] = {}
+        self.queued: dict[ClaimId, Claim] = {}
+        self._deadlines: list[tuple[int, ClaimId]] = []  # a heap; also of claims that are no longer queued
+
+    def add(self, claim: Claim) -> bool:
+        """Put ``claim`` at the end of the queue of its name; return whether it is the first."""
+        queue = self.of_name.get(claim.name)
+        if queue is None:
+            self.of_name[claim.name] = WaitQueue(claim)
+            return True
+        queue.behind[claim.id] = self.queued[claim.id] = claim
+        if claim.until_ms is not None:
+            if len(self._deadlines) > 2 * len(self.queued):
+                self._deadlines = sorted(each for each in self._deadlines if each[1] in self.queued)
+            heapq.heappush(self._deadlines, (claim.until_ms, claim.id))
+        return False
+
+    def remove(self, claim: Claim, holder: Pid | None) -> Claim | None:
+        """Remove ``claim``, which may have heard of a ``holder``; return the claim that is the first in its place."""
+        queue = self.of_name[claim.name]
+        if queue.first is not claim:
+            del queue.behind[claim.id], self.queued[claim.id]
+            return None
+        if not queue.behind:
+            del self.of_name[claim.name]
+            return None
+        _, queue.first = queue.behind.popitem(last=False)
+        del self.queued[queue.first.id]
+        queue.last_holder = holder or queue.last_holder
+        return queue.first
+
+    def expired(self, now_ms: int) -> Iterator[Claim]:
+        """Yield the queued claims that have timed out, for the caller to remove."""
+        while self._deadlines and self._deadlines[0][0] <= now_ms:
+            _, id = heapq.heappop(self._deadlines)
+            if id in self.queued:
+                yield self.queued[id]
+
+    def deadline_ms(self) -> int:
+        """Return a time before which no queued claim expires."""
+        return self._deadlines[0][0] if self._deadlines else NEVER_MS

@@ -11,10 +11,8 @@ The hello of a replica is the sign that its node runs this registry. No other no
 
 from typing import Any
 
-from zmqcluster.cluster.strong_registry.protocol.claim import Claim
-from zmqcluster.cluster.strong_registry.protocol.claims import NameHeld
-from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken, LeaseBatch, VoterList
-from zmqcluster.cluster.strong_registry.protocol.lock_names import is_lock
+from zmqcluster.cluster.strong_registry.protocol.claims import Claim, NameHeld
+from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken, LeaseBatch, VoterList, is_lock
 from zmqcluster.cluster.strong_registry.protocol.strong_names import FROM_VOTER, TO_VOTER, StrongNames
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit

@@ -16,13 +16,15 @@ from typing import Any, NamedTuple
 
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
-from zmqcluster.network.protocol.replication.keys import Key
+from zmqcluster.network.protocol.replication.keys import Key, decode_key, encode_key, key_bytes
 
-REQUESTS_MAX = 200  # per LeaseStart; a voter handles this many in a few milliseconds
+REQUESTS_MAX = 200  # requests per LeaseStart; a voter handles this many in a few milliseconds
 
 BATCH_MAX = 25  # messages per batch; the receiver handles them within a millisecond while the sender continues
 
 ClaimId = tuple[int, str, int]  # wall clock in ms, node, count; the least claim is the oldest
+
+LOCK = b"\xc1"  # begins the name of a lock; no encoded value begins with this byte
 
 
 @message(tag="strong.batch")
@@ -191,3 +193,23 @@ class VoterIdentity:
     """Etcd, where it votes, has reported its cluster id. This is a local message."""
 
     text: str
+
+
+# --- names of locks
+#
+# Locks are a separate namespace. A lock is held like a name, but no node publishes it, and no lookup finds it.
+
+
+def lock_name(key: Any) -> Key:
+    """Return the name of the lock ``key``. Raises EncodeError."""
+    encode_key(key)  # its error names the key
+    return LOCK + key_bytes(key)
+
+
+def is_lock(name: Key) -> bool:
+    return isinstance(name, bytes) and name.startswith(LOCK)
+
+
+def user_key(name: Key) -> Any:
+    """Return the key that the user gave for a name or a lock."""
+    return decode_key(name.removeprefix(LOCK) if isinstance(name, bytes) else name)

@@ -18,7 +18,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     ClaimId,
     GrantConfirmation,
@@ -37,7 +36,7 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     NameReleased,
     NameRequest,
 )
-from zmqcluster.cluster.strong_registry.protocol.voter_leases import NEVER_MS, majorities_meet
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import NEVER_MS, LeaseLimits, majorities_meet
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Send

@@ -1,33 +1,78 @@
-"""The voters as one node knows them: which are connected, and until when their grants count.
+"""The leases of one node with the voters of a strong registry, as that node sees them.
 
-Invariant: the lease of a grant ends ``lease_ms`` after the *sending* of the last renewal that its voter answered. That
-of a name ends when it has ended for so many that no majority is left.
+A *voter* is one of the few nodes that grant names. A node has one *lease* with each voter, which covers all names that
+the voter has granted to it. The node begins the lease with a ``LeaseStart`` in each session, and then sends a
+``LeaseRenewal`` at every interval. From the answers, this module works out how long the node may still hold a name.
 
-No caller waits for a voter outside the quickest majority, so requests to one that is blocked or too slow would pile up.
-Such a voter is *left behind*: it gets only renewals, and otherwise counts as not connected, until it answers in time or
-is needed for a majority. Its lease then starts again, as in a new session.
+Invariant: a lease ends ``lease_ms`` after the *sending* of the last renewal that its voter answered. A name is held for
+as long as the leases run with a majority of all voters, each of which has granted the name.
+
+A request goes first to the majority of voters that answers most quickly. No caller waits for the other voters, so
+requests to one that is blocked or too slow would pile up. Such a voter is *left behind*: it gets only renewals, and
+otherwise counts as not connected, until it answers in time or is needed for a majority. Its lease then starts again, as
+in a new session.
 """
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import LastToken, LeaseRenewal, LeaseRenewed
 from zmqcluster.errors import EtcdUnavailable, NoQuorum, Refusal
 from zmqcluster.network.protocol.effects import Effect, Send
+
+ENDLESS_MS = 10**12  # a lease of 30 years
 
 LONG_AGO_MS = -(1 << 60)
 NEVER_MS = 1 << 60
 UNHEARD_REQUESTS_MAX = 10_000  # claims and lookups since a voter was last heard; then it is left behind
 
 
+@dataclass(frozen=True, slots=True)
+class LeaseLimits:
+    """The intervals of the leases by which nodes hold strong names, all derived from ``silence_ms``.
+
+        a renewal is sent     the holder gets NameLost     it is killed              a voter grants the name again
+        ├─────────────────────┼────────────────────────────┼─────────────────────────┤
+        0 ms                  lease_ms - ending_ms         just before lease_ms      hold_ms
+
+    The holder counts from the sending of the renewal, the voter from its arrival, which is later. A holder has
+    therefore exited before another may begin, even if the clock of one machine runs 8 % faster than that of the other.
+
+    Attributes:
+        lease_ms: how long this node may hold names after a renewal that a majority answered. 2.5 × silence_ms, which
+            leaves time to reconnect.
+        renew_ms: the interval between renewals. lease_ms / 5.
+        ending_ms: how long before the expiry a holder gets NameLost; it is killed by the expiry. lease_ms / 10.
+        hold_ms: a voter grants the names of a silent node to others after this time, and a new voter is silent for
+            this long. 1.2 × lease_ms; a clock may be slewed by 8.3 %. Source: maxslewrate of chrony.
+        retry_ms: a request goes to the quickest majority of the voters, and to the others after this delay. By then it
+            is usually decided, and many share one message. Also the delay before a lookup of a changing name retries.
+    """
+
+    lease_ms: int
+    renew_ms: int
+    ending_ms: int
+    hold_ms: int
+    retry_ms: int = 20
+
+    @classmethod
+    def of(cls, silence_ms: int) -> LeaseLimits:
+        """Return the limits for a network on which a peer that is silent for ``silence_ms`` is down."""
+        lease_ms = silence_ms * 5 // 2
+        return cls(lease_ms=lease_ms, renew_ms=lease_ms // 5, ending_ms=lease_ms // 10, hold_ms=-(-lease_ms * 6 // 5))
+
+    def endless(self) -> LeaseLimits:
+        """Return the limits of a node that votes alone: nobody else can have its names, however long it hangs."""
+        return replace(self, lease_ms=ENDLESS_MS, hold_ms=ENDLESS_MS)
+
+
 class OutsideVoter(Protocol):
-    """The driver of an etcd that votes alone."""
+    """An etcd that is the only voter, in place of nodes: see ``EtcdVoter``."""
 
     @property
     def problem(self) -> str:
-        """Why it does not answer."""
+        """Why etcd does not answer."""
         ...
 
 
@@ -35,14 +80,21 @@ class OutsideVoter(Protocol):
 class VoterLease:
     """This node's lease with one voter."""
 
-    renewed_ms: int = LONG_AGO_MS  # when the last renewal that it answered was sent
-    start_ms: int = LONG_AGO_MS  # when the last LeaseStart was sent
-    knows_start: bool = False  # it has answered that
-    requests_count: int = 0  # of this node, when the voter was last heard or connected
+    renewed_ms: int = LONG_AGO_MS  # when this node sent the last renewal that the voter has answered
+    start_ms: int = LONG_AGO_MS  # when this node sent its last LeaseStart
+    knows_start: bool = False  # whether the voter has answered that LeaseStart
+    requests_count: int = 0  # how many requests this node had made when the voter was last heard or connected
 
 
 class VoterLeases:
-    """The voters of the registry ``scope``, seen from ``node``."""
+    """The leases of ``node`` with the voters of the registry ``scope``.
+
+    Attributes:
+        is_changed: a lease was renewed or started, or a voter has come or gone. The driver resets it when it has
+            told the heartbeat thread.
+        token: the greatest fencing token that this node knows. It is sent to every voter with each renewal.
+        outside_voter: set if etcd votes. It is kept here so that the next driver inherits it after a crash.
+    """
 
     def __init__(self, node: str, scope: str, voters: tuple[str, ...], limits: LeaseLimits) -> None:
         self.node = node
@@ -53,30 +105,19 @@ class VoterLeases:
         self._renew_ms = limits.renew_ms
         self._renewal_ms = LONG_AGO_MS  # when the last renewal was sent
         self._leases = {voter: VoterLease() for voter in voters}
-        self._up: list[str] = []  # those that are connected; who answered the last renewal first comes first
-        self._left_behind: list[str] = []  # connected too, but not in ``_up``
-        self._requests_count = 0
-        self.is_changed = True  # since ``mark_seen``: the lease is renewed, or a voter was connected or knows another
-        self.token = 0  # the greatest fencing token that this node knows; it is sent to every voter
+        self._up: list[str] = []  # the connected voters, in the order in which they answered the last renewal
+        self._left_behind: list[str] = []  # the voters that are connected too, but not in ``_up``
+        self._requests_count = 0  # the claims and lookups that this node has made
+        self.is_changed = True
+        self.token = 0
         self.outside_voter: OutsideVoter | None = None
 
     def __contains__(self, node: str) -> bool:
         return node in self._leases
 
-    def mark_seen(self) -> None:
-        """Note that the driver has acted on all changes so far."""
-        self.is_changed = False
-
     def observe_token(self, token: int) -> None:
         """Note that a claim has got the fencing token ``token``."""
         self.token = max(self.token, token)
-
-    def attach_outside_voter(self, voter: OutsideVoter) -> None:
-        """Keep ``voter`` with this core, so that the next driver inherits it if this one crashes."""
-        self.outside_voter = voter
-
-    def detach_outside_voter(self) -> None:
-        self.outside_voter = None
 
     def set_up(self, voter: str, is_up: bool) -> None:
         """Note whether ``voter`` is connected. When it is not, its grants count until their lease ends."""
@@ -90,7 +131,7 @@ class VoterLeases:
         self.is_changed = True
 
     def review(self, now_ms: int) -> list[str]:
-        """Leave the voters behind that do not keep up. Return those that take part again, whose lease must start."""
+        """Leave slow voters behind. Return the voters that take part again; the caller sends them a LeaseStart."""
         heard = self.heard(now_ms)
         are_enough = self.is_majority_heard(now_ms)
         for voter in list(self._up):
@@ -126,21 +167,23 @@ class VoterLeases:
     def on_start_answered(self, voter: str, renewed: LeaseRenewed) -> None:
         """Note that ``voter`` knows the last LeaseStart, unless ``renewed`` may answer an earlier message."""
         lease = self._leases[voter]
-        is_of_renewal = renewed.was_known and renewed.sent_ms == self._renewal_ms  # maybe of one before the LeaseStart
+        # A renewal may have been sent just before the LeaseStart, in the same millisecond.
+        is_of_renewal = renewed.was_known and renewed.sent_ms == self._renewal_ms
         is_first = renewed.sent_ms == lease.start_ms and not is_of_renewal
         if not lease.knows_start and (is_first or renewed.sent_ms > lease.start_ms):
             lease.knows_start = self.is_changed = True
 
     def start_ms(self, voter: str) -> int | None:
-        """Return which LeaseStart began the lease with ``voter``; None: it may not know that yet.
+        """Return the time of the LeaseStart that began the lease with ``voter``; None until the voter has answered.
 
-        What it had granted before may belong to others, so heartbeats that renew an earlier lease do not count.
+        The time identifies the lease. Names that were granted under an earlier lease may belong to others by now, so
+        heartbeats that renew an earlier lease do not count.
         """
         lease = self._leases[voter]
         return lease.start_ms if lease.knows_start else None
 
     def renewed_ms(self, voter: str) -> int:
-        """Return when the last renewal was sent that ``voter`` has answered."""
+        """Return when this node sent the last renewal that ``voter`` has answered."""
         return self._leases[voter].renewed_ms
 
     def renew(self, now_ms: int) -> list[Effect]:
@@ -164,7 +207,7 @@ class VoterLeases:
         return voter in self._up
 
     def ends_ms(self, voters: Collection[str]) -> int:
-        """Return until when the grants of ``voters`` are those of a majority."""
+        """Return until when a name is held that ``voters`` have granted: while a majority of their leases runs."""
         if len(voters) < self.majority:
             return LONG_AGO_MS
         renewed = [self._leases[voter].renewed_ms for voter in voters]
@@ -182,7 +225,7 @@ class VoterLeases:
         return sum(map(self.is_up, self.heard(now_ms))) >= self.majority
 
     def no_quorum(self, now_ms: int, *, maybe: bool = False, problem: str = "") -> Refusal:
-        """Return the answer to a request that no majority has decided in time. ``problem`` is that of etcd with it."""
+        """Return the answer to a request that no majority has decided in time. ``problem`` is etcd's error."""
         fields = self.node, self._scope, len(self.heard(now_ms)), len(self.voters)
         error = NoQuorum(*fields)
         if self.outside_voter is not None:

@@ -21,11 +21,11 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
 )
 from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound
 from zmqcluster.cluster.supervisor.protocol.child_runs import RunPhase, spec_of
-from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
+from zmqcluster.cluster.supervisor.protocol.child_updates import UpdateSender, updates_to
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ChildNotFound,
     ChildTerminated,
@@ -34,7 +34,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     RestartLimitReached,
     RetryLater,
 )
-from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Respond
 

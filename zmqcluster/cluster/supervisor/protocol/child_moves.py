@@ -13,8 +13,8 @@ from zmqcluster.cluster.supervisor.protocol.child_record import FINISHED, ChildR
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase, spec_of
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenGiven, StopWhenIdle
 from zmqcluster.exits import Shutdown
 from zmqcluster.network.protocol.effects import Effect, Emit

@@ -54,8 +54,8 @@ from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase
 from zmqcluster.cluster.supervisor.protocol.child_updates import UPDATE_CHILDREN_MAX, updates_to
 from zmqcluster.cluster.supervisor.protocol.host_selection import HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ChildrenTaken,
     ChildTerminated,

@@ -11,7 +11,7 @@ needs a message of its own: see "Changing it" in docs/internals/wire-format.md.
 from functools import lru_cache
 from typing import Any, TypeGuard
 
-from zmqcluster.cluster.registry.protocol import precedence
+from zmqcluster.cluster.registry.protocol import unique_names
 from zmqcluster.cluster.supervisor.protocol.records import (
     FAILED,
     FIRST_GENERATION,
@@ -62,7 +62,7 @@ register_signal(ReplicatedChildSpec, "children.plan")
 register_signal(ChildRecord, "children.child")
 
 # The registry orders names by ``ChildRecord.rank``. The compiled records have their own copy of its layout.
-assert (SINCE_BITS, FIRST_GENERATION) == (precedence.SINCE_BITS, precedence.FIRST_GENERATION)
+assert (SINCE_BITS, FIRST_GENERATION) == (unique_names.SINCE_BITS, unique_names.FIRST_GENERATION)
 
 
 def began_earlier(mine: ChildRecord, other: ChildRecord) -> bool:

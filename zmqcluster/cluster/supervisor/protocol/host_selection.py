@@ -12,17 +12,18 @@ from collections import Counter
 from dataclasses import dataclass
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ReplicatedChildSpec
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.placement import (
+    SHARD_PREFIX,
     ChildId,
     Member,
     Placement,
     Uniform,
     fallbacks_of,
     is_steady,
+    node_of_shard,
 )
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, node_of_shard
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.core import message
 from zmqcluster.errors import NoMember
 

@@ -18,10 +18,10 @@ from typing import Any
 from zmqcluster.cluster.supervisor.protocol.child_record import RUNNING, ChildRecord, ReplicatedChildSpec, revokes
 from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound, StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, ChildRuns, RunPhase, replies, spec_of
+from zmqcluster.cluster.supervisor.protocol.child_updates import UpdateSender
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StopProcess
-from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit

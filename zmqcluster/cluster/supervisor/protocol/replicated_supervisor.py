@@ -23,7 +23,6 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any
 
-from zmqcluster.cluster.supervisor.protocol.absent_members import AbsentMembers
 from zmqcluster.cluster.supervisor.protocol.caller_requests import CallerRequests, follow
 from zmqcluster.cluster.supervisor.protocol.child_moves import ChildMoves
 from zmqcluster.cluster.supervisor.protocol.child_reconciler import ChildReconciler
@@ -34,16 +33,19 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
     check_records,
 )
 from zmqcluster.cluster.supervisor.protocol.child_restarts import ChildRestarts, RestartBackoff
-from zmqcluster.cluster.supervisor.protocol.child_updates import updates_to
-from zmqcluster.cluster.supervisor.protocol.digest_exchange import DigestExchange
+from zmqcluster.cluster.supervisor.protocol.child_updates import (
+    RECENT_MS,
+    DigestExchange,
+    RecentUpdates,
+    UpdateSender,
+    updates_to,
+)
 from zmqcluster.cluster.supervisor.protocol.host_selection import DEFAULT_PROFILE, HostProfile, HostSelection
 from zmqcluster.cluster.supervisor.protocol.hosted_children import HostedChildren
-from zmqcluster.cluster.supervisor.protocol.member_reports import MemberReports
+from zmqcluster.cluster.supervisor.protocol.membership import AbsentMembers, MemberReports, SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.placement import Placement, quorum_of
 from zmqcluster.cluster.supervisor.protocol.quorum import Quorum, RosterAccepted, RosterAgreed, RosterProposed
-from zmqcluster.cluster.supervisor.protocol.recent_updates import RECENT_MS, RecentUpdates
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ChildProblems,
     ChildrenUpdate,
@@ -55,7 +57,6 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     TableDigest,
     UpdateAcknowledged,
 )
-from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Broadcast, Effect, Emit, ReplicaJoined, Send
 from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule

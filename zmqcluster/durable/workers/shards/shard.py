@@ -39,12 +39,11 @@ from zmqcluster.cluster.replica_keys import REGISTRIES, SUPERVISORS
 from zmqcluster.cluster.supervisor.child_processes import DELAY_STOP_S
 from zmqcluster.cluster.supervisor.departures import Departures, is_busy, may_delay_stop, stop_before_next_message
 from zmqcluster.cluster.supervisor.handle import CALLS_MAX
-from zmqcluster.cluster.supervisor.loading_children import RELOAD_S
+from zmqcluster.cluster.supervisor.loading_children import LATE_MAX, RELOAD_S, WAITING_MAX
 from zmqcluster.cluster.supervisor.make_spec import checked_id
 from zmqcluster.cluster.supervisor.protocol.child_moves import MOVED
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX, shard_id
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX, shard_id
 from zmqcluster.cluster.supervisor.server import PREFIX
-from zmqcluster.cluster.supervisor.waiting_starts import LATE_MAX, WAITING_MAX
 from zmqcluster.core import (
     STATE_WRITER,
     Exit,

@@ -27,9 +27,8 @@ from zmqcluster.cluster.supervisor.protocol.child_reconciler import LEAVING
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, ReplicatedChildSpec, is_spec
 from zmqcluster.cluster.supervisor.protocol.child_requests import Ensure, StartProcess
 from zmqcluster.cluster.supervisor.protocol.child_runs import ChildRun, RunPhase, is_first_start, spec_of
-from zmqcluster.cluster.supervisor.protocol.placement import Placement
+from zmqcluster.cluster.supervisor.protocol.placement import Placement, count_of, shard_id
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import STABLE_DIGESTS, ReplicatedSupervisor
-from zmqcluster.cluster.supervisor.protocol.shard_placement import count_of, shard_id
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLater, StopWhenIdle, SupervisorHello
 from zmqcluster.cluster.supervisor.server import NO_REPLY, HostOptions, SupervisorServer
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler

@@ -1,7 +1,7 @@
 """Monitors of groups."""
 
 from tests.support.protocols.name_replicas import A, B, pid
-from zmqcluster.cluster.groups.protocol.group_monitors import GroupMonitors, Joined, Left
+from zmqcluster.cluster.groups.protocol.memberships import GroupMonitors, Joined, Left
 from zmqcluster.ids import Ref
 from zmqcluster.network.protocol.effects import Emit
 

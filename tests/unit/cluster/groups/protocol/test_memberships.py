@@ -4,8 +4,7 @@ import gc
 from typing import Any
 
 from tests.support.protocols.name_replicas import A, B, in_parts, pid
-from zmqcluster.cluster.groups.protocol.group_monitors import Joined, Left
-from zmqcluster.cluster.groups.protocol.memberships import Memberships
+from zmqcluster.cluster.groups.protocol.memberships import Joined, Left, Memberships
 from zmqcluster.ids import Ref
 from zmqcluster.network.protocol.effects import Effect, Emit, Send
 from zmqcluster.network.protocol.replication.change_stream import LOG_CHANGES_MIN

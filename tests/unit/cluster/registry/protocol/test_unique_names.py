@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from tests.support.protocols.name_replicas import A, B, C, conflicts, deliver, join, joined, pid, replica
-from zmqcluster.cluster.registry.protocol.precedence import precedence
-from zmqcluster.cluster.registry.protocol.unique_names import ENDED_NAMES_MAX, Conflict, UniqueNames
+from zmqcluster.cluster.registry.protocol.unique_names import ENDED_NAMES_MAX, Conflict, UniqueNames, precedence
 from zmqcluster.cluster.supervisor.protocol.child_record import SINCE_BITS, ChildRecord
 from zmqcluster.errors import AlreadyRegistered, NotRegistered
 

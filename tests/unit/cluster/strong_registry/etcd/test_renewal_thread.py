@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.cluster.strong_registry.etcd.renewal_thread import EtcdRenewalThread
+from zmqcluster.cluster.strong_registry.etcd_lease import EtcdRenewalThread
 from zmqcluster.native.lease_table import ACK_PREFIX_BYTES, LeaseTable
 from zmqcluster.network.etcd.transactions import EtcdUnanswered
 

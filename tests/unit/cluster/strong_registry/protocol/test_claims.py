@@ -350,7 +350,7 @@ def test_nodes_notice_different_etcds_whichever_knows_its_own_first() -> None:
 
 def test_a_request_that_etcd_refuses_is_answered_at_once() -> None:
     core = names()
-    core.leases.attach_outside_voter(Unreachable())
+    core.leases.outside_voter = Unreachable()
     error = error_of(core.on_message("a", RequestRefused(request(core), "permission denied"), 3))
     assert isinstance(error, EtcdUnavailable) and "permission denied" in str(error)
     query = sent(core.locate("ref", "x", 4, 9_000), HolderQuery)[0].query

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     GrantConfirmation,
     GrantWanted,
@@ -20,6 +19,7 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     NameRequest,
 )
 from zmqcluster.cluster.strong_registry.protocol.voter import LeaseStarted, LeaseTooLong, Voter
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.errors import RemoteProtocolError
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Emit, Send

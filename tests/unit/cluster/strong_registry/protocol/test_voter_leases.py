@@ -1,7 +1,6 @@
 """Connections to the voters of strongly consistent names, and the lease that they renew."""
 
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
-from zmqcluster.cluster.strong_registry.protocol.voter_leases import VoterLeases
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits, VoterLeases
 
 
 def test_answered_renewal_is_reported_to_the_driver_before_its_loop_can_block() -> None:

@@ -13,8 +13,8 @@ from tests.support.protocols.cluster_supervisors import (
     sent,
     stops,
 )
-from zmqcluster.cluster.supervisor.protocol.absent_members import ABSENT_MAX, SETTLED_MS, AbsentMembers
 from zmqcluster.cluster.supervisor.protocol.child_record import TERMINATED
+from zmqcluster.cluster.supervisor.protocol.membership import ABSENT_MAX, SETTLED_MS, AbsentMembers
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.replicated_table import TOMBSTONE_MS
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate

@@ -38,8 +38,7 @@ from zmqcluster.cluster.supervisor.protocol.child_record import (
     revokes,
 )
 from zmqcluster.cluster.supervisor.protocol.child_restarts import CONFLICT_MS_MAX, CONFLICT_RETRY_MS
-from zmqcluster.cluster.supervisor.protocol.child_updates import UPDATE_CHILDREN_MAX
-from zmqcluster.cluster.supervisor.protocol.recent_updates import RECENT_MS
+from zmqcluster.cluster.supervisor.protocol.child_updates import RECENT_MS, UPDATE_CHILDREN_MAX
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS, STABLE_DIGESTS, ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (
     ChildFailed,

@@ -5,11 +5,11 @@ from zmqcluster.cluster.supervisor.protocol.child_updates import (
     UPDATE_CHILDREN_MAX,
     LargeUpdate,
     UnsentMessages,
+    UpdateSender,
     updates_to,
 )
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate, Members
-from zmqcluster.cluster.supervisor.protocol.update_sender import UpdateSender
 
 
 def test_resent_record_is_not_known_after_its_first_acknowledgement() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zmqcluster.cluster.supervisor.protocol.digest_exchange import DigestExchange
+from zmqcluster.cluster.supervisor.protocol.child_updates import DigestExchange
 from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedule
 
 COUNT = 30

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.protocols.cluster_supervisors import A, B, C, among, hello, record, replica, sent, starts
-from zmqcluster.cluster.supervisor.protocol.member_reports import LOSS_BATCH_MS, REPORTS_AT_ONCE_MAX
+from zmqcluster.cluster.supervisor.protocol.membership import LOSS_BATCH_MS, REPORTS_AT_ONCE_MAX
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate, Members, ReplicaLeaving
 

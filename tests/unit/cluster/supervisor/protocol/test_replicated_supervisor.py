@@ -28,7 +28,7 @@ from zmqcluster.cluster.supervisor.protocol.caller_requests import HOPS_MAX
 from zmqcluster.cluster.supervisor.protocol.child_record import FAILED, RUNNING, STARTING, STOPPING, TERMINATED
 from zmqcluster.cluster.supervisor.protocol.child_requests import ChildFound
 from zmqcluster.cluster.supervisor.protocol.child_restarts import CONFLICT_RETRY_MS, FIRST_CONFLICT_MS_MAX
-from zmqcluster.cluster.supervisor.protocol.recent_updates import RECENT_MS
+from zmqcluster.cluster.supervisor.protocol.child_updates import RECENT_MS
 from zmqcluster.cluster.supervisor.protocol.replicated_supervisor import DIGEST_MS, ReplicatedSupervisor
 from zmqcluster.cluster.supervisor.protocol.replicated_table import ReplicatedTable
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import (

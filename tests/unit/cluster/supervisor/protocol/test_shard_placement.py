@@ -5,8 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.support.protocols.cluster_supervisors import SPEC, A, B, C, among, record, replica, starts
-from zmqcluster.cluster.supervisor.protocol.placement import Uniform
-from zmqcluster.cluster.supervisor.protocol.shard_placement import node_of_shard, shard_id
+from zmqcluster.cluster.supervisor.protocol.placement import Uniform, node_of_shard, shard_id
 from zmqcluster.cluster.supervisor.protocol.supervisor_messages import ChildrenUpdate
 
 

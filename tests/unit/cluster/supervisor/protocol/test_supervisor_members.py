@@ -1,7 +1,7 @@
 """Members of a cluster supervisor."""
 
 from tests.support.protocols.cluster_supervisors import A, B, C, replica
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 
 
 def test_join_when_the_node_has_a_new_replica_then_the_earlier_one_is_gone() -> None:

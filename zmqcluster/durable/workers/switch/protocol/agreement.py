@@ -15,7 +15,7 @@ Source: a last-writer-wins register.
 
 from dataclasses import dataclass
 
-from zmqcluster.cluster.supervisor.protocol.supervisor_members import SupervisorMembers
+from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
 from zmqcluster.core import message
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Send

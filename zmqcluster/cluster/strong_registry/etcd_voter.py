@@ -4,20 +4,27 @@
            <── what a voter answers ────           <── watches of the names that are waited for
 
 Claims, leases and their expiry therefore work the same with and without etcd.
+
+The names are records of etcd, which people and other programs can read:
+
+    <prefix><scope>/name/scheduler   {"node": "a@h:7100", "incarnation": 1, "process": 7, "claim": ..., "lease": ...}
+    <prefix><scope>/lock/report      the same
+    <prefix><scope>/name-hex/9201a1  the names that are not strings
+
+The fencing token is the revision that created the record.
 """
 
 import asyncio
+import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
+from urllib.parse import quote
 
-from zmqcluster.cluster.strong_registry.etcd.lease import EtcdLease
-from zmqcluster.cluster.strong_registry.etcd.names import Holder, etcd_key, holder_of, holder_value, scope_prefix
-from zmqcluster.cluster.strong_registry.etcd.renewal_thread import EtcdRenewalThread
-from zmqcluster.cluster.strong_registry.protocol.lease_limits import LeaseLimits
+from zmqcluster.cluster.strong_registry.etcd_lease import EtcdLease, EtcdRenewalThread
 from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     ClaimId,
     GrantConfirmation,
@@ -35,7 +42,10 @@ from zmqcluster.cluster.strong_registry.protocol.lease_messages import (
     NameRequest,
     RequestRefused,
     VoterIdentity,
+    is_lock,
+    user_key,
 )
+from zmqcluster.cluster.strong_registry.protocol.voter_leases import LeaseLimits
 from zmqcluster.errors import ClusterError
 from zmqcluster.ids import Pid
 from zmqcluster.native.lease_table import LeaseTable
@@ -43,6 +53,7 @@ from zmqcluster.network.etcd.settings import Etcd
 from zmqcluster.network.etcd.transactions import (
     EtcdRefusal,
     EtcdUnanswered,
+    KeyValue,
     TransactionResult,
     WatchEnded,
     delete,
@@ -51,15 +62,18 @@ from zmqcluster.network.etcd.transactions import (
     put,
     read,
 )
-lazy from zmqcluster.network.etcd.client import EtcdClient
+from zmqcluster.network.protocol.replication.keys import Key, key_bytes
+lazy from zmqcluster.network.etcd.client import EtcdClient  # needs an extra, which ``Etcd`` has loaded
 
 log = logging.getLogger("zmqcluster.cluster")
 
-ETCD = "etcd"  # its name in the list of voters; that of a node has an @
+ETCD = "etcd"  # etcd's name in the list of voters; the name of a node has an @
 WATCH_RETRY_S = 0.1
 SILENCE_MS_MIN = 2_000  # so leases last 5 s: etcd needs up to 2 s to elect a leader, and renews none meanwhile
 HOLDERS_CHECK_S = 0.05
 CLOSING_S_MAX = 2.0  # how long a registry that ends waits for etcd
+
+Holder = tuple[ClaimId, Pid, int]  # the claim, its process, and the fencing token
 
 
 @dataclass(slots=True, eq=False)
@@ -68,8 +82,8 @@ class EtcdClaim:
 
     request: NameRequest
     key: str
-    value: bytes = b""  # of the key, if it is put; empty: etcd says that another claim has the name
-    token: int = 0  # 0: it has not got the name yet
+    value: bytes = b""  # what was written to the key; empty: etcd says that another claim has the name
+    token: int = 0  # the fencing token; 0: the claim has not got the name yet
     is_over: bool = False  # the name is to be given back
     asked: asyncio.Event = field(default_factory=asyncio.Event)  # set unless etcd is being asked for the name
 
@@ -86,8 +100,6 @@ class EtcdVoter:
     """
 
     def __init__(self, etcd: Etcd, scope: str, node: str, limits: LeaseLimits, answer: Callable[[Any], None]) -> None:
-        from zmqcluster.network.etcd.client import EtcdClient  # needs the extra zmqcluster[etcd]
-
         self._new_client: Callable[[], EtcdClient] = partial(EtcdClient, etcd, answer_s=limits.renew_ms / 1000)
         self._client: EtcdClient = self._new_client()
         self._scope = scope
@@ -98,7 +110,7 @@ class EtcdVoter:
         self._claims: dict[ClaimId, EtcdClaim] = {}
         self._waiting: dict[str, dict[ClaimId, EtcdClaim]] = {}  # by key
         self._releases: dict[str, set[asyncio.Task[None]]] = {}  # by key
-        self._unlisted: dict[ClaimId, None] = {}  # by the parts of a LeaseStart that have come so far
+        self._unlisted: dict[ClaimId, None] = {}  # claims that no part of the present LeaseStart has listed yet
         self._tasks: set[asyncio.Task[None]] = set()
         self._renewal: asyncio.Task[None] | None = None
         self._renewal_thread: EtcdRenewalThread | None = None
@@ -132,7 +144,7 @@ class EtcdVoter:
                 self._run(self._look_up(message))
 
     def close(self, is_alive: Callable[[Pid], bool]) -> Awaitable[None] | None:
-        """Free all names when no holder ``is_alive`` any more, and disconnect. Await what is returned, if they are."""
+        """Free all names once no holder ``is_alive``, and disconnect. If none is alive now, return an awaitable."""
         if self._renewal_thread is not None:
             self._renewal_thread.stop()
         holders = [claim.request.pid for claim in self._claims.values() if claim.token]
@@ -150,7 +162,7 @@ class EtcdVoter:
         try:
             if not any(map(is_alive, holders)):
                 await self._end_lease()
-        except asyncio.CancelledError:  # the same, while etcd's answer is on its way: ask again
+        except asyncio.CancelledError:  # the program ends while etcd's answer is on its way: ask again
             await self._end_lease()
         finally:
             await self._client.close()
@@ -381,3 +393,35 @@ class EtcdVoter:
             self._answer(HolderAnswer(query.query, query.turn, (0, "", 0), None, 0))  # not known yet: ask again
         else:
             self._answer(HolderAnswer(query.query, query.turn, *(holder or (None, None, 0))))
+
+
+# --- names as records of etcd
+
+
+def scope_prefix(prefix: str, scope: str) -> str:
+    """Return what all keys of the registry ``scope`` begin with, and those of no other one."""
+    return f"{prefix}{quote(scope, safe='')}/"
+
+
+def etcd_key(prefix: str, name: Key) -> str:
+    """Return the key of a name or a lock."""
+    kind, key = "lock" if is_lock(name) else "name", user_key(name)
+    return f"{prefix}{kind}/{key}" if isinstance(key, str) else f"{prefix}{kind}-hex/{key_bytes(key).hex()}"
+
+
+def holder_value(request: NameRequest, lease: int) -> bytes:
+    """Return the value that says who has the name. No other claim has the same, because each lease has its own id."""
+    pid = request.pid
+    process = {"node": pid.node, "incarnation": pid.incarnation, "process": pid.id}
+    return json.dumps(process | {"claim": request.claim, "lease": lease}).encode()
+
+
+def holder_of(record: KeyValue) -> Holder:
+    """Return who has the name. Raises EtcdRefusal: another program has put the record."""
+    try:
+        value = json.loads(record.value)
+        at_ms, node, count = value["claim"]
+        return (at_ms, node, count), Pid(value["node"], value["incarnation"], value["process"]), record.created
+    except (ValueError, KeyError, TypeError):
+        problem = f"its value {record.value[:80]!r} is not a holder. Delete it, or give Etcd another prefix="
+        raise EtcdRefusal(f"the key {record.key!r}", problem, 0) from None

@@ -11,13 +11,23 @@ A node that was paused for long loses all its peers when it resumes. They are al
 until then they are ``awaited``, and count as alive.
 """
 
+from collections.abc import Collection
 from typing import TypeGuard
 
 from zmqcluster.cluster.supervisor.protocol.child_record import ChildRecord
+from zmqcluster.cluster.supervisor.protocol.replicated_table import TOMBSTONE_MS
+from zmqcluster.cluster.supervisor.protocol.supervisor_messages import Members
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.effects import Effect, Send
 from zmqcluster.network.protocol.restart_policy import TEMPORARY
 
 LEFT_MAX = 1_000  # replicas that are remembered after they have left, for the reports that were in flight then
+
+REPORTS_AT_ONCE_MAX = 20  # with more peers, changes of the members are reported in batches
+LOSS_BATCH_MS = 10
+
+SETTLED_MS = 10_000  # after this long, two connected replicas have the same records
+ABSENT_MAX = 1_000  # absent members that are remembered, the latest ones
 
 
 class SupervisorMembers:
@@ -58,7 +68,7 @@ class SupervisorMembers:
         self._declined: set[str] = set() if hosts else {me.node}
         self.sessions: dict[str, None] = {}  # the nodes that are connected, also those without a replica
         self._expected: dict[str, int] = {}  # by connected node, until when its records are waited for
-        self._receiving: dict[str, int] = {}  # by member that has not sent all records, the same; see ``on_records``
+        self._receiving: dict[str, int] = {}  # likewise, by member that has sent some records; see ``on_records``
         self.awaited: dict[str, Pid] = {}  # lost while this node was paused
         self.is_joining = False  # whether this replica has just started, and has yet to hear from its peers
         self.is_minority = False  # cut off with less than half of the members; reset a while after the heal
@@ -69,9 +79,6 @@ class SupervisorMembers:
         self._left: dict[Pid, None] = {}  # the earliest first
         self._met: dict[Pid, None] = {}  # the latest replicas that have joined, the earliest first
         self._reached: dict[str, None] | None = None  # the result of ``reached``, until something changes
-
-    def set_joining(self, is_joining: bool) -> None:
-        self.is_joining = is_joining
 
     def on_session(self, node: str, until_ms: int) -> None:
         """Record that ``node`` is connected, and wait for its records: until then, if it runs no replica."""
@@ -235,3 +242,99 @@ class SupervisorMembers:
             if replica in reached:
                 return True
         return False
+
+
+class MemberReports:
+    """Decides when a replica reports its members to whom. A report of each to each has n³ pids in all.
+
+        a member is lost    to all: its children wait for the reports. In a large cluster, in a short batch
+        a member joins      to all. In a large cluster, to that member at once, and to the others later
+        a member leaves     only to those that may not know: the member has told all that it reaches
+
+    A peer may not know of a leave if its last report lacks that member. If it is cut off from the member just then, it
+    reports the loss. The first report of a peer after a leave is therefore answered.
+
+    Attributes:
+        due_ms: when the next batch is sent.
+    """
+
+    __slots__ = ("_join_batch_ms", "_members", "_uninformed", "due_ms")
+
+    def __init__(self, members: SupervisorMembers, join_batch_ms: int) -> None:
+        self.due_ms: int | None = None
+        self._members = members
+        self._join_batch_ms = join_batch_ms
+        self._uninformed: set[str] = set()  # peers that have had no report since a member left; never iterated
+
+    def on_lost(self, now_ms: int) -> list[Effect]:
+        return self._send_to_all_by(now_ms + LOSS_BATCH_MS, ())
+
+    def on_joined(self, peer: str, now_ms: int) -> list[Effect]:
+        return self._send_to_all_by(now_ms + self._join_batch_ms, (peer,))
+
+    def on_left(self, unaware: Collection[str]) -> list[Effect]:
+        """A member has left gracefully; the peers in ``unaware`` did not reach it."""
+        self._uninformed = set(self._members.peers)
+        return self._send(unaware)
+
+    def on_report(self, peer: str) -> list[Effect]:
+        return self._send((peer,)) if peer in self._uninformed else []
+
+    def on_tick(self, now_ms: int) -> list[Effect]:
+        return self._send_to_all() if self.due_ms is not None and self.due_ms <= now_ms else []
+
+    def _send_to_all_by(self, due_ms: int, at_once: Collection[str]) -> list[Effect]:
+        if len(self._members.peers) <= REPORTS_AT_ONCE_MAX:
+            return self._send_to_all()
+        self.due_ms = due_ms if self.due_ms is None else min(due_ms, self.due_ms)
+        return self._send(at_once)
+
+    def _send_to_all(self) -> list[Effect]:
+        self.due_ms = None
+        return self._send(self._members.peers)
+
+    def _send(self, peers: Collection[str]) -> list[Effect]:
+        self._uninformed.difference_update(peers)
+        report = Members(self._members.report())
+        return [Send(peer, report) for peer in peers]
+
+
+class AbsentMembers:
+    """When members joined and left. A member that returns after hours must not resurrect terminated children.
+
+        c is cut off ── x is terminated ── an hour later its tombstone is dropped ── c returns, and lists x as running
+
+    Before the cut c and this replica had the same records. If c lists a child that began before the cut, and this
+    replica does not know it, then the child has ended meanwhile. One time per member replaces a tombstone per child.
+    A child that began within ``SETTLED_MS`` before the cut is exempt: its record may never have arrived here, and the
+    clocks of the two nodes differ.
+    """
+
+    __slots__ = ("_joined_ms", "_left_ms", "_returned")
+
+    def __init__(self) -> None:
+        self._joined_ms: dict[str, int] = {}
+        self._left_ms: dict[str, int] = {}  # the earliest first
+        self._returned: dict[str, tuple[int, int]] = {}  # until when they send old records, and their horizon
+
+    def on_joined(self, node: str, now_ms: int) -> None:
+        left_ms = self._left_ms.pop(node, now_ms)
+        self._joined_ms[node] = now_ms
+        if now_ms - left_ms >= TOMBSTONE_MS:
+            self._returned[node] = (now_ms + SETTLED_MS, left_ms - SETTLED_MS)
+
+    def on_left(self, node: str, now_ms: int) -> None:
+        self._returned.pop(node, None)
+        if now_ms - self._joined_ms.pop(node, now_ms) < SETTLED_MS:
+            return  # the two may never have had the same records
+        self._left_ms[node] = now_ms
+        if len(self._left_ms) > ABSENT_MAX:
+            del self._left_ms[next(iter(self._left_ms))]
+
+    def horizon_ms(self, node: str, now_ms: int) -> int:
+        """Return the time before which every child that ``node`` lists was known here; 0 after a short absence."""
+        until_ms, horizon_ms = self._returned.get(node, (0, 0))
+        if until_ms > now_ms:
+            return horizon_ms
+        self._returned.pop(node, None)
+        return 0
