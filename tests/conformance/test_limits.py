@@ -163,8 +163,8 @@ def figures() -> dict[str, list[float]]:
         ],
         "one `code_change` in": [of("durable.indexes.saved_attributes.CODE_CHANGE_S")],
         "requests to start": [
-            of("cluster.supervisor.waiting_starts.LATE_MAX"),
-            of("cluster.supervisor.waiting_starts.WAITING_MAX"),
+            of("cluster.supervisor.loading_children.LATE_MAX"),
+            of("cluster.supervisor.loading_children.WAITING_MAX"),
         ],
         "calls to `Workers`": [of("durable.workers.send_queue.CALLS_BYTES_MAX") / MIB],
         "casts to `Workers`": [

@@ -32,13 +32,13 @@ from zmqcluster.native import extension_types
 from zmqcluster.network.wire.control_messages import decode_control
 from zmqcluster.network.wire.frames import Kind, decode_gossip
 from zmqcluster.network.wire.udp_probe import decode_udp_probe, is_authentic
-from zmqcluster.runtime.connections.relay.protocol import packets
+from zmqcluster.runtime.connections.relay import protocol
 
 ROOT = Path(__file__).parents[2]
 NEW_ON_THE_WIRE = "new on the wire: python -m tests.support.native.wire_samples"
 FROZEN = from_lines((Path(__file__).parent / "wire_v1.txt").read_text("ascii"))
 PAGE = (ROOT / "docs/internals/wire-format.md").read_text("utf-8")
-PACKET_KINDS = {name: getattr(packets, name) for name in packets.__all__ if name.isupper()}
+PACKET_KINDS = {name: value for name, value in vars(protocol).items() if name.isupper() and "BYTES" not in name}
 HEAD = struct.Struct(">BQQQQ")
 
 

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 from zmqcluster.runtime.remote import exported_functions
-from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
+from zmqcluster.runtime.remote.exported_functions import WITHOUT_WORKERS
 from zmqcluster.stores.index_store import IndexRange
 from zmqcluster.support.lazy_imports import import_all, is_durable
 

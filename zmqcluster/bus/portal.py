@@ -22,7 +22,7 @@ from zmqcluster.errors import NoConnectionError, UsageError
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.host_thread import warn_of_frozen_greenlets
 from zmqcluster.program.host.node_host import HOST
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 from zmqcluster.support.forks import check_fork
 from zmqcluster.support.interrupts import run_to_end
 from zmqcluster.support.system.threads import is_running

@@ -20,7 +20,7 @@ from types import CodeType, FrameType, FunctionType
 from typing import Any, Protocol, Self
 
 from zmqcluster.core import current_scheduler
-from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.runtime.introspection import calls_of
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.node_local import NodeKey
 

@@ -211,7 +211,7 @@ class MapReplica(Replica):
         wait_s = self._readers.review(self._map.readers(), self.now_ms()) / 1000
         if self._is_behind():
             wait_s = PAUSE_S_MAX
-        self._map.on_readers_reviewed(must_writers_wait=wait_s > 0)
+        self._map.has_slow_reader = wait_s > 0
         if not wait_s:
             self._writers.resume_all()
         return wait_s

@@ -38,7 +38,7 @@ from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
 from zmqcluster.durable.mail.transactional.send import OtherDatabase
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.private_names import has_committed_manually, is_django_test, is_in_atomic, is_manual
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 
 log = logging.getLogger("zmqcluster.durable")
 

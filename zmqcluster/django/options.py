@@ -15,7 +15,7 @@ from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.background import Background
 from zmqcluster.program.client import Client, Part
 from zmqcluster.program.settings import complete
-from zmqcluster.runtime.current_test import BACKGROUNDS, current_test
+from zmqcluster.runtime.lazy_nodes import BACKGROUNDS, current_test
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import RowStore

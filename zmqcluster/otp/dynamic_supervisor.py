@@ -64,7 +64,7 @@ from zmqcluster.otp.supervision.child_table import ChildEntry, ChildInfo, list_i
 from zmqcluster.otp.supervision.restart_intensity import RestartIntensity
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.process import TimerFired, now_s, trap_exits
-from zmqcluster.runtime.remote.remote_errors import portable_reason
+from zmqcluster.runtime.remote.service import portable_reason
 
 UNDEFINED = "undefined"  # the id of every child. Source: DynamicSupervisor.which_children/1
 NO_REPLY = NoReply()

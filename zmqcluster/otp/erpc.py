@@ -35,9 +35,8 @@ from zmqcluster.errors import (
 from zmqcluster.otp.requests import Request
 from zmqcluster.runtime.fairness import let_others_run
 from zmqcluster.runtime.remote.exported_functions import Function, function_name
-from zmqcluster.runtime.remote.remote_errors import restored
 from zmqcluster.runtime.remote.remote_spawn import call_node
-from zmqcluster.runtime.remote.service import CALL
+from zmqcluster.runtime.remote.service import CALL, restored
 from zmqcluster.support.frozen import frozen
 
 __all__ = ["Failed", "Outcome", "RemoteRequest", "Returned", "call", "cast", "multicall", "multicast", "send_request"]

@@ -38,17 +38,15 @@ from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.run import Tree, running_with
 from zmqcluster.program.settings import complete
 from zmqcluster.program.web_server import is_asgi_view, is_preloading, is_uvicorn
-from zmqcluster.runtime.current_test import BACKGROUNDS, CurrentTest, current_test
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.introspection import call_before_pools_close
-from zmqcluster.runtime.lazy_nodes import LAZY_NODES
+from zmqcluster.runtime.lazy_nodes import BACKGROUNDS, LAZY_NODES, WORKERS_NODES, CurrentTest, current_test, enter_node
 from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import has_drained
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.runtime.node_options import NodeOptions
-from zmqcluster.runtime.workers_node import WORKERS_NODES, enter_node
 from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.forks import notice_bypass, reset_in_child

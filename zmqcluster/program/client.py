@@ -25,12 +25,11 @@ from zmqcluster.program.lifespan import AsgiApplication, with_lifespan
 from zmqcluster.program.running_node import running_node
 from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
-from zmqcluster.runtime.current_test import CurrentTest
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lazy_nodes import WORKERS_NODES, CurrentTest
 from zmqcluster.runtime.lifecycle.shutdown import has_drained
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
-from zmqcluster.runtime.workers_node import WORKERS_NODES
 from zmqcluster.support.lazy_imports import uses_durable
 lazy from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 lazy from zmqcluster.durable.limits.limit import Limit

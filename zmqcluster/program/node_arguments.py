@@ -9,7 +9,7 @@ from typing import cast
 from zmqcluster.errors import UsageError
 from zmqcluster.integrations.django.private_names import is_django_test
 from zmqcluster.program.settings import complete
-from zmqcluster.runtime.current_test import CurrentTest, callers_of, current_test
+from zmqcluster.runtime.lazy_nodes import CurrentTest, callers_of, current_test
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.support.pytest_run import PYTEST_RUNS, inherited_run
 

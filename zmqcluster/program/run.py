@@ -16,7 +16,7 @@ from zmqcluster.otp.child_spec import Child, HasChildSpec
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.running_node import check_tree, completed_options, running_node
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 from zmqcluster.runtime.lifecycle.first_process import Main
 from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop
 from zmqcluster.runtime.node import Node

@@ -22,7 +22,7 @@ from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.program.load import load
 from zmqcluster.program.typed_options import flag, list_of_texts, with_types
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
 from zmqcluster.support.frozen import frozen

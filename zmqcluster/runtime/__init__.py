@@ -16,27 +16,21 @@ The compiled core does what each message needs. This folder owns it, and decides
     broadcasts/           broadcasts between nodes, and the reports of their losses
     remote/               runs functions for other nodes
     barrier.py            waits until each peer has answered a request
-    topologies.py         the list of a node's topologies, which find other nodes
-    isolation.py          notices a node that has never found a peer
+    topologies.py         a node's topologies, which find other nodes, and the warning if they find none
     old_nodes.py          notices peers whose release is too old
 
     subscribers.py        bounds what waits for a subscriber
-    stuck_subscribers.py  chooses the subscribers that lose their backlog when the node has no room
     overload.py           reports what was refused, dropped or paused
-    totals.py             the counters that outlast subscriptions, handlers and servers
     fairness.py           keeps a loop around an await from blocking the event loop
-    loop_lag.py           measures how late the event loop runs
-    loop_watchdog.py      logs a block of the event loop, with its cause; loop_stack.py finds the line
+    metrics.py            the lag of the event loop, and the counters that outlast subscriptions, handlers and servers
+    loop_watchdog.py      logs a block of the event loop, with its cause and its line
 
     thread_pool.py        the threads for the program's blocking code
     computing.py          notices the functions that compute in the thread pool
-    thread_stack.py       reads the stack of another thread
     forked_child.py       keeps a child of ``os.fork`` from running its parent's node
 
-    lazy_nodes.py         lists the nodes that start at their first use
-    current_test.py       the running test, which hosts the nodes that start at their first use
-    workers_node.py       the node with the program's workers, for the functions of a Bus
+    lazy_nodes.py         finds the nodes that start at their first use, the node of the workers, or that of a test
     extras.py             the error for an extra that is not installed
-    introspection.py      reads bytecode, frames, and the private names of the standard library
+    introspection.py      reads bytecode, frames, the stacks of threads, and the private names of the standard library
     log_escaping.py       escapes the arguments of log records
 """

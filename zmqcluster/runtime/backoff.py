@@ -18,6 +18,7 @@ from contextlib import suppress
 from datetime import UTC
 from numbers import Real
 from typing import Any
+lazy from email.utils import parsedate_to_datetime
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.runtime.wall_clock import DELAY_S_MAX
@@ -115,8 +116,6 @@ def _asked_s(error: Any, now_ms: int) -> float:
 
 def _header_s(headers: Any, now_ms: int) -> float:
     """Return the seconds of ``Retry-After``. Raises KeyError if there is none, and ValueError if it cannot be read."""
-    from email.utils import parsedate_to_datetime
-
     by_name = {name.lower(): value for name, value in headers.items()}  # an SDK may keep them in a plain dict
     text = str(by_name["retry-after"])
     seconds = SECONDS.match(text)

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 
-from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.runtime.introspection import calls_of
 from zmqcluster.support.forks import on_fork
 from zmqcluster.support.node_log import RateLimit, log_fields
 from zmqcluster.support.system.clocks import cpu_clock_of

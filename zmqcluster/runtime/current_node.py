@@ -7,7 +7,7 @@ from zmqcluster.core import current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.failure_detector.detector_events import NodeState
-from zmqcluster.runtime.connections.node_subscriptions import NodeSelection
+from zmqcluster.runtime.connections.node_monitors import NodeSelection
 from zmqcluster.runtime.node import Node, NodeKind
 
 

@@ -1,7 +1,7 @@
 """Introspection: reads bytecode, the frames of coroutines, and the private names of the standard library.
 
-It answers what a task awaits, who waits for it, what a coroutine holds, and what a caller will do with a result. All
-of that may change with a release of Python, so it stays in this file, whose tests run on each supported release.
+It answers what a task awaits, who waits for it, what a coroutine holds, where another thread is, and what a caller will
+do with a result. All of that may change with a release of Python, so it stays in this file.
 tests/conformance/test_interpreter_access.py refuses new uses elsewhere.
 
 asyncio has no public way to ask these. An attribute that a release of Python has removed raises ConfigError. Frames
@@ -21,13 +21,16 @@ import functools
 import gc
 import inspect
 import logging
+import os
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterable, Iterator
 from opcode import opmap, opname
 from types import AsyncGeneratorType, CellType, CoroutineType, FrameType, MethodType
 from typing import Any
 
+from zmqcluster import errors
 from zmqcluster.core import Process
 from zmqcluster.support.private_names import PYTHON, changed_in, private_attribute
 
@@ -50,6 +53,10 @@ AWAIT = (
 DROP_OR_TEST_PREFIXES = ("POP_TOP", "POP_JUMP", "JUMP_IF", "TO_BOOL", "UNARY_NOT")
 INSTRUCTION_BYTES = 2
 BEGINS_WITH = opmap["LOAD_SPECIAL"]
+
+PACKAGE = os.path.dirname(errors.__file__) + os.sep
+STANDARD_LIBRARY = (os.path.dirname(os.__file__) + os.sep, "<frozen ")
+INSTALLED = {"site-packages", "dist-packages"}
 
 
 # --- bytecode: what the frame ``caller`` will do with the result of the call that it is making
@@ -431,3 +438,54 @@ def _code_of(function: Any) -> Any:
     while hasattr(function, "__wrapped__"):
         function = function.__wrapped__
     return getattr(function, "__code__", None)
+
+
+# --- the stack of another thread, read while that thread may be running. No other module reads one
+
+
+def calls_of(thread: int) -> list[tuple[FrameType, int]]:
+    """Return the frames of a thread with their line numbers, the innermost first; none if it has ended.
+
+    Without the GIL only the innermost is returned: to follow ``f_back`` of a running thread crashes the interpreter.
+    """
+    frame = sys._current_frames().get(thread)
+    if frame is None:
+        return []
+    return list(traceback.walk_stack(frame)) if sys._is_gil_enabled() else [(frame, frame.f_lineno)]
+
+
+def calls_in(coroutine: Any) -> list[tuple[FrameType, int]]:
+    """As ``calls_of``, for a coroutine of any thread and all that it awaits. If it blocks its loop, for that thread.
+
+    Without the GIL there are none, because another thread may resume it meanwhile.
+    """
+    if not sys._is_gil_enabled():
+        return []
+    running = running_frame(coroutine)
+    if running is not None:
+        stacks = map(calls_of, sys._current_frames())
+        return next((calls for calls in stacks if running in dict(calls)), [])
+    return [(frame, frame.f_lineno) for frame in frames_of(coroutine)][::-1]
+
+
+def user_line(runner: object) -> str | None:
+    """Return ``driver.py:12 in move`` for a coroutine or the ident of a thread, or None."""
+    calls = calls_of(runner) if isinstance(runner, int) else calls_in(runner)
+    return line_among((frame.f_code.co_filename, number, frame.f_code.co_name) for frame, number in calls)
+
+
+def line_among(calls: Iterable[tuple[str, int, str]]) -> str | None:
+    """Return such a line for calls, the innermost first, each a file, a line and a function.
+
+    A library's line stands in only if there is no other, because the program itself may be installed as a package.
+    """
+    of_library = None
+    for file, number, function in calls:
+        if file.startswith(PACKAGE):
+            continue
+        line = f"{file}:{number} in {function}"
+        if not INSTALLED.isdisjoint(file.split(os.sep)):
+            of_library = of_library or line
+        elif not file.startswith(STANDARD_LIBRARY):
+            return line
+    return of_library

@@ -21,23 +21,33 @@ Rule: a stack contains the callback's frames only. Each frame costs a file read,
 and computing code keeps it for 5 ms each time. A late turn waits until a stack that is being read is logged.
 """
 
+import asyncio
+import contextlib
 import gc
+import json
 import logging
+import os
+import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Hashable, Sequence
+from itertools import pairwise, takewhile
 from pathlib import Path
 from types import FrameType
 
 from zmqcluster import telemetry
-from zmqcluster.runtime.loop_stack import BlockFile, Stack
+from zmqcluster.runtime.introspection import calls_of
 from zmqcluster.support.node_log import log_fields
+from zmqcluster.support.system.files import write_private
 from zmqcluster.support.system.processes import is_host_overloaded
 from zmqcluster.support.system.threads import Thread
 
+log = logging.getLogger("zmqcluster.node")
+
 LOG_AGAIN_FACTOR = 4  # a cause is logged again when its count or its lag has grown by this factor
 LOG_AGAIN_S = 3600.0  # or after this time
-CAUSES_MAX = 32  # further ones are counted as one
+CAUSES_MAX = 32  # further causes are counted as one
 OVERLOADS_MAX = 64  # blocks before an overloaded host is a warning. Hundreds of programs that start at once cause fewer
 
 BLOCKED = "%(node)s: the event loop has been blocked for %(lag_ms)d ms"
@@ -58,7 +68,8 @@ OVERLOADED = ", and has resumed. The host is overloaded: many threads wait for e
 SEEN_AT = ". The loop was seen at this line, which need not be the cause:\n%(stack)s"
 REPEATED = "\nThis has happened %(count)d times, and is logged ever more rarely"
 
-log = logging.getLogger("zmqcluster.node")
+LOOP_FILES = (asyncio.events.__file__, asyncio.base_events.__file__, asyncio.runners.__file__)  # uvloop: only runners
+OWN_PACKAGES = {"zmqcluster", "zmq", "uvloop", *sys.stdlib_module_names}
 
 
 class Watchdog:
@@ -80,7 +91,7 @@ class Watchdog:
         self._while_blocked = while_blocked
         self._loop_thread = threading.get_ident()
         self._turned_s = time.monotonic()
-        self._usage = Usage()  # at the last turn
+        self._usage = Usage()  # the CPU time used up to the last turn
         self._block = Block(self._turned_s)
         self._repeats = Repeats()
         self._reading = threading.Lock()  # held for a look or a report
@@ -223,15 +234,15 @@ class Block:
 
     def __init__(self, since_s: float) -> None:
         self.since_s = since_s
-        self.first_lag_s = 0.0  # at the first look
+        self.first_lag_s = 0.0  # the lag at the first look
         self.late_s = 0.0  # for this long the watchdog thread could not run either
         self.lasting = Stack()  # the calls that the last two looks have both found
         self.last_of_user = Stack()
         self.has_own_import = False
-        self.is_importing = False  # at either of the last two looks
-        self.shown = Stack()  # in the log and in telemetry
+        self.is_importing = False  # whether either of the last two looks has found our own import
+        self.shown = Stack()  # the stack that the log and telemetry show
         self.reported_lag_s = 0.0
-        self.is_logged = False  # a report that repeats another is not
+        self.is_logged = False  # a report that repeats another is not logged
         self._last = Stack()
 
     def add_look(self, stack: Stack, lag_s: float, late_s: float) -> None:
@@ -300,7 +311,7 @@ class CauseCount:
 
     def __init__(self) -> None:
         self.count = 0
-        self.since_s = -1.0  # of the last block
+        self.since_s = -1.0  # when the last block began
         self.logged_count = 0
         self.logged_lag_s = 0.0
         self.logged_s = 0.0
@@ -312,3 +323,73 @@ def is_idle(frame: FrameType) -> bool:
     asyncio's own loop waits in ``selectors``, uvloop in C code that ``asyncio.runners`` calls.
     """
     return frame.f_globals.get("__name__") in ("selectors", "asyncio.runners")
+
+
+# --- the stack of a blocked loop
+
+
+def _is_own_import(outer: tuple[str, int, str, str], inner: tuple[str, int, str, str]) -> bool:
+    """Whether these are the calls of one of our import statements. A user's module is loaded by ``import_module``."""
+    return outer[3] == "zmqcluster" and inner[0] == "<frozen importlib._bootstrap>"
+
+
+def _is_of_user(call: tuple[str, int, str, str]) -> bool:
+    """Generated code, such as the constructor of a ``NamedTuple``, has no module, so its caller decides."""
+    file, _, _, package = call
+    is_generated = file == "<string>" and (package == "None" or package.startswith("namedtuple_"))
+    return package not in OWN_PACKAGES and not is_generated
+
+
+class Stack:
+    """Calls, the outermost first: file, line, function and top-level package. It keeps no frame alive."""
+
+    def __init__(self, calls: tuple[tuple[str, int, str, str], ...] = ()) -> None:
+        self.calls = calls
+        self.functions = tuple((file, function) for file, _, function, _ in calls)
+        self.is_own_import = any(_is_own_import(outer, inner) for outer, inner in pairwise(calls))
+        self.has_user_code = not self.is_own_import and any(map(_is_of_user, calls))
+
+    @classmethod
+    def of_callback(cls, thread: int) -> Stack:
+        """Return the calls inside the callback that the loop of ``thread`` runs."""
+        calls = []
+        for frame, line in takewhile(lambda call: call[0].f_code.co_filename not in LOOP_FILES, calls_of(thread)):
+            package = str(frame.f_globals.get("__name__")).partition(".")[0]
+            calls.append((frame.f_code.co_filename, line, frame.f_code.co_name, package))
+        return cls(tuple(reversed(calls)))
+
+    def shared_with(self, other: Stack) -> Stack:
+        """Return the outer calls that are of the same functions in both."""
+        same = takewhile(lambda pair: pair[0] == pair[1], zip(self.functions, other.functions, strict=False))
+        return Stack(self.calls[: len(list(same))])
+
+    def __str__(self) -> str:
+        lines = traceback.format_list([(file, line, function, None) for file, line, function, _ in self.calls])
+        return "".join(lines).rstrip()
+
+
+class BlockFile:
+    """Tells the tools of this host where the user's code blocks the loop, because the node cannot answer them.
+
+    It is JSON: the ``pid``, ``since_s`` by the monotonic clock, and ``calls``, each a file, a line and a function.
+    tools/monitoring/traffic/blocked_loop.py reads it. If it cannot be written, the log still has the stack.
+    """
+
+    def __init__(self, paths: Sequence[Path]) -> None:
+        self._paths = paths
+        self._text = ""  # what was last written
+
+    def write(self, since_s: float, stack: Stack) -> None:
+        text = json.dumps({"pid": os.getpid(), "since_s": since_s, "calls": [call[:3] for call in stack.calls]})
+        if text != self._text:
+            self._text = text
+            for path in self._paths:
+                with contextlib.suppress(OSError):
+                    write_private(path, text)
+
+    def remove(self) -> None:
+        if self._text:
+            self._text = ""
+            for path in self._paths:
+                with contextlib.suppress(OSError):
+                    path.unlink()

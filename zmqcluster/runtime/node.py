@@ -50,21 +50,19 @@ from zmqcluster.network.transport.security.cookie import find_keyring
 from zmqcluster.network.transport.shared_memory import segments
 from zmqcluster.runtime.barrier import catch_up
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel
-from zmqcluster.runtime.connections.node_monitors import NodeMonitors
-from zmqcluster.runtime.connections.node_subscriptions import NodeEvent, NodeSelection, NodeSubscriptions
+from zmqcluster.runtime.connections.node_monitors import NodeEvent, NodeMonitors, NodeSelection, NodeSubscriptions
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.fairness import let_others_run
-from zmqcluster.runtime.isolation import Isolation
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.log_escaping import escape_logs
-from zmqcluster.runtime.loop_lag import LoopLag
+from zmqcluster.runtime.metrics import LoopLag
 from zmqcluster.runtime.node_loop import check_main_guard, claim_thread, keep_node, release_node
 from zmqcluster.runtime.node_options import KeywordOptions, NodeOptions, checked_options, init_signature
 from zmqcluster.runtime.remote.callers import Callers
 from zmqcluster.runtime.remote.service import RemoteService
 from zmqcluster.runtime.scheduler_hooks import SchedulerHooks
 from zmqcluster.runtime.thread_pool import make_default, pool_for_node
-from zmqcluster.runtime.topologies import StartedTopologies, Topology
+from zmqcluster.runtime.topologies import Isolation, StartedTopologies, Topology
 from zmqcluster.stores.open_store import COPIES as COPIES_STORE
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.store import Store
@@ -72,6 +70,7 @@ from zmqcluster.support.constants import BUSY_POLL_NS
 from zmqcluster.support.pytest_run import cluster_in_run
 lazy from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 lazy from zmqcluster.runtime.connections.network import Network
+lazy from zmqcluster.runtime.connections.revocation import watch_for_removals
 lazy from zmqcluster.stores.copies.store import CopiesStore
 
 PROBLEMS_MAX = 3  # connection problems that one message lists
@@ -155,9 +154,7 @@ class Node:
         self.capabilities = capabilities_of(hidden=options["hidden"], connect_all=options["connect_all"])
         self._copies: CopiesStore | None = None  # the one store that runs on the node itself
         if options["store"] == COPIES_STORE:
-            from zmqcluster.stores.copies import store as copies  # slow to import
-
-            self._copies = copies.CopiesStore(self.name, is_hidden=options["hidden"])
+            self._copies = CopiesStore(self.name, is_hidden=options["hidden"])
             self.capabilities += (COPIES,)
         self.store: Store | None = self._copies or open_store(options["store"])
         self.encryption: Encryption = options["encryption"]
@@ -204,9 +201,6 @@ class Node:
         cls.transport_type = transport_type
 
     def _sockets(self, options: NodeOptions) -> Transport:
-        # A node without a name is spared this import.
-        from zmqcluster.network.transport.zeromq.transport import ZmqTransport
-
         transport_type = self.transport_type or ZmqTransport
         return transport_type(
             self.name,
@@ -326,10 +320,6 @@ class Node:
                 await self.stop()
 
     async def _open(self, transport: Transport) -> None:
-        # A node without a name is spared these imports.
-        from zmqcluster.network.transport.zeromq.transport import ZmqTransport
-        from zmqcluster.runtime.connections.network import Network
-
         if self._is_listening_client and isinstance(transport, ZmqTransport):
             transport.listen_at_free_ports()
         elif DIALS in self.capabilities and isinstance(transport, ZmqTransport):
@@ -352,8 +342,6 @@ class Node:
             raise
         self._network = network
         if self.keyring is not None:
-            from zmqcluster.runtime.connections.revocation import watch_for_removals  # most scripts have no cookie
-
             watch_for_removals(self.keyring, self.scheduler, network.connections)
         for service in self._options["services"]:
             self.scheduler.spawn(service())

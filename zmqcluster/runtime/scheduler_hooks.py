@@ -18,7 +18,7 @@ from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.forked_child import BACK_IN_LOOP, end_child_of_loop
 from zmqcluster.runtime.overload import OverloadReports
 from zmqcluster.runtime.remote.call_cycles import CycleSearch
-from zmqcluster.runtime.remote.lost_callers import tell_lost_callers
+from zmqcluster.runtime.remote.callers import tell_lost_callers
 from zmqcluster.runtime.remote.service import NodeMessage
 from zmqcluster.support.node_log import RateLimit, trace_of
 

@@ -6,7 +6,7 @@
 A subscriber is full at ``SUBSCRIBER_PERCENT`` of the node's budget for mailboxes. When all mailboxes together have
 ``NODE_PERCENT`` of it, each with more than ``READING_BYTES_MAX`` is full, and from ``CROWD_PERCENT`` on each that has
 any: many that do not read share one bound. Before a subscriber loses a message for that reason, those that are far
-worse lose their newest broadcasts: see stuck_subscribers.py. A subscriber is also full at its ``backlog_max`` or
+worse lose their newest broadcasts: see ``beyond_spared``. A subscriber is also full at its ``backlog_max`` or
 ``mailbox_bound``. With the policy ``drop_old`` the gap is at the front instead: see native/process/eviction.pxi.
 Invariant: the messages of a subscription and the counts of its ``Lagged`` add up to what was published, in its order.
 Rule: a process that is never paused, such as a replica, loses nothing. Source: the broadcast channel of Tokio.
@@ -31,7 +31,6 @@ from zmqcluster.core import (
 )
 from zmqcluster.ids import Pid, Ref
 from zmqcluster.runtime.overload import count_missed, report_overload
-from zmqcluster.runtime.stuck_subscribers import SubscriberBacklog, beyond_spared, is_far_costlier
 from zmqcluster.support.constants import SUBSCRIBER_PERCENT
 from zmqcluster.support.frozen import frozen, mutable
 from zmqcluster.support.node_local import NodeKey
@@ -41,6 +40,12 @@ CROWD_PERCENT = 80  # thousands of stuck subscribers reach it with less than REA
 READING_BYTES_MAX = 256 * 1024  # a subscriber that keeps up has less
 LOOK_S = 0.05  # interval between checks of lagging subscribers, in case nothing more is published
 GAPS: NodeKey[SubscriberGaps] = NodeKey("runtime.gaps")  # while a subscriber lags
+
+SPARED_PERCENT = 20  # of the budget: the cheapest backlogs that fit into it are never evicted
+COST_FACTOR = 4  # subscribers that are about equally far behind do not evict each other
+BEHIND_S_MIN = 0.01  # below this wait, only the sizes are compared
+STUCK_S = 1.0  # a single message is a backlog only after this long
+
 
 Kind = Literal["pubsub", "groups", "group_monitor", "registry", "nodes", "gossip"]
 Subscription = tuple[Kind, str, Hashable]  # the first three fields of Lagged
@@ -195,7 +200,7 @@ class Losses:
 
     counts: Counter[Subscription] = field(default_factory=Counter)
     resume_length: float = math.inf  # it lags at least until its mailbox is this short
-    mailbox_bound: int = 0  # if it has reached that
+    mailbox_bound: int = 0  # the bound of its mailbox, if it has reached that bound
 
 
 class SubscriberGaps:
@@ -204,7 +209,7 @@ class SubscriberGaps:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._gaps: dict[Pid, Losses] = scheduler.lagging
-        self._highest_cost = math.inf  # of an evictable backlog, if a search since the last look has evicted none
+        self._highest_cost = math.inf  # the cost of the worst backlog, if a search since the last look evicted none
 
     def has_room(self, pid: Pid, subscription: Subscription) -> bool:
         """Return whether ``pid`` does not lag, or no longer, and the node's budget has room for its next message."""
@@ -307,3 +312,41 @@ class SubscriberGaps:
             self._look_later()
         else:
             self._scheduler.node_local.pop(GAPS, None)
+
+
+# --- which subscribers lose their backlog when the node has no room for a healthier one
+
+
+@frozen
+class SubscriberBacklog:
+    """What waits for one subscriber.
+
+    The *cost* of a backlog is its size, multiplied by the time for which its oldest message has waited. By size alone,
+    a burst for one healthy subscriber would look worse than each of a thousand stuck ones that share their messages.
+    """
+
+    pid: Pid
+    length: int
+    size_bytes: int
+    behind_for_s: float
+
+    @property
+    def cost(self) -> float:
+        return self.size_bytes * max(self.behind_for_s, BEHIND_S_MIN)
+
+
+def beyond_spared(backlogs: Iterable[SubscriberBacklog], budget_bytes: int) -> list[SubscriberBacklog]:
+    """Return the backlogs that may be evicted, the costliest last."""
+    room_bytes = budget_bytes * SPARED_PERCENT // 100
+    evictable = []
+    for backlog in sorted(backlogs, key=lambda each: each.cost):
+        if backlog.length <= 1 and backlog.behind_for_s < STUCK_S:
+            continue
+        room_bytes -= backlog.size_bytes
+        if room_bytes < 0:
+            evictable.append(backlog)
+    return evictable
+
+
+def is_far_costlier(cost: float, other_cost: float) -> bool:
+    return cost > COST_FACTOR * other_cost

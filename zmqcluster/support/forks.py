@@ -50,7 +50,7 @@ class ForkStage(IntEnum):
     SQLITE = 2  # waits for running transactions, and closes the connections: stores/sqlite/forks.py
     IMPORTS = 3  # ``import_lock``
     DESCRIPTORS = 4  # ``fork_lock``
-    SIGNALS = 5  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/stop_signals.py
+    SIGNALS = 5  # blocks SIGTERM and SIGINT, so it comes after all waits: runtime/lifecycle/run_node.py
     BUS_SIGNALS = 6  # the same for the handlers of a Bus, which may have replaced those: bus/lifecycle/signals.py
     TASK = 7  # takes no lock, and only notes which task is forking: runtime/forked_child.py
 

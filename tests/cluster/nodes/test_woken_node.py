@@ -8,7 +8,7 @@ import zmqcluster as zc
 from tests.support.cookie import COOKIE
 from tests.support.node_process import free_name
 from tests.support.running import run_real
-from zmqcluster.runtime.loop_lag import LoopLag
+from zmqcluster.runtime.metrics import LoopLag
 
 pytestmark = pytest.mark.cluster
 

@@ -86,7 +86,7 @@ def counting_lines(packages):
     sys.settrace(on_call)
     try:
         # Whether this bounded search runs depends on earlier tests, and it would walk the simulation itself.
-        with patch("zmqcluster.runtime.remote.lost_callers.values_within", lambda _: ()):
+        with patch("zmqcluster.runtime.remote.callers.values_within", lambda _: ()):
             yield lines
     finally:
         sys.settrace(tracer)

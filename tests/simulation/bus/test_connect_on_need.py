@@ -23,7 +23,7 @@ from zmqcluster.network.discovery.protocol.needs import PATHS_MAX
 from zmqcluster.runtime.connections.peer_connections import PeerConnections
 from zmqcluster.runtime.connections.relay.driver import RelayDriver
 from zmqcluster.runtime.connections.relay.outbox import encode_packet
-from zmqcluster.runtime.connections.relay.protocol.packets import UP, Packet
+from zmqcluster.runtime.connections.relay.protocol import UP, Packet
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

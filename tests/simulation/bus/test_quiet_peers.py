@@ -12,7 +12,7 @@ from tests.support.bus.quiet_simulation import QuietSimulation, let_clients_use_
 from zmqcluster.network.protocol.failure_detector.watch_list import WATCHES_MAX
 from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.network.transport.memory.network import MemoryTransport
-from zmqcluster.runtime.connections.relay.switchboard import Switchboard
+from zmqcluster.runtime.connections.relay.driver import Switchboard
 
 TIMING = zc.Timing.lan()
 SILENCE_MS = TIMING.silence_ms

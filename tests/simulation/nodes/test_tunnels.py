@@ -14,7 +14,7 @@ from zmqcluster.network.protocol.replication.digest_schedule import DigestSchedu
 from zmqcluster.network.protocol.session.session_events import ConnectRequested
 from zmqcluster.program.client import meet_peers
 from zmqcluster.runtime.connections.relay import outbox
-from zmqcluster.runtime.connections.relay.protocol.send_window import WINDOW_BYTES
+from zmqcluster.runtime.connections.relay.protocol import WINDOW_BYTES
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.testing import checkers
 from zmqcluster.testing.simulation import Simulation

@@ -27,7 +27,7 @@ from zmqcluster.django import execution, operations
 from zmqcluster.django.backend import the_backend
 from zmqcluster.django.options import Options
 from zmqcluster.durable.indexes.job_search import JobFilter
-from zmqcluster.runtime.current_test import BACKGROUNDS
+from zmqcluster.runtime.lazy_nodes import BACKGROUNDS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore

@@ -49,9 +49,9 @@ from zmqcluster.network.wire.frames import (
     lost_frame,
 )
 from zmqcluster.network.wire.udp_probe import UdpProbe, encode_udp_probe
+from zmqcluster.runtime.connections.relay import protocol
 from zmqcluster.runtime.connections.relay.outbox import encode_packet
-from zmqcluster.runtime.connections.relay.protocol import packets
-from zmqcluster.runtime.connections.relay.protocol.packets import Packet
+from zmqcluster.runtime.connections.relay.protocol import Packet
 from zmqcluster.support.constants import LONG_ENVELOPE_BYTES
 
 A, B = "a@10.0.0.1:7100", "b@10.0.0.2:7100"
@@ -92,14 +92,14 @@ GOSSIP = {
     "LOST": lost_frame(A, INCARNATION, B, EPOCH),
 }
 PACKETS = {
-    "DATA": Packet(packets.DATA, B, 2, 5, encode_control(handshake.Goodbye(EPOCH))),
-    "ACK": Packet(packets.ACK, A, 2, 6),
-    "PROBE": Packet(packets.PROBE, B, 2, 6),
-    "MISSING": Packet(packets.MISSING, A, 2, 5),
-    "REPLY": Packet(packets.REPLY, A, 2, 0, encode_control(handshake.Refused(EPOCH, handshake.ENDED))),
-    "UP": Packet(packets.UP, B, 0, INCARNATION, [[handshake.DIALS, handshake.MESH], ["ipc:///run/b"]]),
-    "DOWN": Packet(packets.DOWN, B),
-    "DIED": Packet(packets.DIED, B, 0, INCARNATION),
+    "DATA": Packet(protocol.DATA, B, 2, 5, encode_control(handshake.Goodbye(EPOCH))),
+    "ACK": Packet(protocol.ACK, A, 2, 6),
+    "PROBE": Packet(protocol.PROBE, B, 2, 6),
+    "MISSING": Packet(protocol.MISSING, A, 2, 5),
+    "REPLY": Packet(protocol.REPLY, A, 2, 0, encode_control(handshake.Refused(EPOCH, handshake.ENDED))),
+    "UP": Packet(protocol.UP, B, 0, INCARNATION, [[handshake.DIALS, handshake.MESH], ["ipc:///run/b"]]),
+    "DOWN": Packet(protocol.DOWN, B),
+    "DIED": Packet(protocol.DIED, B, 0, INCARNATION),
 }
 UDP_PROBES = [UdpProbe(kind, INCARNATION, A, 3) for kind in (Kind.PING, Kind.ACK)]
 COOKIE = "twenty random letters"

@@ -11,7 +11,7 @@ import itertools
 import threading
 import time
 
-from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.runtime.introspection import calls_of
 
 READS_COUNT = 300
 READERS_COUNT = 2

@@ -24,7 +24,7 @@ import zmqcluster as zc
 from tests.support.node_process import free_port
 from zmqcluster.core import current_scheduler
 from zmqcluster.native.codec import decode, encode
-from zmqcluster.runtime.loop_stack import Stack
+from zmqcluster.runtime.loop_watchdog import Stack
 from zmqcluster.tools.monitoring.metrics import METRICS
 
 HAS_GIL = sys._is_gil_enabled()

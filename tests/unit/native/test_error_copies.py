@@ -15,7 +15,7 @@ from starlette.exceptions import HTTPException
 import zmqcluster as zc
 from zmqcluster._core import failure_code, failure_error
 from zmqcluster.native.error_copies import CallWithdrawn, NoRoom
-from zmqcluster.runtime.remote.remote_errors import remote_error, restored
+from zmqcluster.runtime.remote.service import remote_error, restored
 from zmqcluster.testing import Simulation
 
 

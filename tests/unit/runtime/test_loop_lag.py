@@ -1,6 +1,6 @@
 """Lag of the event loop: whether it was blocked until just now."""
 
-from zmqcluster.runtime.loop_lag import LoopLag
+from zmqcluster.runtime.metrics import LoopLag
 
 
 def test_a_loop_that_was_blocked_is_told_as_such_for_as_long_as_the_limit() -> None:

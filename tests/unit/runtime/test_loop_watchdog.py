@@ -14,8 +14,7 @@ import pytest
 from tests.support.loops import LoopFactory
 from zmqcluster import telemetry
 from zmqcluster.runtime import loop_watchdog
-from zmqcluster.runtime.loop_stack import Stack
-from zmqcluster.runtime.loop_watchdog import Repeats, Watchdog
+from zmqcluster.runtime.loop_watchdog import Repeats, Stack, Watchdog
 from zmqcluster.support.system import processes
 
 LIMIT_MS = 20

@@ -15,4 +15,4 @@ def test_finalizers_do_not_free_the_frames_that_are_read() -> None:
 
 def test_no_other_module_reads_the_frames_of_threads() -> None:
     readers = [path for path, text in sources(ROOT).items() if "_current_frames" in text]
-    assert readers == ["zmqcluster/runtime/thread_stack.py"]
+    assert readers == ["zmqcluster/runtime/introspection.py"]

@@ -18,7 +18,7 @@ import pytest
 import time_machine
 
 import zmqcluster as zc
-from zmqcluster.runtime.current_test import CURRENT
+from zmqcluster.runtime.lazy_nodes import CURRENT
 
 TIMEOUT_S = 0.02
 CLOCKS = {

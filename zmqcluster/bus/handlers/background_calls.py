@@ -15,8 +15,8 @@ from zmqcluster.bus.handlers.callbacks import BusCallback, Running
 from zmqcluster.bus.portal import Portal
 from zmqcluster.core import current_scheduler
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.lifecycle.server_drains import server_drains
-from zmqcluster.runtime.thread_stack import user_line
+from zmqcluster.runtime.introspection import user_line
+from zmqcluster.runtime.lifecycle.shutdown import server_drains
 
 
 class WaitingWork(NamedTuple):

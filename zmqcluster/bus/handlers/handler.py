@@ -7,7 +7,7 @@ At the shutdown of a node, the handlers that servers have registered for themsel
 finish. They then stop with the functions, because they may need those functions, later servers, or the resources of
 ``main``. The exception is a server that moves to another node and shares its work with nobody, because its next
 instance gets only a limited replay. Its handler only catches up, and continues until the turn of its server: see
-runtime/lifecycle/server_drains.py. Such a handler may pass its results on with ``wait=True``, so the other handlers
+runtime/lifecycle/shutdown.py. Such a handler may pass its results on with ``wait=True``, so the other handlers
 keep taking those messages of their own node. They take no others, because the cleanup of ``main`` may be closing
 the resources that they use.
 """

@@ -24,8 +24,8 @@ from zmqcluster.core import Gap, Reader, TaskLoop, TaskReader, ThreadReader, cur
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.forked_child import call_or_end_child
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
+from zmqcluster.runtime.metrics import OF_HANDLERS, totals_of
 from zmqcluster.runtime.subscribers import lagged_of
-from zmqcluster.runtime.totals import OF_HANDLERS, totals_of
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import REPEATS_MAX, FailureLimit

@@ -18,7 +18,7 @@ from zmqcluster.core import at_end, current_scheduler
 from zmqcluster.exits import Normal, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.handler_calls import OWNS_HANDLERS
-from zmqcluster.runtime.lifecycle.server_drains import server_drains
+from zmqcluster.runtime.lifecycle.shutdown import server_drains
 from zmqcluster.support.node_local import NodeKey
 
 log = logging.getLogger("zmqcluster.bus")

@@ -33,7 +33,7 @@ from zmqcluster.errors import ConfigError, NoConnectionError, UsageError
 from zmqcluster.program.host.host_thread import check_not_finalizing
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.program.settings import complete
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 from zmqcluster.support.forks import call_in_gunicorn_worker, check_fork, reset_in_child
 from zmqcluster.support.node_local import NodeKey
 

@@ -55,8 +55,8 @@ from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.running_node import running_node
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
 from zmqcluster.runtime.broadcasts.stopping import BusRules
-from zmqcluster.runtime.current_test import CurrentTest, current_test
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lazy_nodes import CurrentTest, current_test
 from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_loop import nodes_on

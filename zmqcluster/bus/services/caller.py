@@ -44,7 +44,7 @@ from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.phase import is_ending_processes
 from zmqcluster.runtime.process import receive
-from zmqcluster.runtime.remote.remote_errors import remote_error, restored
+from zmqcluster.runtime.remote.service import remote_error, restored
 from zmqcluster.support.frozen import mutable
 from zmqcluster.support.node_local import NodeKey
 

@@ -34,7 +34,7 @@ from zmqcluster.errors import (
 )
 from zmqcluster.network.protocol.restart_policy import is_crash_by_message
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.remote.remote_errors import remote_error
+from zmqcluster.runtime.remote.service import remote_error
 from zmqcluster.support.node_log import RateLimit
 
 log = logging.getLogger("zmqcluster.bus")

@@ -387,7 +387,7 @@ class ServiceInstance(SystemServer):
             super().handle_info(message)
 
     def counts(self) -> dict[str | int, float]:
-        """For runtime/totals.py. The buckets of the durations are named by their index."""
+        """For runtime/metrics.py. The buckets of the durations are named by their index."""
         buckets, total_s = self._queue.durations()
         counts: dict[str | int, float] = {"failed": self.failed_count, "total_s": total_s}
         counts.update(enumerate(buckets))

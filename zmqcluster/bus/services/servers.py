@@ -21,7 +21,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARE, SHUTDOWN_S
-from zmqcluster.runtime.totals import OF_SERVERS, totals_of
+from zmqcluster.runtime.metrics import OF_SERVERS, totals_of
 from zmqcluster.support.constants import CLEANUP_S_MAX, SERVICES_PREFIX
 lazy from zmqcluster.bus.handlers.server_method import ServerMethod
 lazy from zmqcluster.bus.services.function import ServiceFunction

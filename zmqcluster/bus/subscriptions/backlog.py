@@ -241,7 +241,7 @@ class Backlog(HoldingBacklog):
         return self.callback is not None or (self.readers is not None and bool(self.readers.loops))
 
     def counts(self) -> dict[str, int]:
-        """For runtime/totals.py."""
+        """For runtime/metrics.py."""
         of_causes = self.gaps.by_cause.copy().values()
         unknown_count = sum(each.unknown_count for each in of_causes)
         return {

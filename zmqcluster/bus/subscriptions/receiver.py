@@ -19,8 +19,8 @@ from zmqcluster.core import BacklogSink, BaseBudget, Delivery, Gap, Scheduler, c
 from zmqcluster.runtime.broadcasts.addressing import addressing_of
 from zmqcluster.runtime.broadcasts.back_pressure.subscriber import BackPressure
 from zmqcluster.runtime.broadcasts.protocol.notices import OPEN, Filter
+from zmqcluster.runtime.metrics import OF_SUBSCRIPTIONS, totals_of
 from zmqcluster.runtime.overload import count_missed, report_overload
-from zmqcluster.runtime.totals import OF_SUBSCRIPTIONS, totals_of
 from zmqcluster.support.node_local import NodeKey
 
 BUDGET: NodeKey[BacklogBudget] = NodeKey("bus.budget")

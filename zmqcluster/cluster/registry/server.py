@@ -103,7 +103,7 @@ class RegistryServer(MapReplica):
         notify_replica(self._name)
 
     def _on_own_end(self, pid: Pid) -> None:
-        self._names.drop_registrar()
+        self._names.registrar = None
         super()._on_own_end(pid)
 
     @call

@@ -44,8 +44,7 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.otp.supervision.child_processes import start_child_nowait
-from zmqcluster.runtime.lifecycle.graceful_stop import DRAIN_SHARES
-from zmqcluster.runtime.lifecycle.server_drains import drain_children
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARES, drain_children
 from zmqcluster.runtime.process import cancel_timer, exit, send
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.node_local import ScopedKeys

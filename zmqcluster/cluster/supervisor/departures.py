@@ -35,7 +35,7 @@ from zmqcluster.core import (
 from zmqcluster.ids import Pid
 from zmqcluster.otp.server.durability import Durability
 from zmqcluster.otp.streams.source import has_open_streams
-from zmqcluster.runtime.lifecycle.server_drains import drain_children, needs_drain
+from zmqcluster.runtime.lifecycle.shutdown import drain_children, needs_drain
 
 log = logging.getLogger("zmqcluster.cluster")
 

@@ -82,7 +82,7 @@ from zmqcluster.otp.server.server_classes import attributes_of, set_attributes
 from zmqcluster.otp.state_machine_events import TimeoutFired
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM
+from zmqcluster.runtime.lifecycle.shutdown import DUPLICATE, NO_QUORUM
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.stores.store import Key, Saved
 

@@ -51,11 +51,11 @@ from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lazy_nodes import list_workers_node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
-from zmqcluster.runtime.lifecycle.server_drains import drain_children, server_drains
+from zmqcluster.runtime.lifecycle.shutdown import drain_children, server_drains
 from zmqcluster.runtime.remote.exported_functions import remote
-from zmqcluster.runtime.workers_node import list_workers_node
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 

@@ -42,7 +42,7 @@ from zmqcluster.otp.server.durability import Durability, DurableHandlers
 from zmqcluster.otp.server.handler_calls import blamed_on_message, hidden_calls, report_own_exit, survives_late_failure
 from zmqcluster.otp.server.system_calls import SYSTEM_CALLS
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
-from zmqcluster.runtime.lifecycle.graceful_stop import DUPLICATE, NO_QUORUM, limit_drain
+from zmqcluster.runtime.lifecycle.shutdown import DUPLICATE, NO_QUORUM, limit_drain
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.constants import CLEANUP_S_MAX
 

@@ -59,7 +59,7 @@ from zmqcluster.otp.server.server_classes import resolve_server
 from zmqcluster.runtime.forked_child import end_child_of_loop
 from zmqcluster.runtime.process import unlink
 from zmqcluster.runtime.remote.exported_functions import remote
-from zmqcluster.runtime.remote.remote_errors import portable_reason
+from zmqcluster.runtime.remote.service import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.frozen import mutable
 lazy from zmqcluster.otp import erpc

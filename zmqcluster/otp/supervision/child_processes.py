@@ -43,8 +43,7 @@ from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.otp.server.durability import LoadedState
 from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.runtime.fairness import end_long_turn
-from zmqcluster.runtime.lifecycle.graceful_stop import leave_time_to_terminate
-from zmqcluster.runtime.lifecycle.server_drains import drain_children
+from zmqcluster.runtime.lifecycle.shutdown import drain_children, leave_time_to_terminate
 from zmqcluster.runtime.process import exit, monitor, receive, unlink
 from zmqcluster.runtime.scheduler_hooks import reason_of
 from zmqcluster.support.frozen import frozen

@@ -22,7 +22,7 @@ from zmqcluster.otp.streams.resumable import ON_FOLLOW, ResumableReader
 from zmqcluster.program.event_stream.encoding import END, HEARTBEAT, RESET, failed, message, position_of, resume
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.web_server import ServerShutdown, is_hypercorn_wsgi
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 
 log = logging.getLogger("zmqcluster.node")
 

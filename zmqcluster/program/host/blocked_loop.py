@@ -6,9 +6,9 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
+from zmqcluster.runtime.introspection import calls_of
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S
 from zmqcluster.runtime.node_loop import thread_of
-from zmqcluster.runtime.thread_stack import calls_of
 
 log = logging.getLogger("zmqcluster.node")
 

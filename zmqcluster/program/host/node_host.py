@@ -33,8 +33,8 @@ from zmqcluster.program.host.futures import settle
 from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.log_relay import LOG_RELAY
-from zmqcluster.runtime.current_test import BACKGROUNDS
 from zmqcluster.runtime.fairness import wait_until
+from zmqcluster.runtime.lazy_nodes import BACKGROUNDS
 from zmqcluster.runtime.node_loop import loop_of_nodes
 from zmqcluster.support.forks import notice_bypass, on_fork, reset_in_child
 

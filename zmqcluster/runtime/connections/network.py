@@ -53,12 +53,11 @@ from zmqcluster.runtime.connections.detector_driver import DetectorDriver
 from zmqcluster.runtime.connections.gossip_channel import GossipChannel, paces_digests
 from zmqcluster.runtime.connections.gossip_reader import GossipReader
 from zmqcluster.runtime.connections.lost_peers import LostPeers
-from zmqcluster.runtime.connections.node_monitors import NodeMonitors, deliver
-from zmqcluster.runtime.connections.node_subscriptions import NodeSubscriptions
+from zmqcluster.runtime.connections.node_monitors import NodeMonitors, NodeSubscriptions, deliver
 from zmqcluster.runtime.connections.peer_connections import PeerConnections, Resolve
 from zmqcluster.runtime.connections.ticker import Ticker
-from zmqcluster.runtime.loop_lag import LoopLag
 from zmqcluster.runtime.loop_watchdog import Watchdog
+from zmqcluster.runtime.metrics import LoopLag
 from zmqcluster.support.constants import ACCEPTED, DEFAULT_PORT
 from zmqcluster.support.node_log import RateLimit, log_fields
 

@@ -208,7 +208,7 @@ class PeerConnections:
 
     def _drop_until_answered(self, peer: PeerRecord, now_ms: int) -> None:
         """Keep no messages for ``peer`` until it is back, or nobody has used it for the time of two attempts."""
-        peer.drop_messages_until(now_ms + 2 * self._timing.setup_ms)
+        peer.unanswered_until_ms = now_ms + 2 * self._timing.setup_ms
 
     def _drop_waiting(self, peer: PeerRecord, now_ms: int) -> None:
         """Drop the messages that wait for a lost node, if there are many and it was silent for ``beat_ms``."""
@@ -257,7 +257,7 @@ class PeerConnections:
             self._driver.handle(peer, ConnectRequested(endpoints))
         else:
             self.peers.activate(peer)
-            peer.on_resolving(self._loop.create_task(self._resolve_and_connect(peer)))
+            peer.resolving = self._loop.create_task(self._resolve_and_connect(peer))
 
     def _dial_named(self, named: Neighbour) -> None:
         if self.is_wanted(named.name, named.incarnation) and (peer := self._peer(named.name)):
@@ -268,13 +268,13 @@ class PeerConnections:
         try:
             endpoints = await self._resolve(NodeName.parse(peer.name))
             if not endpoints:
-                peer.on_refused("nobody listens there")
+                peer.refusal = "nobody listens there"
         except (OSError, ClusterError) as error:
-            peer.on_refused(error.problem if isinstance(error, ConnectionFailed) else str(error))
+            peer.refusal = error.problem if isinstance(error, ConnectionFailed) else str(error)
             if not self._driver.has_just_left(peer):  # the name of a container resolves only while it runs
                 self._driver.warn((peer.name, "resolve"), "%s can't dial %s: %s", self.own.name, peer.name, error)
         finally:
-            peer.on_resolved()
+            peer.resolving = None
         self._driver.handle(peer, ConnectRequested(endpoints))
 
     def disconnect(self, node: str, reason: str) -> bool:

@@ -62,12 +62,6 @@ class PeerRecord:
 
     # --- the attempt
 
-    def on_resolving(self, task: asyncio.Task[None]) -> None:
-        self.resolving = task
-
-    def on_resolved(self) -> None:
-        self.resolving = None
-
     def open_dial(self, open_numbered: Callable[[int], Dial]) -> None:
         """Dial with ``open_numbered(dial_number)``, and raise what that raises."""
         self.dial_number += 1
@@ -80,9 +74,6 @@ class PeerRecord:
         self.unsent.clear()
         self.outbox = None
         return dial
-
-    def on_refused(self, refusal: str) -> None:
-        self.refusal = refusal
 
     def take_refusal(self) -> str | None:
         """The attempt has failed. Return its refusal, which says nothing about the next one."""
@@ -102,9 +93,6 @@ class PeerRecord:
         """Open the connection in which they wait. ``has_failed``: the last attempt did."""
         self.connection = scheduler.open_connection(self.name)
         self.awaited_ms = now_ms if has_failed or self.session.offers.connected is not None else None
-
-    def drop_messages_until(self, until_ms: int) -> None:
-        self.unanswered_until_ms = until_ms
 
     def take_connection(self) -> PeerConnection | None:
         """Give up the connection. The caller ends it."""
@@ -129,9 +117,6 @@ class PeerRecord:
     def remember_route(self) -> None:
         """Note whether the session is duplex or in a tunnel. That still matters when it has ended."""
         self.only_dials = self.dial is not None and self.dial.endpoint in (ACCEPTED, RELAYED)
-
-    def on_down(self, now_ms: int) -> None:
-        self.left_ms = now_ms
 
 
 class PeerRecords:

@@ -15,7 +15,7 @@ import secrets
 from collections import Counter, deque
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from math import inf
 from typing import Any, Final, Protocol
 
@@ -29,26 +29,37 @@ from zmqcluster.network.protocol.failure_detector.detector_events import Probe
 from zmqcluster.network.protocol.session import handshake, nodedown_reasons, session_events
 from zmqcluster.network.protocol.session.handshake import (
     CLIENT,
+    DIALS,
+    DUPLEX,
     HIDDEN,
+    RELAYED,
     Control,
     Hello,
     Neighbour,
+    Neighbours,
     NodeDescription,
     Refused,
     Welcome,
 )
 from zmqcluster.network.protocol.session.session_events import DialConnected, DialLost
-from zmqcluster.network.transport.addresses import published_ports_advice
+from zmqcluster.network.transport.addresses import (
+    is_loopback,
+    published_ports_advice,
+    source_address,
+    tcp_address,
+    tcp_endpoint,
+)
 from zmqcluster.network.transport.interface import Dial, DialEvent, Transport
 from zmqcluster.network.transport.security.cookie import GENERATE_ADVICE
 from zmqcluster.network.transport.security.mutual_auth import AuthenticatedDial
 from zmqcluster.network.transport.shared_memory.sharing import Sharing
 from zmqcluster.network.wire.control_messages import decode_control, encode_control
-from zmqcluster.runtime.connections.advertised_endpoints import as_dialled, as_seen_from
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.tunnels import TUNNEL_SOURCE, Tunnels
 from zmqcluster.support.constants import ACCEPTED
 from zmqcluster.support.node_log import RateLimit, log_fields
+
+log = logging.getLogger("zmqcluster.node")
 
 # Begins the source of the frames that come back on a dial of this node. It is secret because such frames count as
 # authenticated, and whoever connects to the ROUTER may choose its own source.
@@ -60,7 +71,6 @@ DYING_MS = 10_000  # for this long after its session, a failed handshake is blam
 UNSENT_MAX = 8  # control frames that wait for a full connection
 LINGER_S = 0.1  # delay before a connection is closed, so that its last control frame is sent
 
-log = logging.getLogger("zmqcluster.node")
 
 PROBLEMS = {
     DialEvent.REFUSED: "nobody listens there",
@@ -137,7 +147,7 @@ class SessionDriver:
         rejoin_ms: int,
     ) -> None:
         self.up: dict[str, NodeDescription] = {}
-        self.tunnels: Tunnels | None = None  # if this node only dials
+        self.tunnels: Tunnels | None = None  # a node that only dials reaches others of that kind through these
         self.problems: dict[str, str] = {}
         self._failing_ms: dict[str, int] = {}  # the time of the first failure, for the nodes in ``problems``
         self.latest_up_ms = -inf  # when the last handshake succeeded
@@ -156,10 +166,6 @@ class SessionDriver:
         self._is_performing = False
         self._lingering: dict[Dial, asyncio.TimerHandle] = {}
         self._warnings = RateLimit()
-
-    def dial_through(self, tunnels: Tunnels) -> None:
-        """This node only dials, so it reaches others of that kind through ``tunnels``."""
-        self.tunnels = tunnels
 
     def now_ms(self) -> int:
         return int(self._loop.time() * 1000)
@@ -247,7 +253,7 @@ class SessionDriver:
                 refusal = PROBLEMS[event]
                 if event is DialEvent.HANDSHAKE_FAILED and _is_over_tcp(peer):  # a proxy accepts without a backend
                     refusal += f"; {published_ports_advice(peer.name)}"
-                peer.on_refused(refusal)
+                peer.refusal = refusal
                 self._report_refusal(peer, "%s can't connect to %s: %s", WRONG_COOKIE, refusal, by_peer=True)
             self.handle(peer, DialLost(PROBLEMS[event]))
 
@@ -364,7 +370,7 @@ class SessionDriver:
     def _down(self, peer: PeerRecord, down: session_events.SessionDown) -> None:
         described = self.up.pop(peer.name)
         node_type = _node_type(described)
-        peer.on_down(self.now_ms())
+        peer.left_ms = self.now_ms()
         # The peer may or may not have handled the unacknowledged messages; they are not sent again.
         unacked_count = peer.connection.unacked_count if peer.connection else 0
         fields = {"reason": down.reason, "unacked_count": unacked_count}
@@ -445,7 +451,7 @@ class SessionDriver:
         detail = action.refused.detail
         if action.by_peer:
             detail = _with_advice(action.refused, peer.name)
-            peer.on_refused(f"refused: {detail or action.refused.reason}")
+            peer.refusal = f"refused: {detail or action.refused.reason}"
         text = "%s was refused by %s: %s" if action.by_peer else "%s refused %s: %s"
         self._report_refusal(peer, text, action.refused.reason, detail, by_peer=action.by_peer)
 
@@ -497,3 +503,65 @@ ACTION_HANDLERS: dict[type, Callable[[SessionDriver, PeerRecord, Any], None]] = 
     session_events.LogRefusal: SessionDriver._log_refusal,
     session_events.NeighboursReceived: SessionDriver._neighbours_received,
 }
+
+
+# --- advertised endpoints
+
+
+def as_seen_from(peer_endpoint: str, message: Control, *, is_everywhere: bool) -> Control:
+    """Return ``message`` with the endpoints of this host as the peer reaches them.
+
+    A peer on another host is never sent a loopback address, which would lead to that peer itself:
+
+        a@box1 listens at 0.0.0.0:7100, and box1 is 127.0.1.1 here
+        HELLO to a peer on this host           tcp://127.0.1.1:7100
+        HELLO to a peer dialled at 10.0.0.6    tcp://10.0.0.5:7100      this host's address on the way to the peer
+
+    Args:
+        peer_endpoint: where the peer was dialled.
+        is_everywhere: whether this node listens at all addresses; else its endpoints stay as they are.
+    """
+    if peer_endpoint == RELAYED and isinstance(message, Hello | Welcome):
+        return replace(message, node=replace(message.node, endpoints=(RELAYED,), gossip=()))
+    if isinstance(message, Hello) and DIALS in message.node.capabilities and peer_endpoint.startswith("tcp://"):
+        message = replace(message, node=replace(message.node, capabilities=(*message.node.capabilities, DUPLEX)))
+    is_offer = isinstance(message, Hello | Welcome)
+    if not (is_offer and is_everywhere) and not isinstance(message, Neighbours):
+        return message
+    theirs = tcp_address(peer_endpoint)
+    if theirs is None or is_loopback(theirs[0]) or (address := source_address(theirs)) is None:
+        return message
+    if isinstance(message, Neighbours):
+        nodes = tuple(_moved_neighbour(each, address) for each in message.nodes)
+        return replace(message, nodes=nodes)
+    assert isinstance(message, Hello | Welcome)
+    node = message.node
+    moved = replace(node, endpoints=_moved(node.endpoints, address), gossip=_moved(node.gossip, address))
+    return replace(message, node=moved)
+
+
+def as_dialled(endpoint: str, welcome: Welcome) -> Welcome:
+    """Return the WELCOME of a duplex session with the address that has reached the node, which cannot know it."""
+    if (dialled := tcp_address(endpoint)) is None:
+        return welcome
+    node = welcome.node
+    gossip = tuple(tcp_endpoint(dialled[0], tcp[1]) if (tcp := tcp_address(each)) else each for each in node.gossip)
+    return replace(welcome, node=replace(node, endpoints=(*node.endpoints[:-1], endpoint), gossip=gossip))
+
+
+def moved_to(endpoint: str, endpoints: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the endpoints that the node at ``endpoint`` has named. A loopback address means its own host."""
+    tcp = tcp_address(endpoint)
+    return endpoints if tcp is None or is_loopback(tcp[0]) else _moved(endpoints, tcp[0])
+
+
+@lru_cache(maxsize=1_024)
+def _moved_neighbour(neighbour: Neighbour, address: str) -> Neighbour:
+    """Cached, because every new peer is sent all others."""
+    return replace(neighbour, endpoints=_moved(neighbour.endpoints, address))
+
+
+def _moved(endpoints: tuple[str, ...], address: str) -> tuple[str, ...]:
+    """Return the endpoints with ``address`` in place of loopback addresses."""
+    here = ((endpoint, tcp_address(endpoint)) for endpoint in endpoints)
+    return tuple(tcp_endpoint(address, tcp[1]) if tcp and is_loopback(tcp[0]) else endpoint for endpoint, tcp in here)

@@ -30,10 +30,8 @@ from zmqcluster.integrations.sentry import WorkScope, scope_of_caller
 from zmqcluster.native.plain_function import qualified_name
 from zmqcluster.network.protocol.restart_policy import GAVE_UP
 from zmqcluster.runtime.forked_child import end_child_of_loop
-from zmqcluster.runtime.lifecycle.graceful_stop import leave_time_to_terminate
 from zmqcluster.runtime.lifecycle.phase import Phase, phase_of, set_phase, shutdown_plan
-from zmqcluster.runtime.lifecycle.server_drains import server_drains
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain
+from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, drain, leave_time_to_terminate, server_drains
 from zmqcluster.runtime.node import Node
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.up_channel import ChannelEvent, report_to_job

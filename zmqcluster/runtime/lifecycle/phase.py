@@ -13,7 +13,7 @@ A graceful shutdown has these steps, which share one deadline. Features take par
     8. end the loop     the remaining tasks and threads end, if the node owns its loop
 
 first_process.py runs steps 1 to 5, and run_node.py the others. shutdown.py has the deadline and the waits. A server's
-own handlers on a Bus are drained only at its turn to stop: see server_drains.py.
+own handlers on a Bus are drained only at its turn to stop: see shutdown.py.
 """
 
 import asyncio

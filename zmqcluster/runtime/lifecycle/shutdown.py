@@ -15,18 +15,16 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from zmqcluster.core import Scheduler
+from zmqcluster.core import Scheduler, current_scheduler, end_drain, hurry_drain, owes_terminate
 from zmqcluster.errors import ConfigError
 from zmqcluster.exits import Kill, Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.broadcasts.driver import BROADCAST_DRIVER
-from zmqcluster.runtime.introspection import is_idle_pool_thread
+from zmqcluster.runtime.introspection import calls_of, is_idle_pool_thread
 from zmqcluster.runtime.lifecycle.phase import PROCESSES, phase_of, set_phase, shutdown_plan
-from zmqcluster.runtime.lifecycle.server_drains import ServerDrains, server_drains
 from zmqcluster.runtime.node_loop import nodes_on
 from zmqcluster.runtime.process import is_duration
 from zmqcluster.runtime.thread_pool import ThreadPool
-from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.end_of_loop import outlasts_loop
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.node_log import log_fields
@@ -41,6 +39,21 @@ NAMES_SHOWN = 5
 PAUSE_S_MAX = 0.05
 DRAIN_SHARE = 0.8  # of the limit; the rest is for the processes and their last commits
 
+LATE_SHARE = 0.04  # of the time of step 1. It is added to the deadline, in case that step takes all of its time
+IN_TURN_S_MAX = 2.0  # for which the drains of servers run one at a time
+
+Drain = Callable[[float], asyncio.Future[None]]  # takes a time limit, and may be called several times
+
+# How the shutdown time of a busy durable server is divided: draining its mailbox, the handler then running, and
+# cleanup. Any other server has the first share for its messages, and the rest for ``terminate``.
+DRAIN_SHARES = (0.5, 0.4, 0.1)
+
+# A server that is stopped for one of these reasons handles no further message, because another instance may be running.
+DUPLICATE = Shutdown("duplicate")
+NO_QUORUM = Shutdown("no quorum")
+
+
+SERVER_DRAINS: NodeKey[ServerDrains] = NodeKey("runtime.server_drains")
 DRAINED: NodeKey[asyncio.Future[Any]] = NodeKey("runtime.drained")  # the end of all drains, from ``stop_program`` on
 # Returns the seconds that are left to each step that drains, by its name for the log.
 DRAINING: NodeKey[Callable[[], dict[str, float]]] = NodeKey("runtime.draining")
@@ -62,7 +75,7 @@ class ShutdownTime:
     def __init__(self, limit_s: float) -> None:
         self.limit_s = checked_shutdown_s(limit_s)
         self.stop_now: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.was_told = False  # by a signal
+        self.was_told = False  # whether a signal has told the program to stop
         self.next_report: asyncio.TimerHandle | None = None  # while the processes shut down gracefully
         self._began_s: float | None = None
 
@@ -235,7 +248,7 @@ async def end_tasks_and_threads(time: ShutdownTime, threads: ThreadPool) -> None
     limit_s = REST_S_MAX if time.was_told else time.limit_s
     await _end_tasks(time, limit_s)
     await _close_generators(time, limit_s)
-    await _end_tasks(time, limit_s)  # those that the cleanups have started
+    await _end_tasks(time, limit_s)  # the tasks that the cleanups have started
     if not await time.wait_until(lambda: not threads.functions, lambda: threads.functions, limit_s):
         _log_left_behind(threads.functions, "left behind")
     if time.was_told and (names := _threads_of_the_program()):
@@ -300,3 +313,145 @@ def _threads_of_the_program() -> list[str]:
 def _log_left_behind(names: list[str], what: str) -> None:
     if names:
         log.error("stopping: %s %s", _shown(names), what, extra=log_fields("node.left_behind", names=names))
+
+
+# --- drains of servers
+
+
+class ServerDrains:
+    """The drains that wait for the turn of their server in a graceful shutdown.
+
+    They are kept by the supervised child whose stop ends their server, or by None if there is no such child.
+
+    Some subscriptions of servers keep working after step 1 of phase.py, because their publications would be lost: see
+    bus/handlers/handler.py. They are drained just before their server gets its exit signal:
+
+        a child of a supervisor, or a server that such a child has started    when that supervisor stops the child
+        any other server                                                      at the end of step 1
+        a server whose supervisor is not stopped gracefully                   at the end of step 3
+
+    All of these drains share the deadline of step 1, so the processes keep their share of the time for the shutdown. A
+    supervisor stops one child at a time, so the drains of many busy children would add up. After ``IN_TURN_S_MAX``, the
+    remaining ones therefore run together, except for those of a cluster supervisor's own children.
+    """
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._by_child: dict[Pid | None, dict[Drain, None]] = {}
+        self._deadline_s: float | None = None
+        self._waited_s = 0.0
+
+    def add(self, server: Pid | None, drain: Drain) -> Callable[[], None]:
+        """Return a function that removes the drain, and is idempotent. Call it when the work has stopped.
+
+        Without a ``server``, the drain begins at the end of step 1.
+        """
+        child = None if server is None else self._supervised_ancestor(server)
+        drains = self._by_child.setdefault(child, {})
+        drains[drain] = None
+
+        def remove() -> None:
+            drains.pop(drain, None)
+            if not drains and self._by_child.get(child) is drains:
+                del self._by_child[child]
+
+        return remove
+
+    def may_move(self, pid: Pid) -> bool:
+        """Return whether a process is a child of a cluster supervisor, or runs below such a child."""
+        while (parent := (self._scheduler.describe(pid) or {}).get("parent")) is not None:
+            if _is_cluster_supervisor(self._scheduler.server_of(parent)):
+                return True
+            pid = parent
+        return False
+
+    def _supervised_ancestor(self, pid: Pid) -> Pid | None:
+        while (parent := (self._scheduler.describe(pid) or {}).get("parent")) is not None:
+            server = self._scheduler.server_of(parent)
+            if getattr(server, "is_supervisor", False) or _is_cluster_supervisor(server):
+                return pid
+            pid = parent
+        return None
+
+    def on_shutdown(self, limit_s: float) -> None:
+        """Step 1 begins, and has this time limit. Only the first call counts."""
+        if self._deadline_s is None:
+            self._deadline_s = self._scheduler.loop.time() + (1 + LATE_SHARE) * limit_s
+
+    def is_needed(self, child: Pid | None) -> bool:
+        return self._deadline_s is not None and child in self._by_child
+
+    def children(self) -> list[Pid | None]:
+        return list(self._by_child)
+
+    def begin(self, children: Iterable[Pid | None]) -> asyncio.Future[Any] | None:
+        """Return a future of the end of these drains, or None if there are none, or the node is not shutting down."""
+        if self._deadline_s is None:
+            return None
+        due = [child for child in children if child in self._by_child]
+        if not due:
+            return None
+        if self._waited_s > IN_TURN_S_MAX:
+            self._start([child for child in self._by_child if not self._is_cluster_child(child)])
+        return self._scheduler.loop.create_task(self._wait(self._start(due)), context=self._scheduler.context.copy())
+
+    def _start(self, children: list[Pid | None]) -> list[asyncio.Future[None]]:
+        assert self._deadline_s is not None
+        limit_s = max(0.0, self._deadline_s - self._scheduler.loop.time())
+        return [drain(limit_s) for child in children for drain in self._by_child[child]]
+
+    async def _wait(self, ends: list[asyncio.Future[None]]) -> None:
+        """A supervisor that is killed cancels what it awaits. ``asyncio.wait`` does not pass that on to the drains."""
+        began_s = self._scheduler.loop.time()
+        await asyncio.wait(ends)
+        self._waited_s += self._scheduler.loop.time() - began_s
+
+    def _is_cluster_child(self, child: Pid | None) -> bool:
+        parent = None if child is None else (self._scheduler.describe(child) or {}).get("parent")
+        return parent is not None and _is_cluster_supervisor(self._scheduler.server_of(parent))
+
+
+def _is_cluster_supervisor(server: object) -> bool:
+    """A shard counts as a cluster supervisor."""
+    return hasattr(server, "child_id_of")
+
+
+def server_drains(scheduler: Scheduler | None = None) -> ServerDrains:
+    scheduler = scheduler or current_scheduler()
+    if SERVER_DRAINS not in scheduler.node_local:
+        scheduler.node_local[SERVER_DRAINS] = ServerDrains(scheduler)
+    return scheduler.node_local[SERVER_DRAINS]
+
+
+def drain_children(children: Iterable[Pid]) -> asyncio.Future[Any] | None:
+    """A supervisor is about to stop these children. Return what it has to wait for first, if anything."""
+    return server_drains().begin(children)
+
+
+def needs_drain(child: Pid) -> bool:
+    """Return whether ``drain_children`` has something to wait for."""
+    return server_drains().is_needed(child)
+
+
+# --- the time limits of a server that handles its last messages after it was told to stop
+#
+# Such a server is durable, or overrides ``terminate``.
+
+
+def limit_drain(pid: Pid, shutdown_s: float) -> None:
+    """Interrupt the drain of a server early enough for its cleanup to fit into ``shutdown_s``."""
+    scheduler = current_scheduler()
+
+    def if_alive(step: Callable[[Pid], None]) -> None:
+        if scheduler.is_alive(pid):
+            step(pid)
+
+    hurry_s, end_s, _ = (share * shutdown_s for share in DRAIN_SHARES)
+    scheduler.loop.call_later(hurry_s, if_alive, hurry_drain, context=scheduler.context)
+    scheduler.loop.call_later(hurry_s + end_s, if_alive, end_drain, context=scheduler.context)
+
+
+def leave_time_to_terminate(pid: Pid, shutdown_s: float | None) -> None:
+    """Call this after the exit signal to a child, so that a long handler does not cost the child its ``terminate``."""
+    if shutdown_s and owes_terminate(pid):
+        limit_drain(pid, shutdown_s)

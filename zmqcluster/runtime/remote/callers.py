@@ -9,20 +9,39 @@ Rule: finished calls are removed when the table has doubled since the last time.
 Source: the From of gen_server, which is a pid and an alias, and so can be sent in a message.
 """
 
+from asyncio import AbstractEventLoop
+from collections import deque
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import chain
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from zmqcluster.core import Call, current_scheduler, failure_code, failure_error, message, note_foreign_caller
+from zmqcluster.core import (
+    Call,
+    Cast,
+    Process,
+    Scheduler,
+    current_scheduler,
+    failure_code,
+    failure_error,
+    message,
+    note_foreign_caller,
+)
 from zmqcluster.errors import AlreadyReplied, Refusal, ServerExited, UsageError
-from zmqcluster.ids import Pid
+from zmqcluster.ids import Pid, Ref
 from zmqcluster.native.message_types import register_stand_in
+from zmqcluster.runtime.introspection import variables_of
 from zmqcluster.runtime.process import send
-from zmqcluster.runtime.remote.process_contents import may_have
-from zmqcluster.runtime.remote.remote_errors import portable_reason
-from zmqcluster.runtime.remote.service import NodeMessage, node_pid
+from zmqcluster.runtime.remote.service import NodeMessage, node_pid, portable_reason
 from zmqcluster.support.frozen import frozen
 
 SWEPT_MIN = 64  # a smaller table is not searched for finished calls
+
+VALUES_MAX = 2_000  # values that a search of a process visits, in some hundred microseconds
+DEPTH_MAX = 4  # of that search: self.jobs[7].caller
+PLAIN = (str, bytes, int, float, type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, Pid, Ref)
+UNSEARCHED = (*PLAIN, AbstractEventLoop)  # a loop has the callbacks and timers of all processes
 
 
 class Callers:
@@ -159,3 +178,104 @@ class CallFailure(NodeMessage):
         error = failure_error(self.code, self.detail, self.crashed)
         if self.crashed is None or is_lost(call):
             call.fail(error)
+
+
+# --- lost callers
+
+
+def tell_lost_callers(process: Process, reason: Any) -> None:
+    """Fail the calls whose only possible replier has crashed or was killed.
+
+        handle_call ── spawn(work, caller), then NoReply ──> work raises, or is killed ──> ServerExited for the caller
+
+    A server that returns NoReply leaves the reply to whichever process holds the caller. When a process exits, the
+    callers it held are searched for in the variables of its code, in its server state, and in its unhandled messages. A
+    process that exits with Normal has no such code any more, and may have handed the reply to another process on
+    purpose.
+
+    A call fails only if nobody else can reply: neither the server, nor the process that sent the exit signal, nor a
+    process that is notified of the exit and may take over. If finding that out takes too long, the caller waits until
+    its timeout.
+
+    Args:
+        process: the exiting process, which still has its names, its state and its messages.
+        reason: its exit reason.
+    """
+    ended_by, *contents = process.contents()
+    variables = [*variables_of_error(getattr(reason, "exception", None)), *variables_of_error(ended_by)]
+    found: list[Call | Caller] = []
+    with suppress(Exception):  # TooManyValues, or what an object of the program raises when it is inspected
+        for value in values_within([*contents, *variables]):
+            if isinstance(value, Call | Caller):
+                found.append(value)
+    if not found:
+        return
+    scheduler = current_scheduler()
+    pid = Pid(scheduler.node, scheduler.incarnation, process.id)
+    others = {each for each in process.informed_pids() if each.node == scheduler.node and each != pid}
+    for caller in found:
+        if isinstance(caller, Call) and caller.put_off_by in (None, pid):
+            continue  # the core fails it when the process has ended
+        if any(may_have(scheduler, each, caller) for each in others - {getattr(caller, "client", None)}):
+            continue
+        if isinstance(caller, Caller):
+            caller.give_up(pid, reason)
+        elif is_lost(caller):
+            caller.fail(ServerExited(pid, reason))
+
+
+# --- searching a process: a server's state, the variables of its code, and its unhandled messages
+
+
+class TooManyValues(Exception):
+    """There are more than ``VALUES_MAX`` values."""
+
+
+def may_have(scheduler: Scheduler, pid: Pid, value: object) -> bool:
+    """Whether a process holds ``value``. Also true if it holds too much, or an object that cannot be inspected."""
+    try:
+        return any(type(each) is type(value) and each == value for each in values_within(_contents(scheduler, pid)))
+    except Exception:  # TooManyValues, or what an object of the program raises: a proxy may be bound to nothing
+        return True
+
+
+def _contents(scheduler: Scheduler, pid: Pid) -> list[Any]:
+    server, coroutine = scheduler.server_of(pid), scheduler.coroutine_at(pid)
+    return [server, *variables_of(coroutine), *scheduler.messages_at(pid)]
+
+
+def variables_of_error(error: BaseException | None) -> Iterator[Any]:
+    """The variables of the functions that raised ``error``, and of their callers."""
+    trace = None if error is None else error.__traceback__
+    while trace is not None:
+        if trace.tb_frame.f_locals is not trace.tb_frame.f_globals:
+            yield from trace.tb_frame.f_locals.values()
+        trace = trace.tb_next
+
+
+def values_within(values: Iterable[Any]) -> Iterator[Any]:
+    """``values`` and what is in them, the nearest first. Raises TooManyValues, and what the objects raise."""
+    seen: dict[int, Any] = {}  # keeps them alive, so that no id is used again
+    rows = deque([(values, 0)])
+    while rows:
+        row, depth = rows.popleft()
+        for value in row:
+            if value is None or id(value) in seen:
+                continue
+            if len(seen) == VALUES_MAX:
+                raise TooManyValues
+            seen[id(value)] = value
+            yield value
+            if depth < DEPTH_MAX and not isinstance(value, UNSEARCHED):
+                rows.append((_parts(value), depth + 1))
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    if isinstance(value, dict):
+        return chain(value, value.values())
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        return value
+    if isinstance(value, Cast):
+        return (value.request, value.keywords)
+    slots = [name for cls in type(value).__mro__ for name in vars(cls).get("__slots__", ()) if name != "__dict__"]
+    return chain(getattr(value, "__dict__", {}).values(), [getattr(value, name, None) for name in slots])

@@ -11,13 +11,12 @@ imports are not exported.
 
 import importlib
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import reduce
 from typing import Any, overload
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.wire_names import wire_name
-from zmqcluster.runtime.remote.without_workers import WITHOUT_WORKERS
 from zmqcluster.support.lazy_imports import find_lazily_imported, import_all, import_common, uses_durable
 
 Function = Callable[..., Any] | str  # the function, or the name under which it is exported
@@ -110,3 +109,36 @@ def _function_of(module: str, qualname: str) -> Callable[..., Any] | None:
         return None
     is_own = inspect.isfunction(found) and (found.__module__, found.__qualname__) == (module, qualname)
     return found if is_own and not any(part.startswith("_") for part in qualname.split(".")) else None
+
+
+# --- what a node without durable workers answers to the nodes that have some
+#
+# A node with workers asks all members, for example which indexes they maintain. A program that has not imported the
+# code of durable workers hosts none, so its answers are known. Importing that code to find them out would block its
+# event loop for about half a second.
+#
+# Rule: each answer is what the real function of that name returns on a node without workers. A test compares them.
+
+
+NOT_HOSTED = 0  # the presence of a worker whose kind this node does not run
+
+
+def _presence(keys: list[tuple[str, str]]) -> list[int]:
+    return [NOT_HOSTED] * len(keys)
+
+
+WITHOUT_WORKERS: Mapping[str, Callable[..., Any]] = {
+    "zmqcluster.indexes:count": lambda *_: None,
+    "zmqcluster.indexes:declared": lambda *_: None,
+    "zmqcluster.indexes:read": lambda *_: None,
+    "zmqcluster.indexes:rewrite": lambda *_: None,
+    "zmqcluster.jobs:page": lambda *_: None,
+    "zmqcluster.letters:pause_inbox": lambda *_: None,
+    "zmqcluster.workers:announce_forget": lambda *_: None,
+    "zmqcluster.workers:call_job": lambda *_: [],
+    "zmqcluster.workers:logs_of": lambda *_: None,
+    "zmqcluster.workers:presence": _presence,
+    "zmqcluster.workers:runs_limit": lambda *_: False,
+    "zmqcluster.workers:start_for_call": lambda *_: (None, None),
+    "zmqcluster.workers:start_for_client": lambda *_: (None, None),
+}

@@ -19,8 +19,7 @@ from zmqcluster.ids import NodeName, Pid, Ref
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.process import Policy, link, monitor
 from zmqcluster.runtime.remote.exported_functions import Function, function_name
-from zmqcluster.runtime.remote.remote_errors import restored
-from zmqcluster.runtime.remote.service import SPAWN, Proceed, node_pid
+from zmqcluster.runtime.remote.service import SPAWN, Proceed, node_pid, restored
 
 NO_PROCESS_ID: Final = 2**64 - 1  # no process has it
 

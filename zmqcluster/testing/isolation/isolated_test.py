@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import UsageError
-from zmqcluster.runtime.current_test import BACKGROUNDS, CURRENT, Callers
+from zmqcluster.runtime.lazy_nodes import BACKGROUNDS, CURRENT, Callers
 from zmqcluster.runtime.node import Node
 from zmqcluster.testing.environments import Environment
 from zmqcluster.testing.isolation.application import IsolatedApplication

@@ -13,7 +13,7 @@ from types import CodeType, FrameType
 from typing import Any
 from unittest.mock import patch
 
-from zmqcluster.runtime.current_test import Callers, callers_of
+from zmqcluster.runtime.lazy_nodes import Callers, callers_of
 from zmqcluster.support.private_names import PYTHON, private_attribute
 
 PREFIX, FILE_VARIABLE, FILE = "ZMQCLUSTER_", "ZMQCLUSTER_CONFIG", "zmqcluster.toml"

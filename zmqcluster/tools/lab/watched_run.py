@@ -28,7 +28,7 @@ from typing import Any
 import zmqcluster
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.program.load import load
-from zmqcluster.runtime.thread_stack import calls_of
+from zmqcluster.runtime.introspection import calls_of
 from zmqcluster.support.system.threads import Thread
 from zmqcluster.testing.virtual_loop import CELL
 from zmqcluster.tools.lab.answer import answer

@@ -33,11 +33,10 @@ from zmqcluster.network.node_identity import is_client_name, is_command_name
 from zmqcluster.network.protocol.replication.replicated_map import ReplicatedMap
 from zmqcluster.otp.registry_table import TABLES
 from zmqcluster.otp.supervision.restart_intensity import RESTARTS
-from zmqcluster.runtime.loop_lag import LAGS_S
+from zmqcluster.runtime.metrics import LAGS_S, OF_HANDLERS, OF_SERVERS, OF_SUBSCRIPTIONS
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import REASONS, overload_counts
 from zmqcluster.runtime.thread_pool import ThreadPool
-from zmqcluster.runtime.totals import OF_HANDLERS, OF_SERVERS, OF_SUBSCRIPTIONS
 from zmqcluster.support import constants
 from zmqcluster.support.node_local import ScopedKeys
 from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit

@@ -17,7 +17,7 @@ from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import Scheduler
 from zmqcluster.exits import Crashed, Superseded
 from zmqcluster.otp.server.handler_call_format import handler_call_of
-from zmqcluster.runtime.thread_stack import line_among
+from zmqcluster.runtime.introspection import line_among
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from zmqcluster.network.protocol.session.handshake import Hello, Neighbour, Neighbours, NodeDescription, Ready
-from zmqcluster.runtime.connections import advertised_endpoints
-from zmqcluster.runtime.connections.advertised_endpoints import as_seen_from
+from zmqcluster.runtime.connections import session_driver
+from zmqcluster.runtime.connections.session_driver import as_seen_from
 
 HERE = ("ipc:///run/a.ipc", "tcp://127.0.1.1:7100")
 FROM_ELSEWHERE = ("ipc:///run/a.ipc", "tcp://10.0.0.5:7100")
@@ -17,7 +17,7 @@ PEER = "tcp://10.0.0.6:7100"
 
 @pytest.fixture(autouse=True)
 def routed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(advertised_endpoints, "source_address", lambda address: "10.0.0.5")
+    monkeypatch.setattr(session_driver, "source_address", lambda address: "10.0.0.5")
 
 
 def test_peer_elsewhere_then_the_address_from_which_it_is_dialled() -> None:
@@ -44,5 +44,5 @@ def test_neighbours_on_this_host_then_their_loopback_addresses_are_replaced_too(
 def test_without_a_route_and_for_other_messages_then_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     ready = Ready("a@box1", 1)
     assert as_seen_from(PEER, ready, is_everywhere=True) is ready
-    monkeypatch.setattr(advertised_endpoints, "source_address", lambda address: None)
+    monkeypatch.setattr(session_driver, "source_address", lambda address: None)
     assert as_seen_from(PEER, HELLO, is_everywhere=True) is HELLO

@@ -74,9 +74,9 @@ def test_ended_peers_then_only_names_that_never_return_are_removed() -> None:
     names = ["b@h", "script-client-1-0000aa@h", "top-1-0000aa@h", "returned-client-1-0000aa@h"]
     for name in names:
         peers.get_or_add(name).on_up(is_transient=True)
-        peers.get_or_add(name).on_down(5)
+        peers.get_or_add(name).left_ms = 5
         peers.on_ended(name, 5)
-    peers.get_or_add(names[-1]).on_down(6)
+    peers.get_or_add(names[-1]).left_ms = 6
     peers.remove_ended(4 + module.ENDED_MS)
     assert len(peers) == len(names)
     peers.remove_ended(5 + module.ENDED_MS)

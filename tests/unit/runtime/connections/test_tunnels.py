@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.protocols.sessions import description
 from zmqcluster.network.protocol.session.handshake import DIALS
 from zmqcluster.network.transport.interface import DialEvent
-from zmqcluster.runtime.connections.relay.protocol.packets import ACK, UP, Packet
+from zmqcluster.runtime.connections.relay.protocol import ACK, UP, Packet
 from zmqcluster.runtime.connections.relay.tunnels import Tunnels
 
 

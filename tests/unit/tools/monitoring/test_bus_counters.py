@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.runtime.totals import LABELS_MAX, MetricTotals
+from zmqcluster.runtime.metrics import LABELS_MAX, MetricTotals
 from zmqcluster.tools.monitoring.metrics import METRICS
 from zmqcluster.tools.monitoring.traffic.node_counts import scopes_of
 

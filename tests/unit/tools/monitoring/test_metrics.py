@@ -19,7 +19,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import zmqcluster as zc
 from tests.support.node_process import free_name, free_port
 from tests.support.running import run
-from zmqcluster.runtime.loop_lag import LAGS_S, LoopLag
+from zmqcluster.runtime.metrics import LAGS_S, LoopLag
 from zmqcluster.runtime.overload import REASONS, report_overload
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.monitoring import metrics

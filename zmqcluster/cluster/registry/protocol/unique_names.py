@@ -127,10 +127,6 @@ class UniqueNames(ReplicatedMap):
             self._own, self.view, self.hidden, self.awaited, self._clock, self.has_listeners, is_alive, register_now
         )
 
-    def drop_registrar(self) -> None:
-        """Let no process register by ``registrar`` any more, because the driver has ended."""
-        self.registrar = None
-
     def _present_entry(self, name: Key) -> Entry | None:
         """Return the entry that holds ``name``. The view may still have one whose process or node is gone."""
         if self._first_entry(name)[PID] in self._ended:

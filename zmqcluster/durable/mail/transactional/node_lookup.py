@@ -14,8 +14,7 @@ from weakref import WeakValueDictionary
 
 from zmqcluster.core import Scheduler, current_scheduler
 from zmqcluster.errors import UsageError
-from zmqcluster.runtime.current_test import CurrentTest, current_test
-from zmqcluster.runtime.lazy_nodes import LAZY_NODES, LazyNode
+from zmqcluster.runtime.lazy_nodes import LAZY_NODES, CurrentTest, LazyNode, current_test
 from zmqcluster.support.forks import reset_in_child
 
 NO_NODE = (

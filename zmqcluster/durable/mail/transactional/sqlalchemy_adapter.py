@@ -20,7 +20,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction
 from zmqcluster.errors import ConfigError, UsageError
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 from zmqcluster.stores.mail_insert import InsertStatement
 from zmqcluster.support.private_names import private_attribute
 

@@ -91,8 +91,7 @@ from zmqcluster.network.protocol.restart_policy import counts_towards_limit, res
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
-from zmqcluster.runtime.lifecycle.graceful_stop import DRAIN_SHARES, DUPLICATE
-from zmqcluster.runtime.lifecycle.server_drains import drain_children
+from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARES, DUPLICATE, drain_children
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import trap_exits
 

@@ -16,7 +16,7 @@ from zmqcluster.exits import Normal, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.restart_policy import IGNORED
 from zmqcluster.otp.server.start import ServerStart
-from zmqcluster.runtime.remote.remote_errors import portable_reason
+from zmqcluster.runtime.remote.service import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
 

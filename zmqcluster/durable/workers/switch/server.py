@@ -41,7 +41,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
 from zmqcluster.network.protocol.effects import Effect, Emit, ReplicaJoined
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.lifecycle.graceful_stop import NO_QUORUM
+from zmqcluster.runtime.lifecycle.shutdown import NO_QUORUM
 from zmqcluster.runtime.process import send, send_after
 
 log = logging.getLogger("zmqcluster.cluster")

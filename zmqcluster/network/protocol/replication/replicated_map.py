@@ -86,9 +86,6 @@ class ReplicatedMap:
         self._interval_end_ms: int | None = 0  # None while it sleeps
         self._now_ms = 0
 
-    def on_readers_reviewed(self, *, must_writers_wait: bool) -> None:
-        self.has_slow_reader = must_writers_wait
-
     def parse(self, key: Key) -> Any:
         """Return what ``key`` stands for.
 
@@ -405,7 +402,7 @@ class ReplicatedMap:
         copy = self._copies.get(peer)
         if copy is None or copy.pid != digest.stream:
             return [Send(peer, StreamFetch(digest.stream, -1))] if self._may_fetch(peer, -1, now_ms) else []
-        copy.on_digest(digest.sequence)
+        copy.announced = digest.sequence
         if copy.sequence < digest.sequence:
             return self._fetch(peer, copy, now_ms)
         if copy.sequence == digest.sequence and copy.entries.checksum != digest.checksum:

@@ -46,10 +46,6 @@ class StreamCopy:
         """The number of the writer's changes that have not arrived."""
         return max(0, self.announced - self.sequence)
 
-    def on_digest(self, sequence: int) -> None:
-        """The writer says that it has reached ``sequence``."""
-        self.announced = sequence
-
     def apply(self, delta: StreamDelta) -> list[Change] | None:
         """Apply ``delta`` and buffered later ones. Return the changes, or None if an earlier delta is missing."""
         if self.sequence < 0 or delta.first > self.sequence + 1:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from zmqcluster.core import Scheduler
 from zmqcluster.errors import DecodeError
@@ -12,13 +12,11 @@ from zmqcluster.network.protocol.session.handshake import DIALS, MESH, RELAYED, 
 from zmqcluster.network.protocol.session.session_events import EndRequested, LeaveRequested
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.network.transport.addresses import tcp_address
-from zmqcluster.runtime.connections.advertised_endpoints import moved_to
 from zmqcluster.runtime.connections.peers import PeerRecord, PeerRecords
 from zmqcluster.runtime.connections.relay.outbox import decode_packet
-from zmqcluster.runtime.connections.relay.protocol.packets import DIED, UP, Packet
-from zmqcluster.runtime.connections.relay.switchboard import Switchboard
+from zmqcluster.runtime.connections.relay.protocol import DIED, DOWN, UP, Packet
 from zmqcluster.runtime.connections.relay.tunnels import NO_ROUTE, Tunnels
-from zmqcluster.runtime.connections.session_driver import SessionDriver, SessionObserver
+from zmqcluster.runtime.connections.session_driver import SessionDriver, SessionObserver, moved_to
 
 ONLY_DIALS = "it accepts no connections, and has not connected to this node again"
 
@@ -43,7 +41,7 @@ class RelayDriver:
         tunnels = Tunnels(own, self._send_packet, scheduler.feed_bytes, observer.on_gossip, self._on_routes_lost)
         self.tunnels = tunnels if DIALS in own.capabilities else None
         if self.tunnels is not None:
-            driver.dial_through(self.tunnels)
+            driver.tunnels = self.tunnels
         self._mesh_ms = 0
         self._node_local = scheduler.node_local
 
@@ -55,7 +53,7 @@ class RelayDriver:
         if self.tunnels and (known := self.tunnels.neighbour(peer.name)) and RELAYED in known.endpoints:
             return known.endpoints
         if peer.only_dials and not any(map(tcp_address, announced)):
-            peer.on_refused(NO_ROUTE if self.tunnels else ONLY_DIALS)
+            peer.refusal = NO_ROUTE if self.tunnels else ONLY_DIALS
             return ()
         return None
 
@@ -142,3 +140,42 @@ class RelayDriver:
             self._mesh(self.tunnels.mesh(packet.peer))
         else:
             self.tunnels.on_packet(sender.name, packet)
+
+
+class Switchboard:
+    """The relay of a node: it tells the peers that only dial who else is connected, and forwards their packets.
+
+    ``up`` are the peers with a session. ``send`` sends a packet to one of them.
+    """
+
+    def __init__(
+        self, own: NodeDescription, up: Mapping[str, NodeDescription], send: Callable[[str, Packet], None]
+    ) -> None:
+        self._told = (DIALS, MESH) if MESH in own.capabilities else (DIALS,)
+        self._up, self._send = up, send
+        self._diallers: dict[str, None] = {}
+
+    def on_up(self, node: NodeDescription) -> None:
+        for each in self._diallers:
+            self._introduce(node, each)
+        if DIALS in node.capabilities:
+            self._diallers[node.name] = None
+            for other in self._up.values():
+                self._introduce(other, node.name)
+
+    def on_down(self, peer: str) -> None:
+        self._diallers.pop(peer, None)
+        for each in self._diallers:
+            self._send(each, Packet(DOWN, peer))
+
+    def on_died(self, peer: str, incarnation: int) -> None:
+        for each in self._diallers:
+            self._send(each, Packet(DIED, peer, 0, incarnation))
+
+    def on_packet(self, sender: str, packet: Packet) -> None:
+        if sender in self._diallers and packet.peer in self._diallers and packet.kind not in (UP, DOWN, DIED):
+            self._send(packet.peer, packet._replace(peer=sender))
+
+    def _introduce(self, node: NodeDescription, to: str) -> None:
+        if node.name != to and (capabilities := [each for each in self._told if each in node.capabilities]):
+            self._send(to, Packet(UP, node.name, 0, node.incarnation, [capabilities, list(node.endpoints)]))

@@ -7,7 +7,7 @@ from zmqcluster.core import decode, encode
 from zmqcluster.errors import DecodeError
 from zmqcluster.network.transport.interface import Dial
 from zmqcluster.network.wire.frames import Kind
-from zmqcluster.runtime.connections.relay.protocol.packets import DOWN, UP, Packet
+from zmqcluster.runtime.connections.relay.protocol import DOWN, UP, Packet
 
 RELAY = bytes((Kind.RELAY,))
 QUEUED_BYTES_MAX = 16 * 1024 * 1024  # for one peer. Further packets are dropped, and their tunnels repeat them

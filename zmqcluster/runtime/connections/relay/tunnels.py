@@ -19,9 +19,8 @@ from zmqcluster.network.protocol.session.handshake import (
 )
 from zmqcluster.network.transport.interface import DialEvent
 from zmqcluster.network.wire.frames import Kind
-from zmqcluster.runtime.connections.relay.protocol import packets
-from zmqcluster.runtime.connections.relay.protocol.packets import ACK, DATA, MISSING, PROBE, REPLY, Packet
-from zmqcluster.runtime.connections.relay.protocol.send_window import SendWindow
+from zmqcluster.runtime.connections.relay import protocol
+from zmqcluster.runtime.connections.relay.protocol import ACK, DATA, MISSING, PROBE, REPLY, Packet, SendWindow
 from zmqcluster.support.frozen import mutable
 
 # Then the number of the tunnel, and the name of its sender. Random, because a dialler may choose its own routing id.
@@ -172,7 +171,7 @@ class Tunnels:
 
     def reply(self, source: bytes, frame: bytes) -> None:
         if known := self._known.get(peer := source[SENDER].decode()):
-            self._send(self._route(known), Packet(packets.REPLY, peer, int.from_bytes(source[NUMBER]), 0, frame))
+            self._send(self._route(known), Packet(protocol.REPLY, peer, int.from_bytes(source[NUMBER]), 0, frame))
 
     def identity(self, source: bytes) -> tuple[str, int]:
         known = self._known[source[SENDER].decode()]
@@ -187,13 +186,13 @@ class Tunnels:
     # --- events
 
     def on_packet(self, via: str, packet: Packet) -> None:
-        if packet.kind == packets.UP:
+        if packet.kind == protocol.UP:
             self._add_route(via, packet)
         elif (known := self._known.get(packet.peer)) is None or via not in known.routes:
             return
-        elif packet.kind == packets.DOWN:
+        elif packet.kind == protocol.DOWN:
             self._remove_route(via, known)
-        elif packet.kind in (packets.DATA, packets.PROBE):
+        elif packet.kind in (protocol.DATA, protocol.PROBE):
             self._receive(via, known, packet)
         elif known.tunnel is not None and known.tunnel.number == packet.tunnel and not known.tunnel.is_closed:
             known.tunnel.on_packet(via, packet)
@@ -216,13 +215,13 @@ class Tunnels:
             return
         if packet.tunnel > known.received_tunnel:
             known.received_tunnel, known.received_count = packet.tunnel, 0
-        if packet.kind == packets.PROBE and packet.number > known.received_count:
-            self._send(via, Packet(packets.MISSING, packet.peer, packet.tunnel, known.received_count, packet.body))
+        if packet.kind == protocol.PROBE and packet.number > known.received_count:
+            self._send(via, Packet(protocol.MISSING, packet.peer, packet.tunnel, known.received_count, packet.body))
         elif packet.number <= known.received_count:
             if not self._unacked:
                 self._loop.call_soon(self._acknowledge)
             self._unacked[packet.peer] = via
-            if packet.kind == packets.DATA and packet.number == known.received_count:
+            if packet.kind == protocol.DATA and packet.number == known.received_count:
                 known.received_count += 1
                 self._deliver(packet)
 
@@ -236,7 +235,7 @@ class Tunnels:
         unacked, self._unacked = self._unacked, {}
         for peer, via in unacked.items():
             if known := self._known.get(peer):
-                self._send(via, Packet(packets.ACK, peer, known.received_tunnel, known.received_count))
+                self._send(via, Packet(protocol.ACK, peer, known.received_tunnel, known.received_count))
 
     # --- routes
 

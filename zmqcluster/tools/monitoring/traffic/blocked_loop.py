@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import BLOCKED_SUFFIX, RunDirectories, socket_path
-from zmqcluster.runtime.thread_stack import line_among
+from zmqcluster.runtime.introspection import line_among
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.text_table import duration
 

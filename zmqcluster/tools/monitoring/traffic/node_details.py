@@ -22,8 +22,8 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from zmqcluster.core import QueuedRequest, ServiceQueue
+from zmqcluster.runtime.introspection import user_line
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.thread_stack import user_line
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.details import (
     NO_SUBSCRIPTION,

@@ -3,7 +3,7 @@
 Rule: a metric has at most ``SERIES_MAX`` series, those of the busiest names. Where that leaves some out, a name also
 needs ``COUNT_MIN`` messages, or topics that are used once would give each scrape new series.
 
-Rule: a counter never falls. Those of subscriptions, handlers and servers come from runtime/totals.py, with its bounds.
+Rule: a counter never falls. Those of subscriptions, handlers and servers come from runtime/metrics.py, with its bounds.
 """
 
 import threading
@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from zmqcluster.core import Tallies
+from zmqcluster.runtime.metrics import OF_SERVERS, OF_SUBSCRIPTIONS, MetricTotals
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.totals import OF_SERVERS, OF_SUBSCRIPTIONS, MetricTotals
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.node_counts import ScopeCounts, brief, scopes_of

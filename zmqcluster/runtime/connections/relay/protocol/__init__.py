@@ -1,1 +1,0 @@
-"""The packets of tunnels, and their retransmission."""
