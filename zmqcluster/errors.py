@@ -91,7 +91,7 @@ __all__ = [
 ]
 
 
-WORKER_PREFIX = "zmqcluster.worker:"  # of the address of a worker in a shard: see durable/workers/shards/shard.py
+WORKER_PREFIX = "zmqcluster.worker:"  # of the address of a worker in a shard: see durable/workers/shards.py
 
 # These need no process: an asyncio Task can use them, if a node runs on its event loop.
 NEEDS_NODE_ONLY = (

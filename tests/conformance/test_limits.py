@@ -178,7 +178,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.workers.send_queue.BURST_BYTES_MAX") / MIB,
         ],
         "large casts": [of("durable.workers.send_queue.SENT_BYTES_MAX") / 2 / MIB],  # arguments count twice
-        "messages of `on_commit` and `enqueue` that are due": [of("durable.workers.inbox_scan.INBOX_MAX")],
+        "messages of `on_commit` and `enqueue` that are due": [of("durable.workers.waker.INBOX_MAX")],
         "messages of `enqueue` that wait": [of("durable.mail.enqueuer.WAITING_BYTES_MAX") / MIB],
         "arguments of one message": [of("support.constants.STATE_BYTES_MAX") / MIB],
         "senders whose first message": [of("durable.mail.inbox.HELD_SENDERS_MAX")],
@@ -190,9 +190,9 @@ def figures() -> dict[str, list[float]]:
         "unfinished [jobs]": [of("durable.jobs.host.JOBS_MAX")],
         "jobs that run": [of("durable.jobs.pool.RUNNING_MAX"), of("durable.jobs.pool.QUEUED_MAX")],
         "the saved exception of a step": [
-            of("durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 1024,
-            of("durable.jobs.saved_errors.writer.ATTRIBUTES_BYTES_MAX") / 2 / 1024,
-            of("durable.jobs.saved_errors.writer.MEMBERS_MAX"),
+            of("durable.jobs.saved_errors.ATTRIBUTES_BYTES_MAX") / 1024,
+            of("durable.jobs.saved_errors.ATTRIBUTES_BYTES_MAX") / 2 / 1024,
+            of("durable.jobs.saved_errors.MEMBERS_MAX"),
         ],
         "the changes that steps make": [
             of("durable.jobs.row_format.VALUE_BYTES_MAX") / MIB,

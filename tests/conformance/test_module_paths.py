@@ -16,7 +16,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.native.wire_samples import message_lines
-from zmqcluster.durable.jobs.saved_errors.reader import find_class
+from zmqcluster.durable.jobs.saved_errors import find_class
 from zmqcluster.durable.limits.limit import _server_class
 from zmqcluster.native.message_types import MESSAGE_TYPES_BY_TAG
 from zmqcluster.native.wire_names import wire_name

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from zmqcluster.durable.jobs import replay
-from zmqcluster.durable.jobs.release import Release
+from zmqcluster.durable.jobs.fingerprints import Release
 from zmqcluster.durable.state import fields
 from zmqcluster.native import declarations, message_types, notes
 

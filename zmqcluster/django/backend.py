@@ -34,8 +34,7 @@ from zmqcluster.django.options import Options
 from zmqcluster.django.records import ID, Record, delay_s_of, new_request, now_s, result_of, with_attempt
 from zmqcluster.durable.jobs.tries import STEP
 from zmqcluster.durable.mail.transactional.django_adapter import after_commit, has_writes, waiting_callbacks
-from zmqcluster.durable.mail.transactional.node_lookup import is_on_node
-from zmqcluster.durable.mail.transactional.send import OtherDatabase
+from zmqcluster.durable.mail.transactional.send import OtherDatabase, is_on_node
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.integrations.django.private_names import has_committed_manually, is_django_test, is_in_atomic, is_manual
 from zmqcluster.runtime.lazy_nodes import current_test

@@ -24,8 +24,8 @@ from zmqcluster.django.worker import KIND, TaskWorker
 from zmqcluster.durable.indexes.definition import encode_value, first_value
 from zmqcluster.durable.indexes.index import IndexReader, Query
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker
-from zmqcluster.durable.jobs.history import ended_jobs
 from zmqcluster.durable.jobs.listing import jobs_in
+from zmqcluster.durable.jobs.outcomes import ended_jobs
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.durable.rows.stored_format import AFTER_ALL_KEYS
 from zmqcluster.durable.state.state_writer import current_writer

@@ -12,7 +12,7 @@ RELEASED_PATHS = {
     "zmqcluster.durable.limits.limit": "zmqcluster.cluster.limits.handle",
     "zmqcluster.durable.mail.transactional.send": "zmqcluster.cluster.workers.mail.transactional.pending_letter",
     "zmqcluster.durable.workers.call": "zmqcluster.cluster.workers.job_calls",
-    "zmqcluster.durable.workers.shards.shard": "zmqcluster.cluster.workers.shards.shard",
+    "zmqcluster.durable.workers.shards": "zmqcluster.cluster.workers.shards.shard",
     "zmqcluster.durable.workers.starter": "zmqcluster.cluster.workers.via",
     "zmqcluster.network.etcd.transactions": "zmqcluster.etcd.transactions",
 }

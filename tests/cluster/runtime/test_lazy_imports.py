@@ -159,7 +159,7 @@ def test_service_converts_to_a_lazily_imported_class_and_ignores_a_missing_one(r
 
 def test_release_of_jobs_covers_a_module_before_and_after_its_first_use(run, tmp_path):
     source = """
-        from zmqcluster.durable.jobs.release import running_release
+        from zmqcluster.durable.jobs.fingerprints import running_release
         lazy import models
 
         if sys.argv[1:]:

@@ -61,7 +61,7 @@ def test_bytes_of_a_worker_in_a_shard_and_its_stop(monkeypatch: pytest.MonkeyPat
             tracemalloc.stop()
             monkeypatch.setattr(RegistryServer, "register_now", lambda _, key, *__: named.append(key))
 
-    monkeypatch.setattr("zmqcluster.durable.workers.shards.shard.GRACE_S", 0.0)
+    monkeypatch.setattr("zmqcluster.durable.workers.shards.GRACE_S", 0.0)
     size_bytes, objects_count = zc.run(main, store=ForgetfulStore())
     assert size_bytes < 1_400
     assert objects_count < 0.1

@@ -80,7 +80,7 @@ def test_node_of_the_worker_crashes_then_its_total_continues_and_the_others_aler
 def test_fund_is_far_behind_then_donors_wait_and_each_donation_counts_once(
     cluster: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zmqcluster.durable.workers.inbox_scan.INBOX_MAX", 5)
+    monkeypatch.setattr("zmqcluster.durable.workers.waker.INBOX_MAX", 5)
 
     async def donate(donor: str) -> list[int]:
         return [await process_and_fund(Donation(str(n), donor, "", Decimal(1), "AED")) for n in range(10)]

@@ -12,7 +12,7 @@ import pytest
 
 import zmqcluster as zc
 from tests.simulation.durable.test_agenda import running
-from zmqcluster.durable.jobs import suspects
+from zmqcluster.durable.jobs import pool
 from zmqcluster.durable.jobs.record import RELEASES_MAX, Job
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.runtime.overload import overload_counts
@@ -130,7 +130,7 @@ def cluster_of_reports(nodes=1, shards=None):
 def shorten_count(monkeypatch, attempts):
     """Give jobs up after fewer losses than a program can ask for, to save time."""
     monkeypatch.setattr(Report, "max_delivery_attempts", attempts)
-    monkeypatch.setattr(suspects, "LOSSES_MIN", 5)
+    monkeypatch.setattr(pool, "LOSSES_MIN", 5)
 
 
 def restart(cluster, name):
@@ -290,7 +290,7 @@ def test_after_a_crash_loop_the_backlog_takes_at_most_twice_its_time(step_s, eve
 def deploy(monkeypatch, digests):
     """Let the nodes that start from now on have these releases, in turn."""
     releases = itertools.cycle(digests)
-    monkeypatch.setattr(suspects, "running_release", lambda: SimpleNamespace(digest=next(releases)))
+    monkeypatch.setattr(pool, "running_release", lambda: SimpleNamespace(digest=next(releases)))
 
 
 def roll_back(cluster, monkeypatch):

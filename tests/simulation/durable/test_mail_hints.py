@@ -9,7 +9,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.durable.mail import enqueuer
-from zmqcluster.durable.workers import due_scan, inbox_scan, waker
+from zmqcluster.durable.workers import due_scan, waker
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import Simulation
@@ -48,7 +48,7 @@ async def member() -> None:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a, b and c run the workers, and d does not."""
     monkeypatch.setattr(due_scan, "SCAN_S", 1e6)
-    monkeypatch.setattr(inbox_scan, "STALE_S", 1e6)
+    monkeypatch.setattr(waker, "STALE_S", 1e6)
     handled.clear()
     with Simulation(1, 4, store=MemoryStore(delay_s=0.002)) as simulation:
         for name in simulation.names:

@@ -15,8 +15,8 @@ from zmqcluster.cluster.supervisor import loading_children
 from zmqcluster.durable.commit import staleness
 from zmqcluster.durable.state.state_writer import current_writer
 from zmqcluster.durable.workers import send_queue
+from zmqcluster.durable.workers import shards as shard
 from zmqcluster.durable.workers.send_queue import current_send_queue
-from zmqcluster.durable.workers.shards import shard
 from zmqcluster.testing import SimulatedStore, Simulation
 
 pytestmark = both_layouts

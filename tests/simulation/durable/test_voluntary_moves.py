@@ -13,7 +13,7 @@ import zmqcluster as zc
 from tests.simulation.durable.shards.sharded_workers import join
 from zmqcluster.cluster.supervisor import departures
 from zmqcluster.cluster.supervisor.protocol.placement import Uniform, node_of_shard, shard_id
-from zmqcluster.durable.workers.shards.shard import shard_of
+from zmqcluster.durable.workers.shards import shard_of
 from zmqcluster.testing import Simulation
 
 KIND, SHARDS = "test/moving", 8

@@ -8,8 +8,7 @@ import sys
 from functools import partial
 
 import zmqcluster as zc
-from zmqcluster.durable.jobs import record, suspects
-from zmqcluster.durable.jobs.pool import node_jobs
+from zmqcluster.durable.jobs import pool, record
 
 PHASE = sys.argv[1]
 LOSSES = []
@@ -33,7 +32,7 @@ async def block(may_end):
 
 
 def is_stopping():
-    return node_jobs().drain.is_closed("desks")
+    return pool.node_jobs().drain.is_closed("desks")
 
 
 class Desk(zc.GenServer, durable="desks"):
@@ -73,6 +72,6 @@ async def main():
 if __name__ == "__main__":
     if PHASE != "finish":  # without the pauses of minutes
         record.spread_backoff_ms = lambda *_: 0
-        suspects._calm_delay_ms = lambda *_: 0
-        suspects._pause_left_ms = lambda *_: 0
+        pool._calm_delay_ms = lambda *_: 0
+        pool._pause_left_ms = lambda *_: 0
     zc.run(main, store="jobs.db", shutdown_s=3)

@@ -35,7 +35,7 @@ from zmqcluster.core import STATE_WRITER, current_scheduler, dictionary
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.row_sweep import names_a_life, remove_ended_lives
 from zmqcluster.durable.commit.pending_rows import LIFE, ROW_BYTES
-from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, sweep_forgotten
+from zmqcluster.durable.jobs.cancellation import CUTOFFS, sweep_forgotten
 from zmqcluster.durable.jobs.record import records_in, records_of
 from zmqcluster.durable.jobs.steps import STEPS
 from zmqcluster.durable.mail.inbox import Inbox, pause_inbox

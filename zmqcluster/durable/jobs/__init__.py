@@ -16,32 +16,26 @@ remains after its end. A *signal* is a value that is sent to a job by name.
     command_types.pyi    the types of the commands of job handles
     listing.py           descriptions of jobs and their steps, for programs and people
     unstarted.py         the starts that are still letters, and other work that no worker has taken up
-    history.py           descriptions of the jobs that have ended
     record.py            the stored form of a job, and its transitions
     row_format.py        the stored form of a job's arguments, steps and outcome
 
     host.py              the server's side of jobs: begins attempts, saves steps, and commits how an attempt has ended
     commands.py          the commands of a job: cancel, signal, accept, retry and discard
-    cancel_letters.py    how a job at rest finds a cancellation that its server has not handled yet
-    cancelled_starts.py  lets a handler cancel the starts that are still letters
+    cancellation.py      cancellations that are still letters, and the cancellation of starts that are
     signals.py           decides which wait of a job gets a signal
-    retry.py             which saved steps the retry of a failed job removes
-    outcomes.py          the stored outcome of a job that has ended
+    outcomes.py          the stored outcome of a job that has ended, and the listing of such jobs
 
-    pool.py              which attempts of a node may run, and how they drain before a stop
-    suspects.py          isolates a job that may be killing its node, and decides when to give the job up
-    release.py           distinguishes the running code from the code of another deploy
+    pool.py              which attempts of a node may run, how they drain, and which may be killing their node
     attempt.py           the process of an attempt, and its messages to its server
     runner.py            the code of an attempt's process: loads the job, calls its function, and reports a failure
     steps.py             the life of a step
     tries.py             one try of a step
     waits.py             the waits of an attempt, and the suspension of a job that only waits
-    replay.py            the saved steps, and the order in which a resumed job gets their results
-    fingerprints.py      how a resumed job finds that a step has other arguments, or another callee
-    path.py              holds a resumed job that passes over a saved step
+    replay.py            the saved steps, the order in which a resumed job gets them, and those that it must not skip
+    fingerprints.py      how a resumed job finds that a step has other arguments or another callee, or the code is new
     changed_arguments.py saves what a step changes in its arguments, and repeats that in a resumed job
     snapshots.py         finds the changes in lists, dicts, sets and records, and makes them again
     reused_keys.py       holds a job whose step repeats an idempotency key with other arguments
     awaited_tasks.py     finds out what the tasks of a job await
-    saved_errors/        the stored form of a step's exception
+    saved_errors.py      the stored form of a step's exception
 """

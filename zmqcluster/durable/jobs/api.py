@@ -17,7 +17,7 @@ from typing import Any, Concatenate, NamedTuple, NoReturn, Protocol, overload
 from zmqcluster.core import CallMethod, new_tuple, running_state
 from zmqcluster.durable.jobs import commands
 from zmqcluster.durable.jobs.attempt import HasTerms, PermitTerms, terms_of
-from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS
+from zmqcluster.durable.jobs.cancellation import CUTOFFS
 from zmqcluster.durable.jobs.commands import OWN_METHODS, REFUSED
 from zmqcluster.durable.jobs.handles import BoundJob
 from zmqcluster.durable.jobs.host import ServerJobs, named

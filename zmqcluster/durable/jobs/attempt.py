@@ -66,7 +66,7 @@ class AttemptPause(NamedTuple):
     number: int = 0  # the highest number of the job's steps
     permits: tuple[str, ...] = ()  # the steps whose permits the job waits for
     reused_key: ReusedKey | None = None  # the job is held until an operator decides on this call
-    passed_numbers: range | None = None  # the job is held because it has passed over these steps: see path.py
+    passed_numbers: range | None = None  # the job is held because it has passed over these steps: see replay.py
 
 
 class AttemptFailure(NamedTuple):
@@ -378,7 +378,7 @@ class Attempt:
         closing: the pause with which it ends when no step works any more, at the latest at ``closing_by_s``.
             Meanwhile no step begins.
         ending: how it has ended. ``last_rows`` are rows of steps, which the server commits with the ending.
-        has_rested: its job has waited, and must look for a stored cancellation: see cancel_letters.py.
+        has_rested: its job has waited, and must look for a stored cancellation: see cancellation.py.
         tries_count: how many tries of steps it has begun.
         is_launched: its number is committed, so it may run.
         is_draining: its node stops, or its server moves.

@@ -1,6 +1,6 @@
-"""Fingerprints of steps: hashes of the arguments and of the callee, which a later attempt compares with its own.
+"""Fingerprints: hashes of a step's arguments and callee, and of the running release, which a later attempt compares.
 
-The arguments themselves are not stored. Fingerprints are a stored format, with these rules:
+The arguments themselves are not stored. The fingerprints of steps are a stored format, with these rules:
 
 - A fingerprint is the same in every OS process, whatever the order of a dict or a set.
 - It leaves out fields that have their default, so a deploy may add a field to a class.
@@ -17,15 +17,27 @@ the last fields of its row, and a release ignores those that it does not know.
   full fingerprint is saved in another field.
 - The *callee* is the worker, or the object, whose method the step calls. The name of the method is not compared, just
   as that of a function is not.
+
+The digest of a *release* tells the code that this process runs from that of another deploy. It covers the Python files
+of the program and its libraries. It depends neither on their paths nor on their times, so it is the same on each host.
+It covers the imported modules, the lazily imported top-level ones, and the other files in the folder of each such
+package: Django imports an app's tasks.py only for its first task. It does not cover the environment.
+
+A *mark* stands for a release and the code of one job, which a notebook or a test may change without changing a file.
 """
 
 import dataclasses
+import hashlib
+import inspect
 import sys
-from collections.abc import Callable, Collection
-from functools import lru_cache, partial
+from collections.abc import Callable, Collection, Iterable
+from functools import cache, cached_property, lru_cache, partial
+from importlib.util import find_spec
 from itertools import islice
+from pathlib import Path
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from zmqcluster.core import encode, hash64
 from zmqcluster.durable.jobs.row_format import StepRecord
@@ -34,18 +46,22 @@ from zmqcluster.native.declarations import without_undeclared
 from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
 from zmqcluster.native.shapes.custom_shape import CustomShape
+from zmqcluster.runtime.introspection import bytecode_of
 
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 DEPTH_MAX = 16  # what is nested more deeply is not compared
-CLASSES_MAX = 256  # whose defaults are cached
+CLASSES_MAX = 256  # classes whose defaults are cached
 EMPTY: dict[object, object] = {list: [], dict: {}, set: set(), tuple: ()}  # the defaults that common factories make
 NO_DEFAULT = object()
 LEFT_OUT = b"?"  # stands for a value that cannot be encoded
-COMBINATIONS_MAX = 256  # of classes, that are tried: all those of eight classes
+COMBINATIONS_MAX = 256  # the combinations of classes that are tried: all those of eight classes
+
+# A release leaves out these packages: which of their modules are imported depends on what the node has done.
+IGNORED_PACKAGES = (sys.stdlib_module_names | {"zmqcluster"}) - {"__main__"}
 
 
 class FurtherFingerprints(NamedTuple):
-    """Those of one step. Each is 0 if the step has none."""
+    """The further fingerprints of one step. Each is 0 if the step has none."""
 
     full: int
     callee: int
@@ -252,3 +268,57 @@ def _default_of(default: Any, missing: object) -> Any:
     if type(default).__name__ == "Factory":
         return EMPTY.get(default.factory, NO_DEFAULT)
     return default
+
+
+# --- the release
+
+
+class Release:
+    def __init__(self, module_names: Iterable[str]) -> None:
+        self._module_names = list(module_names)
+        self._marks: WeakKeyDictionary[object, int] = WeakKeyDictionary()
+
+    @cached_property
+    def digest(self) -> str:
+        """The first use reads the files."""
+        names = sorted(name for name in self._module_names if name.partition(".")[0] not in IGNORED_PACKAGES)
+        paths = dict.fromkeys(path for name in names for path in _files_of(name))
+        digest = hashlib.blake2b(digest_size=8)
+        for path in paths:
+            digest.update(_source_of(path))
+        return digest.hexdigest()
+
+    def mark_of(self, function: Callable[..., Any]) -> int:
+        """Return the mark of a job's function: a number of 32 bits, which is never 0."""
+        mark = self._marks.get(function)
+        if mark is None:
+            mark = self._marks[function] = fingerprint((self.digest, *bytecode_of(function))) & 0xFFFF_FFFF | 1
+        return mark
+
+
+@cache
+def running_release() -> Release:
+    """Return the release with the modules that were imported at the first call."""
+    return Release({*sys.modules, *sys.lazy_modules})
+
+
+def _files_of(module_name: str) -> list[Path]:
+    file = inspect.getattr_static(sys.modules.get(module_name), "__file__", None)  # getattr would load a lazy module
+    if module_name not in sys.modules and "." not in module_name:  # ``find_spec`` would import a module's package
+        file = getattr(find_spec(module_name), "origin", None)
+    if not isinstance(file, str) or not file.endswith(".py"):
+        return []
+    path = Path(file)
+    if path.name != "__init__.py":
+        return [path]
+    try:
+        return sorted(path.parent.glob("*.py"))
+    except OSError:
+        return [path]
+
+
+def _source_of(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError:  # the file is in an archive, or was removed
+        return b""

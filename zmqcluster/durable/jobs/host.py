@@ -12,7 +12,7 @@ Rules:
 - Only the host's handlers run this code, so each change commits with the server's state.
 - An attempt begins when the commit with its number has succeeded. The calls of an earlier attempt are refused.
 - A job that is "running" without an attempt on this node was lost. Losses without a new step between them are retried
-  after growing delays, until suspects.py gives the job up. A graceful shutdown commits "interrupted" instead, which
+  after growing delays, until pool.py gives the job up. A graceful shutdown commits "interrupted" instead, which
   does not count.
 - After a crash of the server its attempts continue as orphans. The next instance adopts those that are still current.
 - Each handler that changes a job ends with ``on_change`` or ``on_progress``.
@@ -40,7 +40,15 @@ from zmqcluster.durable.jobs.attempt import (
     held,
 )
 from zmqcluster.durable.jobs.outcomes import Outcomes, keep_failed, tell_cancelled, warn_of_unreceived
-from zmqcluster.durable.jobs.pool import QUEUED_MAX, node_jobs
+from zmqcluster.durable.jobs.pool import (
+    LENDING_LOSSES,
+    QUEUED_MAX,
+    is_killer,
+    is_suspicious,
+    mark_attempt,
+    node_jobs,
+    sleep_ms,
+)
 from zmqcluster.durable.jobs.record import (
     COUNT,
     FAILED,
@@ -64,13 +72,6 @@ from zmqcluster.durable.jobs.row_format import (
     step_name,
 )
 from zmqcluster.durable.jobs.signals import signal_of
-from zmqcluster.durable.jobs.suspects import (
-    LENDING_LOSSES,
-    is_killer,
-    is_suspicious,
-    mark_attempt,
-    sleep_ms,
-)
 from zmqcluster.durable.jobs.unstarted import is_cancellation, job_id_of
 from zmqcluster.durable.mail.inbox import Inbox
 from zmqcluster.durable.state import tracing
@@ -316,7 +317,7 @@ class ServerJobs(Feature):
         return job_id
 
     def _is_first_amid_letters(self) -> bool:
-        """Return whether ``jobs --cancel`` may have replaced a start that the inbox has read: see cancel_letters.py."""
+        """Return whether ``jobs --cancel`` may have replaced a start that the inbox has read: see cancellation.py."""
         inbox = self._state.find(Inbox)
         return inbox is not None and inbox.is_mid_page and len(self._attempts) == 1
 

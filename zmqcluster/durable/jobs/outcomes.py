@@ -5,7 +5,8 @@ All three commit with the end of the job.
 The outcome is the result or the error, which callers wait for, and the job's history. Outcomes are rows, in
 generations. The previous generation is kept until the current one is KEPT_MS old. The node's sweep measures that time
 once it has marked the server. Until then the next job that ends does so, by the wall clock, because a short-lived node
-never sweeps.
+never sweeps. So an outcome is kept for at least a day. It is found by its worker and its id: there is no index over all
+of them.
 
 A failed job is also kept whole, until it is retried, is discarded or expires. It is a row, beside the rows of its
 steps. The state only counts such jobs.
@@ -19,29 +20,32 @@ A signal that the job has taken, but whose value its code has not received, leav
 import asyncio
 import logging
 import math
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from zmqcluster.core import Call, NoReply, caller, current_scheduler, decode, encode
-from zmqcluster.durable.commit.pending_rows import WriteSet
+from zmqcluster.durable.commit.pending_rows import LIFE, WriteSet
 from zmqcluster.durable.jobs.attempt import Attempt
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed
-from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, FailedJob, Job
+from zmqcluster.durable.jobs.record import ENDED, FAILED, FAILURES, FailedJob, Job, LastError
 from zmqcluster.durable.jobs.row_format import Outcome, is_job_id, row_range
 from zmqcluster.durable.jobs.signals import signal_of
 from zmqcluster.durable.jobs.unstarted import find_letter, may_be_letter
 from zmqcluster.durable.mail.inbox import MailHint
 from zmqcluster.durable.mail.letter import CLOCK, new_body, new_letter
-from zmqcluster.durable.rows.collection import delete_later, key_after, reader_of
+from zmqcluster.durable.rows.collection import RowReader, delete_later, key_after, reader_of
 from zmqcluster.durable.state.agenda import misfit
 from zmqcluster.durable.state.saved_state import SavedState
-from zmqcluster.durable.state.state_format import EXPIRY, JOBS
+from zmqcluster.durable.state.state_format import EXPIRY, JOBS, entry_of
 from zmqcluster.durable.state.state_writer import awake_servers
 from zmqcluster.errors import ConfigError, NotSaved, Refusal
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.otp.server.server_classes import alike
 from zmqcluster.runtime.process import is_duration, send, spawn
+from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 
 log = logging.getLogger("zmqcluster.durable")
@@ -85,7 +89,7 @@ class Outcomes:
     def __init__(self, state: SavedState) -> None:
         self._state = state
         self._waiting: dict[str, list[Call]] = {}  # by the id of an unfinished job
-        self._timer: asyncio.TimerHandle | None = None  # tells them all to ask again
+        self._timer: asyncio.TimerHandle | None = None  # tells all waiting callers to ask again
 
     def count_waiting(self) -> int:
         """Return how many replies it has deferred."""
@@ -170,10 +174,10 @@ class Outcomes:
             page = await reader_of(state).page(ENDED, key, key_after(key), 1)
             for _, row in page.items:
                 return decode(row)
-        failed = await find_failed(state, job_id)  # it is kept for longer than its outcome
+        failed = await find_failed(state, job_id)  # a failed job is kept for longer than its outcome
         if failed is not None:
             return failed.record.name, "failed", (failed.error_type, failed.text)
-        if job_id in state.extra_fields.get(JOBS, ()):  # it was retried meanwhile
+        if job_id in state.extra_fields.get(JOBS, ()):  # the job was retried meanwhile
             return None
         if not await state.is_current():  # a later instance may have the job
             raise NotSaved(*state.store_key)
@@ -230,7 +234,7 @@ def remove_failed(state: SavedState, job_id: str, job: FailedJob) -> None:
     """Delete the row of a failed job, and leave those of its steps."""
     state.pending_rows().writes().put(FAILED, job_id.encode(), None)
     _count_failed(state, job, -1)
-    if FAILED not in state.extra_fields:  # it was the last, so the sweep has no age to measure
+    if FAILED not in state.extra_fields:  # that was the last failed job, so the sweep has no age to measure
         state.put(EXPIRY, FAILED, None)
 
 
@@ -282,10 +286,54 @@ def warn_of_unusable_handler(cls: type[Any], base: type[Any]) -> None:
 def warn_of_unreceived(state: SavedState, job: Job, status: str, attempt: Attempt | None) -> None:
     """Log each signal that an ending job has taken but not received. It may stand for a payment."""
     steps = set(job.unreceived_waits)
-    if attempt is not None:  # it knows what it has received since its last save
+    if attempt is not None:  # the attempt knows what it has received since its last save
         steps -= attempt.received.keys()
-        if status == "done":  # it may have cancelled a wait while the end of that was being saved
+        if status == "done":  # the job may have cancelled a wait while the wait's end was being saved
             steps.update(attempt.signals.keys() - attempt.received.keys())
     for step in sorted(steps):
         about = (*state.store_key, job.name, job.id, signal_of(step)[0], ENDS_WITHOUT_SIGNAL[status])
         state.pending_rows().writes().callbacks.append(partial(log.warning, NOT_RECEIVED, *about))
+
+
+# --- the jobs of a worker that have ended. Reading them needs only the store
+
+
+class EndedJob(NamedTuple):
+    """A job with its outcome. The step and the error of ``info`` are the last that it has met.
+
+    An outcome of release 0.3 has no history: ``ended_ms`` is None, and the time and the attempt in ``info`` are 0.
+    """
+
+    info: JobInfo
+    method: str
+    ended_ms: int | None
+    result: bytes | None  # encoded; None unless the job is done
+
+
+async def ended_jobs(
+    store: RowStore, key: Key, state: bytes | None, job_id: str | None = None
+) -> AsyncGenerator[EndedJob]:
+    """Iterate over the outcomes of a stored state, or those of one job. Raises DecodeError, OSError.
+
+    A job that has failed may have been retried since. It is then unfinished, or its later outcome has come first.
+    """
+    if job_id is not None and not is_job_id(job_id):
+        return
+    reader = RowReader(store, key, entry_of(state, LIFE) or 0)
+    for generation in kept_generations(entry_of(state, ENDED)):
+        first = outcome_key(generation, job_id or "")
+        end = outcome_key(generation + 1) if job_id is None else key_after(first)
+        async with aclosing(reader.scan(ENDED, (first, end))) as rows:
+            async for row_key, row in rows:
+                yield _ended_job(row_key.removeprefix(outcome_key(generation)).decode(), Outcome.of(row))
+
+
+def _ended_job(job_id: str, outcome: Outcome) -> EndedJob:
+    name = outcome.title or outcome.name
+    info = JobInfo(job_id, name, outcome.status, outcome.attempts_count, outcome.started_ms)
+    if outcome.last_error is not None:
+        error = LastError(*outcome.last_error[: len(LastError._fields)])
+        info = replace(info, step=error.step, tries=error.tries_count, error_type=error.error_type, error=error.text)
+    elif outcome.status == "failed":
+        info = replace(info, error_type=outcome.value[0], error=outcome.value[1])
+    return EndedJob(info, outcome.name, outcome.ended_ms, outcome.value if outcome.status == "done" else None)

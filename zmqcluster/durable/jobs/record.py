@@ -23,7 +23,7 @@ another job; "interrupted" only needs its next attempt; and a "waiting" job is c
 
 The record also counts the *losses* of a job: attempts that have vanished, usually with their node, since it last made
 progress. A *suspect* is a job with so many losses that it may be what kills its nodes. Its *trial* is the attempt
-whose loss gives it up, and an *excused* attempt is one whose loss does not count. suspects.py decides all this.
+whose loss gives it up, and an *excused* attempt is one whose loss does not count. pool.py decides all this.
 
 A *permit* lets a step, or the whole job, run under a ``Limit``. A *signal* is a value that is sent to a job by name.
 
@@ -245,7 +245,7 @@ class JobRecord:
 
     @property
     def passed_numbers(self) -> range:
-        """Those of the saved steps that it has once passed over, and was held for: see path.py."""
+        """Those of the saved steps that it has once passed over, and was held for: see replay.py."""
         return range(*self._details.get(_PASSED, [0])[:2])
 
     @property

@@ -21,6 +21,17 @@ on them, and a change of a rule or a constant can send such a job down another b
 1. The job has finished reacting after REACTION_ITERATIONS of the event loop without a new event: see DeliveryOrder.
 2. A saved step that the job does not ask for within a grace period was removed by a deploy: see StepOrder.
 3. The asyncio timeout that had cancelled a step is found again among the job's timers: see ReplayedTimeouts.
+
+The *path* of a job is the saved steps that a resumed job must ask for again before it does anything new.
+Code between steps that reads the clock may send a resumed job down another branch, so that it ships and then refunds.
+A deploy may remove a step on purpose, and the two cases look alike. So the row of each sequential step has a *mark*,
+which stands for the release that has saved it, and for the job's last retry. A saved step is *binding* if
+
+- it has the mark of the running attempt, or the job was once held for it, so that no deploy ends such a hold, and
+- an operator has not accepted it, and
+- it may have had an effect. A sleep has none, and neither has a wait without a signal.
+
+Concurrent steps have no mark, because a job may rightly ask for them in another order, or not at all.
 """
 
 import asyncio
@@ -33,21 +44,38 @@ from itertools import accumulate, compress
 from typing import Any
 
 from zmqcluster.core import decode, encode
-from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, OpenStep, OpenSteps
+from zmqcluster.durable.jobs.attempt import SAVE, SAVE_ALL, Attempt, AttemptPause, OpenStep, OpenSteps, held
 from zmqcluster.durable.jobs.awaited_tasks import TaskTimeout, awaits_only, gathering_of, timers_around
-from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, full_fingerprint
+from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, full_fingerprint, running_release
 from zmqcluster.durable.jobs.record import JobRecord
-from zmqcluster.durable.jobs.release import running_release
-from zmqcluster.durable.jobs.row_format import SLEEP, StepRecord, Tries, encode_name, row_name, step_name
+from zmqcluster.durable.jobs.row_format import SLEEP, WAIT, StepRecord, Tries, encode_name, row_name, step_name
 from zmqcluster.errors import ProcessExit
 from zmqcluster.runtime.introspection import is_handling
 
-# --- the history
-
 Turn = tuple[float, int]  # sorts the ends of steps in the order in which the job gets them
-# Of the fields of a StepRecord between its value and its further fingerprints, and of those fingerprints.
+# The defaults of a StepRecord's fields between its value and its further fingerprints, and of those fingerprints.
 DEFAULTS_BEFORE_FURTHER = tuple(StepRecord._field_defaults.values())[:6]
 NO_FURTHER = (0, 0, 0)
+
+REACTION_ITERATIONS = 12  # an end passes through a task that awaits another in two or three
+REACTION_S = 0.1  # a later request was caused by something other than the last end, such as a timer
+GRACE_S_MIN = 2.0  # is added to the time that the first attempt took to ask for a step
+GRACE_S_MAX = 60.0  # is added instead while the job awaits something that is no step
+TIMER_TOLERANCE_MS = 100  # the job may be slower to begin a timer than it was
+CLEANUPS_MAX = 100  # open steps among which a new one looks for those that are being cancelled
+NO_TASKS: frozenset[object] = frozenset()
+
+Waiter = asyncio.Future[None]
+
+POLL_S = 0.25
+PASSED_OVER = (
+    "it has taken another path than before, and would {0} without its saved step {1!r}. What decides a branch, such as "
+    "the time, belongs in a step, and a loop over a set needs sorted(). Cancel the job, or let it take the new path "
+    "with `jobs --accept`"
+)
+
+
+# --- the history
 
 
 class JobHistory:
@@ -109,7 +137,7 @@ class JobHistory:
 
     @property
     def mark(self) -> int:
-        """That of this attempt's sequential steps: see path.py. Each retry has added an error, also in release 0.10."""
+        """The mark of this attempt's sequential steps. Each retry has added an error, also in release 0.10."""
         if not self._mark:
             self._mark = running_release().mark_of(self._attempt.function.function)
             if self._record is not None and self._record.earlier_errors:
@@ -226,16 +254,6 @@ def _int_in(record: StepRecord) -> int:
 
 # --- the order of delivery
 
-REACTION_ITERATIONS = 12  # an end passes through a task that awaits another in two or three
-REACTION_S = 0.1  # a later request was caused by something other than the last end, such as a timer
-GRACE_S_MIN = 2.0  # is added to the time that the first attempt took to ask for a step
-GRACE_S_MAX = 60.0  # is added instead while the job awaits something that is no step
-TIMER_TOLERANCE_MS = 100  # the job may be slower to begin a timer than it was
-CLEANUPS_MAX = 100  # open steps among which a new one looks for those that are being cancelled
-NO_TASKS: frozenset[object] = frozenset()
-
-Waiter = asyncio.Future[None]
-
 
 def awaits_only_steps(open_steps: OpenSteps) -> bool:
     """Return whether only the end of an open step can make the job's code continue, and no timeout or other task."""
@@ -257,7 +275,7 @@ class DeliveryOrder:
     _iterations_left = 0
     _after_reaction: list[asyncio.Future[int]] | None = None
     _timer: asyncio.TimerHandle | None = None
-    _last_asked: OpenStep | None = None  # of the steps that are not alone
+    _last_asked: OpenStep | None = None  # the last one among the steps that are not alone
     _replayed_ms = 0  # the Unix time that the replay has reached
     _overdue = NO_TASKS  # tasks whose timeouts have fired before they got the saved results that had beaten them
     _timeouts: ReplayedTimeouts | None = None  # until the last saved cancellation is replayed
@@ -308,7 +326,7 @@ class DeliveryOrder:
 
     def _add_concurrent(self, step: OpenStep) -> None:
         oldest = next(iter(self._open.values()), step)
-        if oldest.is_alone and oldest.number:  # it is being saved, and now needs a turn after all
+        if oldest.is_alone and oldest.number:  # the step is being saved, and now needs a turn after all
             self.turns.reserve(oldest)
         lag_ms = 0
         if step.asked_s - self._delivered_s > REACTION_S:
@@ -523,7 +541,7 @@ class DeliveryOrder:
     def _deliver(self, step: OpenStep) -> None:
         """Deliver an end. Nothing reacts to a result that only fills a ``gather``, so its next results go with it."""
         gathering = _gathering_of_result(step)
-        while step.name in self._ended:  # else it is being saved
+        while step.name in self._ended:  # else the step is being saved
             self.on_delivered(int(self.turns.pending[step.name][0]))
             self.is_reacting = True
             if step.saved is not None:
@@ -594,7 +612,7 @@ class StepOrder:
             turn, name = self._heap[0]
             if self.pending.get(name) == turn:
                 return name
-            heappop(self._heap)  # it was dropped
+            heappop(self._heap)  # the step was dropped
         return None
 
     def skip_first(self) -> None:
@@ -699,3 +717,51 @@ class ReplayedTimeouts:
         if due:
             self._timed_out.add(step.name)
         return bool(due)
+
+
+# --- the path
+
+
+class SavedPath:
+    """The binding steps that a resumed attempt has not asked for yet. Create it before the job's code runs."""
+
+    def __init__(self, attempt: Attempt, history: JobHistory, record: JobRecord) -> None:
+        self._attempt = attempt
+        self._waiting = asyncio.Lock()
+
+        def is_binding(name: str, saved: StepRecord) -> bool:
+            if not saved.mark or saved.number <= record.accepted_number:
+                return False
+            if saved.fingerprint == WAIT and name not in attempt.signals:
+                return False
+            return saved.number in record.passed_numbers or saved.mark == history.mark
+
+        records = history.steps | history.tries
+        self._unasked = {name: saved.number for name, saved in records.items() if is_binding(name, saved)}
+
+    def __bool__(self) -> bool:
+        return bool(self._unasked)
+
+    def on_asked(self, name: str) -> None:
+        self._unasked.pop(name, None)
+
+    def pause_before(self, action: str) -> AttemptPause:
+        """Return the hold of a job that has left its path."""
+        first = min(self._unasked, key=self._unasked.__getitem__)
+        passed = range(self._unasked[first], max(self._unasked.values()) + 1)
+        return held(PASSED_OVER.format(action, first))._replace(passed_numbers=passed)
+
+    async def is_left_by(self, step: OpenStep, open_steps: OpenSteps, order: DeliveryOrder) -> bool:
+        """Return whether a new step leaves the path.
+
+        Only the attempt's own process asks for binding steps. Another task may merely be ahead of it, because saved
+        steps take no time, so the step of such a task waits while the process can still get there.
+        """
+        if step.task is not open_steps.process:
+            async with self._waiting:  # the steps of a ``gather`` need not all look
+                while self._unasked and self._attempt.closing is None:
+                    await order.may_begin()
+                    if awaits_only_steps(open_steps) or self._attempt.loop.time() > step.asked_s + GRACE_S_MAX:
+                        break
+                    await asyncio.sleep(POLL_S)
+        return bool(self._unasked)

@@ -15,7 +15,7 @@ from zmqcluster import telemetry
 from zmqcluster.core import dictionary, send_as_worker, set_label
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.jobs.attempt import RELEASE, Attempt, AttemptFailure, JobFunction, Permits, held
-from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
+from zmqcluster.durable.jobs.cancellation import end_if_cancelled
 from zmqcluster.durable.jobs.handles import JobHandle, check_all_awaited
 from zmqcluster.durable.jobs.listing import inline_rows, job_rows
 from zmqcluster.durable.jobs.record import WHOLE_JOB, JobRecord

@@ -13,7 +13,7 @@ Rules:
 
 - A step returns a copy of what is stored, also on its first run. So a job sees the same on each attempt.
 - A step that the job cancels is saved as cancelled before the next one begins, and never runs again.
-- No new step begins, and the job does not end, while a resumed job has passed over a saved step: see path.py.
+- No new step begins, and the job does not end, while a resumed job has passed over a saved step: see replay.py.
 - A try begins only with a slot of the node, on a server that the store has confirmed, in an attempt that is not ending.
 """
 
@@ -33,12 +33,11 @@ from typing import Any, Literal, NoReturn
 from zmqcluster.core import decode, encode
 from zmqcluster.durable.jobs.attempt import Attempt, AttemptPause, OpenStep, OpenSteps, Permits, held
 from zmqcluster.durable.jobs.awaited_tasks import errors_around, gathering_of, is_under_timeout, timers_around
-from zmqcluster.durable.jobs.cancel_letters import end_if_cancelled
+from zmqcluster.durable.jobs.cancellation import end_if_cancelled
 from zmqcluster.durable.jobs.changed_arguments import ChangedArguments, roots_of, snapshot_of
 from zmqcluster.durable.jobs.fingerprints import FurtherFingerprints, fingerprint, has_same_arguments, step_fingerprints
-from zmqcluster.durable.jobs.path import SavedPath
 from zmqcluster.durable.jobs.record import JobRecord, LastError, ReusedKey
-from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory
+from zmqcluster.durable.jobs.replay import DeliveryOrder, JobHistory, SavedPath
 from zmqcluster.durable.jobs.row_format import SLEEP, WAIT, StepRecord, Tries, encode_name, encode_result
 from zmqcluster.durable.jobs.saved_errors import decode_error, encode_error, text_of
 from zmqcluster.durable.jobs.signals import NAME_LENGTH_MAX, signal_of, wait_name

@@ -14,5 +14,4 @@ operator.
     enqueuer.py        commits the letters that a node sends from outside its servers
     transactional/     inserts a letter in a transaction of the user
     inbox.py           reads the letters of a running server, and delivers each letter to its handler
-    skipped_calls.py   names the reports of skipped calls, which releases before 0.10 park
 """

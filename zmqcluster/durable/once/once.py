@@ -105,6 +105,10 @@ NO_TABLES = "%s %r has stored its replies as rows, and %r has no rows"
 
 Run = partial[Any]  # of ``_run``
 
+# Releases before 0.10 answer a call that repeats a key with other arguments with the first reply. They report it as a
+# parked letter to this kind, which no node runs. The tools show and drop such a report, and never retry it.
+SKIPPED_CALLS = "skipped.calls"
+
 
 class OnceCall(NamedTuple):
     """What is stored of a call beside its reply."""

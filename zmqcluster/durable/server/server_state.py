@@ -40,7 +40,7 @@ from zmqcluster.durable.alarms import TRACES, Alarms
 from zmqcluster.durable.cleanup.retention import Retention
 from zmqcluster.durable.indexes.maintenance import IndexingState
 from zmqcluster.durable.jobs.attempt import AttemptEnded
-from zmqcluster.durable.jobs.cancelled_starts import CUTOFFS, CancelledStarts, SweepDue
+from zmqcluster.durable.jobs.cancellation import CUTOFFS, CancelledStarts, SweepDue
 from zmqcluster.durable.jobs.commands import sweep_starts
 from zmqcluster.durable.jobs.host import ServerJobs, check_store
 from zmqcluster.durable.jobs.outcomes import hint_own_inbox

@@ -21,12 +21,12 @@ from zmqcluster.core import HandleSource
 from zmqcluster.durable.indexes.job_search import JobFilter, find_jobs
 from zmqcluster.durable.jobs.attempt import JobFunction
 from zmqcluster.durable.workers.call import handle_template
+from zmqcluster.durable.workers.due_scan import WakerServer
 from zmqcluster.durable.workers.follow.publisher import PUBLISHER, LogPublisher, names_of_logs
 from zmqcluster.durable.workers.starter import WorkerNames, WorkerStarter
 from zmqcluster.durable.workers.supervisor import WorkersSupervisor
-from zmqcluster.durable.workers.switch.server import LayoutServer
+from zmqcluster.durable.workers.switch import LayoutServer
 from zmqcluster.durable.workers.waker import PREFIX
-from zmqcluster.durable.workers.waker_server import WakerServer
 from zmqcluster.errors import ConfigError
 from zmqcluster.native.annotations import signature
 from zmqcluster.otp.child_spec import ChildSpec

@@ -66,9 +66,8 @@ from zmqcluster.durable.once.once import FIRST_TRY, RETRY, STEP_RETRY, TOO_LATE,
 from zmqcluster.durable.state.agenda import is_misfit_error, misfit, spread_backoff_ms
 from zmqcluster.durable.state.peer_requests import ask_any
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.durable.workers.enqueue import Enqueue
 from zmqcluster.durable.workers.follow.reader import log_properties
-from zmqcluster.durable.workers.on_commit import OnCommit
+from zmqcluster.durable.workers.letters import Enqueue, OnCommit
 from zmqcluster.durable.workers.send_queue import (
     CALL_BYTES,
     MAYBE_DONE,

@@ -16,8 +16,7 @@ from zmqcluster.cluster.replica_keys import REGISTRIES
 from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.core import WorkerLookup, current_scheduler
 from zmqcluster.durable.workers.send_queue import current_send_queue
-from zmqcluster.durable.workers.shards.shard import LocalShards, ShardedLayout, address_prefix
-from zmqcluster.durable.workers.shards.worker_start import WorkerStart
+from zmqcluster.durable.workers.shards import LocalShards, ShardedLayout, WorkerStart, address_prefix
 from zmqcluster.durable.workers.starter import DIRECTORIES, Layout, Place, WorkerStarter
 from zmqcluster.errors import UsageError
 from zmqcluster.exits import Kill

@@ -1,5 +1,9 @@
-"""DueScan: the process that searches the store for the workers of one kind with due work, and has them started.
+"""The two processes that drive the waker of one kind, while its ``Workers`` run on this node.
 
+``WakerServer`` takes the *hints* of other nodes, which tell a worker to read its letters, and reacts to nodes that come
+and go. It also starts the scan, and the search for jobs that wait for a limit which no node runs any more.
+
+``DueScan`` searches the store for the workers with due work, and has them started.
 *Due work* is an alarm, a timeout or a job whose time has come. A *shard* is a group of workers that is placed as one.
 The ``Waker`` starts the workers, and at each scan also looks for due letters.
 
@@ -9,25 +13,34 @@ would find nothing are skipped, and a year passes quickly.
 
 A shard starts without its workers. Its node therefore scans at once, one time for all shards that start together, and
 also starts the workers that are due before the next scan: their timers have ended with them.
+
+The scan also warns of a handler that does not return while its worker's alarms or jobs are due. Nothing else would show
+that: no call times out, and the jobs keep their permits.
 """
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
+from typing import Any, NamedTuple
 
+from zmqcluster.cluster.supervisor.joining import JOINS
 from zmqcluster.core import STATE_WRITER, LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill
+from zmqcluster.durable.commit.committer import Committer
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.other_clusters import OtherClusters
-from zmqcluster.durable.workers.stuck_handlers import StuckHandlers
-from zmqcluster.durable.workers.waker import Waker
+from zmqcluster.durable.workers.starter import WorkerStarter
+from zmqcluster.durable.workers.waker import Waker, on_mail, waker_of
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.aligned_timers import until_multiple
+from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.process import monitor, receive, register
+from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.process import monitor, receive, register, send_after, spawn_link
 
 log = logging.getLogger("zmqcluster.cluster")
 
@@ -35,6 +48,16 @@ SCAN_S = 5.0  # the longest delay of a sleeping worker's alarm
 EARLY_S_MAX = 0.002  # by which a timer may fire before its time
 GATHER_S = 0.02  # from the start of a shard to the scan, which covers the shards that start meanwhile
 AT_EXIT = f"{STATE_WRITER}.scan"  # key of an ``at_end``; one without this prefix counts as the program's
+
+_durable_log = logging.getLogger("zmqcluster.durable")
+
+STUCK_S = 60.0
+STUCK = (
+    "%s %r has been in one handler, or in init, for %d s, at %s. Its alarms, messages and jobs wait meanwhile: give "
+    "what it awaits a timeout, or move that into a job. This is not logged again for a minute"
+)
+
+SETTLE_S = 10.0  # from the start of a node, or the loss of one, to the search for removed limits
 
 
 class NewKeys(LocalMessage):
@@ -188,3 +211,126 @@ class DueScan:
 def _on_schedule(scanned_s: float, at_s: float) -> float:
     """Return the time of the first periodic scan from ``at_s`` on."""
     return scanned_s + max(1, math.ceil((at_s - scanned_s) / SCAN_S)) * SCAN_S
+
+
+class Sighting(NamedTuple):
+    handler: object  # the handler's coroutine
+    since_s: float
+
+
+class StuckHandlers:
+    """The handlers that one kind's workers on this node were running at the last scan."""
+
+    def __init__(self, kind: str, writer: Committer) -> None:
+        self._kind = kind
+        self._writer = writer
+        self._seen: dict[str, Sighting] = {}
+
+    def on_scan(self, due: Iterable[tuple[str, Pid]]) -> None:
+        """Take the names and processes of the awake workers that have due work."""
+        scheduler = current_scheduler()
+        now_s = self._writer.now_s()
+        earlier = self._seen
+        self._seen = {}
+        for name, pid in due:
+            handler = scheduler.coroutine_at(pid)
+            if handler is None:
+                continue
+            seen = earlier.get(name)
+            if seen is None or seen.handler is not handler:
+                seen = Sighting(handler, now_s)
+            self._seen[name] = seen
+            if now_s - seen.since_s >= STUCK_S and self._writer.may_log((self._kind, STUCK)):
+                place = (scheduler.describe(pid) or {}).get("current")
+                _durable_log.warning(STUCK, self._kind, name, now_s - seen.since_s, place)
+
+
+# --- the waker's server
+
+
+class FirstScanDue(LocalMessage):
+    """Time for the first scan."""
+
+
+class LimitSearchDue(LocalMessage):
+    """Time for the search for removed limits."""
+
+
+class WakerServer(GenServer):
+    """Has the waker scan at its start and after each NodeDown, because a node takes its hints with it.
+
+    The first scan waits until the node has heard from its peers: until then, every worker seems to belong here.
+    """
+
+    async def init(self, starter: WorkerStarter, starts_max: int) -> None:
+        waker = self._waker = waker_of(starter.kind)
+        awake_servers(starter.kind).keep_awake(frozenset(starter.start_keys))
+        node().monitor_sessions(current_pid(), "all")
+        self._clusters: OtherClusters | None = None
+        if node().store is not None:
+            writer = current_writer()  # which compares the stores of the nodes, before any worker saves something
+            writer.kinds_with_rows.add(starter.kind)
+            awake_servers(starter.kind).add_class(starter.server._durable)  # the sweep needs it while all sleep
+            writer.indexes.host(starter.server._durable)
+            writer.subscribe_to_mail(on_mail)
+            if not getattr(writer.store, "is_in_cluster", False):
+                clusters = self._clusters = OtherClusters(starter.kind)
+                at_end(current_pid(), OtherClusters, lambda _: clusters.close())
+                await clusters.enter()
+        waker.attach(starter, starts_max)
+        at_end(current_pid(), WakerServer, lambda _: waker.detach())
+        if node().store is not None:
+            spawn_link(DueScan(waker, self._clusters).run)
+        me, scheduler = current_pid(), current_scheduler()
+        if (join := scheduler.node_local.get(JOINS[starter.supervisor.scope])) is None:
+            waker.begin_scan(is_periodic=False)
+        else:
+            join.add_done_callback(lambda _: scheduler.deliver(me, FirstScanDue()))
+        self._starter = starter
+        self._is_settling = False
+        self._search: Pid | None = None
+        self._plan_search()
+
+    async def terminate(self, reason: Any) -> None:
+        self._waker.detach()
+        if self._clusters is not None:
+            await self._clusters.leave()
+
+    def _plan_search(self) -> None:
+        if self._starter.server._durable.has_jobs and node().store is not None and not self._is_settling:
+            self._is_settling = True
+            send_after(SETTLE_S, current_pid(), LimitSearchDue())
+
+    def _begin_search(self) -> None:
+        self._is_settling = False
+        if self._search is not None and current_scheduler().is_alive(self._search):
+            self._plan_search()
+        elif not is_stopping():
+            search = current_writer().limits.wake_stranded_jobs
+            self._search = spawn_link(search, self._starter.kind, self._starter.supervisor.members)
+
+    def handle_call(self, request: dict[str, int], caller: Any) -> bool:
+        """Return whether this node accepts the hints of a relay."""
+        if is_stopping():
+            return False
+        for name, due_ms in request.items():
+            self._waker.hint(name, due_ms)
+        return True
+
+    def handle_info(self, message: Any) -> None:
+        if isinstance(message, NodeUp | NodeDown) and self._clusters is not None:
+            self._clusters.on_node()
+        match message:
+            case dict():
+                self._waker.on_forwarded(message)
+            case (str() as name, list() as fields):
+                self._waker.on_carried(name, fields)
+            case NodeDown() | FirstScanDue():
+                self._waker.begin_scan(is_periodic=False)
+                self._plan_search()
+            case LimitSearchDue():
+                self._begin_search()
+            case NodeUp():
+                pass
+            case _:
+                super().handle_info(message)

@@ -1,6 +1,11 @@
-"""Reports of store failures, which nodes send to a client so that the client's timeouts can name the cause.
+"""Lets the ``CallTimeout`` of a client say that the store of the workers' nodes has failed.
 
-A node with durable servers gets these reports in its state writer. Most clients have no store, and so no writer.
+A *client* is a node that only calls workers. Most clients have no store, so they cannot see its outage themselves.
+A node whose store fails therefore sends a *report*, (its name, the text of the problem), to the process CLIENT_LISTENER
+of each connected client: see ``StateWriter`` in state/state_writer.py. That process keeps the latest reports, and a
+call that times out adds one to its error.
+
+A node that has a state writer of its own gets the same reports there.
 """
 
 from zmqcluster.core import current_scheduler

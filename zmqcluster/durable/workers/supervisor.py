@@ -13,9 +13,14 @@ each worker moves to a node that keeps running as soon as it is idle, as in a vo
 If the node stops, the first of these supervisors takes the first two steps for all kinds: handlers of one kind call
 workers of another. A wait times out when the remaining work has not shrunk for a worker's ``shutdown_s``.
 Unless the program has set ``shutdown_s``, a slow handler and work that still shrinks get the time of the node.
+
+A worker whose ``init`` registers handlers on a Bus is *revived* when it has ended: its handlers have ended with it, so
+no call would come. A supervisor does not always restart it. A shard that has moved starts its workers only at their
+first message, and a worker that has exceeded its restart limit waits for the next call.
 """
 
 import asyncio
+import logging
 import math
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
@@ -30,23 +35,25 @@ from zmqcluster.core import STATE_WRITER, Stop, at_end, current_scheduler, is_dr
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.sweeper import AwakeLimit
 from zmqcluster.durable.jobs.pool import node_jobs
-from zmqcluster.durable.mail.transactional.node_lookup import SCHEDULERS
+from zmqcluster.durable.mail.transactional.send import SCHEDULERS
 from zmqcluster.durable.state.state_writer import (
     HANDLER_DEADLINES,
     NODE_WORKERS,
     STORE_ADVICE,
     awake_servers,
+    current_writer,
     handlers_time_left_s,
 )
 from zmqcluster.durable.workers.call import start_for_call, wake_job, wakeups_in_flight
 from zmqcluster.durable.workers.directory import Directory, directory_of
-from zmqcluster.durable.workers.revival import leave_stopped, start_again
 from zmqcluster.durable.workers.send_queue import current_send_queue
 from zmqcluster.durable.workers.starter import START_FOR_CALL, START_FOR_CLIENT, WorkerStarter
 from zmqcluster.durable.workers.store_news import listen_to_store_problems
 from zmqcluster.durable.workers.waker import WAKERS, waker_of
 from zmqcluster.errors import ClusterError, ConfigError, NoConnectionError, NoProcessError, Overloaded, UsageError
+from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
+from zmqcluster.network.protocol.restart_policy import TEMPORARY
 from zmqcluster.otp import erpc
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
@@ -59,6 +66,8 @@ from zmqcluster.runtime.remote.exported_functions import remote
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 
+log = logging.getLogger("zmqcluster.cluster")
+
 InUse = tuple[int, tuple[int, ...]]  # see ``Directory.in_use``
 Refused = tuple[int, str]  # the ``queue_length`` and the ``cause`` of an Overloaded
 
@@ -70,6 +79,11 @@ LIMITS_MAX = 4  # overall deadline of a wait, as a multiple of ``shutdown_s``, u
 VACATE_S = 1.0  # steps that take longer do not keep the other workers on a stopping node
 PAUSE_S_MIN = 0.001
 PAUSE_S_MAX = 0.05
+
+PAUSE_S = 5.0  # before a revival after a crash, which the supervisor usually handles, and between two attempts
+NOT_STARTED = "%s %r has handlers on a Bus, and cannot be started again yet: %r"
+
+REVIVALS: NodeKey[dict[Key, Pid]] = NodeKey("workers.revivals")
 
 
 class RunningWorkers:
@@ -122,7 +136,7 @@ class WorkersSupervisor(Supervisor):
         list_workers_node(kind)
         node_jobs().drain.open(kind, self._own_limit_s)
         node_jobs().limit_lingering(kind, starter.max_awake)
-        shutdown_plan().drains["workers"] = _begin_to_stop  # after that of the jobs
+        shutdown_plan().drains["workers"] = _begin_to_stop  # this drain comes after that of the jobs
         current_scheduler().node_local[NODE_WORKERS] = RunningWorkers()
         stop = await super().init(children)
         if stop is None:
@@ -372,3 +386,55 @@ async def _work_of_stopping(peers: set[str], kinds: list[str]) -> dict[str, int]
     names = sorted(peers)
     answers = await asyncio.gather(*map(ask, names))
     return {peer: amount for peer, amount in zip(names, answers, strict=True) if amount is not None}
+
+
+# --- revival
+
+
+def start_again(worker: Key, *, has_moved: bool) -> None:
+    scheduler = current_scheduler()
+    starter = _starter_of(worker)
+    if starter is None or starter.restart == TEMPORARY or (starter.restart_limit[0] == 0 and not has_moved):
+        return
+    revivals = scheduler.node_local.setdefault(REVIVALS, {})
+    if worker in revivals and not has_moved:
+        return
+    leave_stopped(worker)
+    pid = revivals[worker] = scheduler.spawn(_start(worker, 0.0 if has_moved else PAUSE_S))
+
+    def forget(_: Pid) -> None:
+        wakeups_in_flight().discard(pid)
+        if revivals.get(worker) == pid:
+            del revivals[worker]
+
+    if has_moved:
+        wakeups_in_flight().add(pid)  # a graceful shutdown waits for these
+    if not at_end(pid, REVIVALS, forget):
+        forget(pid)
+
+
+def leave_stopped(worker: Key) -> None:
+    scheduler = current_scheduler()
+    if (pid := scheduler.node_local.get(REVIVALS, {}).pop(worker, None)) is not None:
+        scheduler.exit(pid, pid, Shutdown("no longer needed"))
+
+
+def _starter_of(worker: Key) -> WorkerStarter | None:
+    """Return None unless the ``Workers`` of this kind are running on this node."""
+    waker = current_scheduler().node_local.get(WAKERS, {}).get(worker.kind)
+    return None if waker is None else waker.starter
+
+
+async def _start(worker: Key, pause_s: float) -> None:
+    await asyncio.sleep(pause_s)
+    while (starter := _starter_of(worker)) is not None:
+        try:
+            await starter.start(worker.name)
+            return
+        except ClusterError as error:
+            if is_stopping():  # usually because no other node is left
+                log.info(NOT_STARTED, *worker, error)
+                return
+            if current_writer().may_log((worker.kind, NOT_STARTED)):
+                log.warning(NOT_STARTED, *worker, error)
+        await asyncio.sleep(PAUSE_S)

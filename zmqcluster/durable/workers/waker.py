@@ -2,7 +2,8 @@
 
 A *letter* is a stored message. A *hint* tells a worker to read its inbox. It is a name and a time, and may be lost
 or repeated: a periodic *scan* of the store finds all that is due. The keys in ``start=`` of the ``Workers`` are due at
-every scan. Where its order is certain, a letter goes along with its first hint to a worker that runs: see inbox.py.
+every scan. Where its order is certain, a letter goes along with its first hint to a worker that runs: see
+mail/inbox.py.
 
     a hint ──> is not due yet ──> a timer, or the scan
        ├──> the worker runs here ──> it reads its inbox; when it exits, that is checked once more
@@ -11,9 +12,10 @@ every scan. Where its order is certain, a letter goes along with its first hint 
        └──> this node cannot start it ──> a peer that can
 
 Each node has a ``Waker`` for each kind that it runs or sends letters to. Its parts are ``StartBackoff``, for workers
-that fail to start; ``HintRelay``, which finds that peer; and inbox_scan.py, which finds the inboxes with due letters.
+that fail to start; ``HintRelay``, which finds that peer; and ``InboxScan``, which finds the inboxes with due letters,
+and refuses letters to those that are full.
 
-Two processes drive the waker while its ``Workers`` run on this node: see waker_server.py and due_scan.py.
+Two processes drive the waker while its ``Workers`` run on this node: see due_scan.py.
 """
 
 import asyncio
@@ -29,24 +31,24 @@ from zmqcluster.durable.jobs.pool import node_jobs
 from zmqcluster.durable.mail.inbox import AT_EXIT, CONFIRMED_S, PAGE_LETTERS_MAX, CarriedLetter, Inbox, MailHint
 from zmqcluster.durable.state.peer_requests import ask_hosts
 from zmqcluster.durable.state.state_writer import StateWriter, awake_servers, current_writer
-from zmqcluster.durable.workers.inbox_scan import InboxScan
 from zmqcluster.durable.workers.send_queue import MAYBE_DONE, NOT_DONE, PAUSES_S
 from zmqcluster.durable.workers.starter import WorkerStarter
-from zmqcluster.errors import NoQuorum, Overloaded, StartFailed, UsageError
+from zmqcluster.errors import InboxFull, NoQuorum, Overloaded, StartFailed, UsageError
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.backoff import BACKOFF_MS_MAX, backoff_ms
 from zmqcluster.runtime.current_node import is_connected, node
 from zmqcluster.runtime.lifecycle.first_process import is_stopping
+from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import register, send
 from zmqcluster.runtime.wall_clock import wall_clock
-from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange
+from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowStore
 from zmqcluster.stores.store import Key
 from zmqcluster.support.node_local import NodeKey
 
 log = logging.getLogger("zmqcluster.cluster")
 
 WAKERS: NodeKey[dict[str, Waker]] = NodeKey("workers.wakers")  # by kind
-HINTS_MAX = 100_000  # that wait for the next turn, and that wait for a start; further ones are left to the scan
+HINTS_MAX = 100_000  # hints that wait for the next turn, or for a start; further ones are left to the scan
 HINTS_AT_ONCE = 1_000  # in one turn of the event loop
 TIMERS_MAX = 10_000
 TIMER_S_MAX = 60.0  # a letter with a longer delay is left to the scan
@@ -54,6 +56,16 @@ DETOUR_PAUSE_S = 0.01  # before a hint follows a worker that has left: the regis
 ROOM_PAUSE_S = 0.005
 NO_HINT = -1  # in place of the time of a hint: the worker is started for its agenda
 NOT_STARTED = "Workers of %r: alarms ring late and letters wait in the store, because %r does not start: %s"
+
+FAILING_MAX = 100_000  # further workers are tried at each scan
+
+PREFIX = "zmqcluster.bell:"  # of the name of a WakerServer: part of the wire format
+ANSWER_S_MAX = 1.0
+
+INBOX_MAX = 100_000  # letters that are due
+SCANS_PER_INBOX = 10  # while a node sends INBOX_MAX letters
+STALE_S = 10.0  # a send starts a scan if the last one is older
+REPEAT_S = 1.0  # interval of scans while an inbox is full, or the store is unreachable
 
 
 def waker_of(kind: str) -> Waker:
@@ -71,7 +83,7 @@ def on_mail(changes: list[RowChange]) -> None:
     waker = None
     carried: dict[Key, list[Letter]] = {}
     for change in changes:
-        replaced = change.rows.consumed and set(change.rows.consumed)  # by their receiver, which knows of them
+        replaced = change.rows.consumed and set(change.rows.consumed)  # the receiver knows of these letters
         for letter in change.rows.sent:
             to, letter_id, sender, due_ms, _ = letter
             if waker is None or waker.kind != to.kind:
@@ -141,10 +153,10 @@ class Waker:
         self._timers: set[tuple[str, int]] = set()
         self._unstarted: dict[str, int] = {}  # hints that wait for their turn to start
         self._starting: dict[str, int] = {}
-        self._failed: set[str] = set()  # not started again before the next scan
-        self._is_overloaded = False  # one of them has failed for that reason
+        self._failed: set[str] = set()  # these workers are not started again before the next scan
+        self._is_overloaded = False  # whether one of those starts has failed with Overloaded
         self._backoff = StartBackoff(self._scheduler.loop.time)
-        self._passed: set[str] = set()  # left to another member since the last periodic scan
+        self._passed: set[str] = set()  # the workers left to another member since the last periodic scan
         self._passed_before: set[str] = set()
         self._with_letters: frozenset[str] | None = None  # at the last scan; None if a node has come or gone since
 
@@ -462,9 +474,6 @@ def _add(hints: dict[str, int], name: str, due_ms: int) -> None:
         hints[name] = max(due_ms, hints.get(name, NO_HINT))
 
 
-FAILING_MAX = 100_000  # further workers are tried at each scan
-
-
 class StartBackoff:
     """Backoff of the scans for workers that fail to start, as when ``init`` raises. ``now_s`` is a monotonic clock.
 
@@ -498,10 +507,6 @@ class StartBackoff:
         self._failures.clear()
 
 
-PREFIX = "zmqcluster.bell:"  # of the name of a WakerServer: part of the wire format
-ANSWER_S_MAX = 1.0
-
-
 class HintRelay:
     """Hands the hints of a node that cannot start the workers of a kind to one peer that can.
 
@@ -512,7 +517,7 @@ class HintRelay:
     def __init__(self, kind: str) -> None:
         self.hints: dict[str, int] = {}
         self._kind = kind
-        self._peer = ""  # that has accepted the last request
+        self._peer = ""  # the peer that has accepted the last request
         self._is_running = False
 
     def start(self) -> None:
@@ -530,3 +535,75 @@ class HintRelay:
                 self._peer, _ = await ask_hosts(PREFIX + self._kind, peers, self._peer, hints, ANSWER_S_MAX)
         finally:
             self._is_running = False
+
+
+class InboxScan:
+    """Scan of the inboxes of one kind: one query that makes up for lost hints, and finds the inboxes that are full.
+
+    It is part of each periodic scan. A node that sends letters also starts it, even without the workers, so an inbox
+    exceeds its bound by about INBOX_MAX / SCANS_PER_INBOX letters for each sending node. Only due letters count.
+
+    ``on_scanned`` gets the names that have due letters; ``waiting_count`` is the number of these letters.
+    """
+
+    def __init__(self, kind: str, on_scanned: Callable[[list[str]], None]) -> None:
+        self.waiting_count = 0
+        self._kind = kind
+        self._on_scanned = on_scanned
+        self._scheduler = current_scheduler()
+        self._full: frozenset[str] = frozenset()
+        self._started_s = -math.inf
+        self._admitted_count = 0  # the letters that were admitted since then
+        self._is_wanted = False
+        self._is_running = False
+        self._has_failed = False
+
+    def admit(self, name: str) -> None:
+        """Count a letter that is about to be sent. Raises InboxFull."""
+        if name in self._full:
+            report_overload(self._scheduler, "inbox_full", self._kind)
+            raise InboxFull(self._kind, name, INBOX_MAX)
+        self._admitted_count += 1
+        is_stale = self._scheduler.loop.time() - self._started_s > STALE_S
+        if is_stale or self._admitted_count * SCANS_PER_INBOX >= INBOX_MAX:
+            self.start()
+
+    def start(self) -> None:
+        """Scan now, or after the scan that is running."""
+        self._started_s = self._scheduler.loop.time()
+        self._admitted_count = 0
+        self._is_wanted = True
+        if not self._is_running and node().store is not None and current_writer().stages.may_have_rows:
+            self._is_running = True
+            self._scheduler.spawn(self._run(current_writer().row_store))
+
+    async def _run(self, store: RowStore) -> None:
+        register(f"zmqcluster.inbox_scan:{self._kind}")
+        try:
+            while self._is_wanted:
+                self._is_wanted = False
+                if not await self._scan(store) or self._full:
+                    self._is_wanted = True
+                    await asyncio.sleep(REPEAT_S)
+        finally:
+            self._is_running = False
+
+    async def _scan(self, store: RowStore) -> bool:
+        """Run the query once. Return False if the store is unreachable, which others report."""
+        writer = current_writer()
+        try:
+            if not await writer.stages.has_rows():
+                return True
+            counts = {name: count async for name, count in store.inboxes(self._kind, writer.clock.unix_ms())}
+        except (OSError, TimeoutError):
+            return False
+        except Exception as problem:
+            if not self._has_failed:
+                log.warning("Workers of %r: letters may be handled late: %s", self._kind, problem)
+            self._has_failed = True
+            return True
+        self._has_failed = False
+        self.waiting_count = sum(counts.values())
+        self._full = frozenset(name for name, count in counts.items() if count >= INBOX_MAX)
+        self._on_scanned(list(counts))
+        return True

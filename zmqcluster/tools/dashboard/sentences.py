@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
-from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.once.once import SKIPPED_CALLS
 from zmqcluster.tools.dashboard.merged_events import crash_class, overload_count, overload_text
 from zmqcluster.tools.dashboard.view import (
     NAMES_MAX,

@@ -208,7 +208,7 @@ async def _step(name: str, step: StepRecord, values: ShownValues) -> Fields:
     names = (name, name.rpartition(" (wait ")[0])  # a signal may have the name of a secret
     shown = values.value(step.value, *names) if step.status in ("done", "signal") else None
     if step.status == "failed":
-        error: Any = decode(step.value)  # see durable/jobs/saved_errors/
+        error: Any = decode(step.value)  # see durable/jobs/saved_errors.py
         shown = values.error(f"{re.split(r'[.:]', error[0][0])[-1]}: {error[1]}")
     return {
         "name": sendable(name),

@@ -62,7 +62,7 @@ def _counts(scheduler: Scheduler, directory: Directory) -> KindCounts | None:
     from zmqcluster.cluster.replica import running_replica
     from zmqcluster.cluster.replica_keys import SUPERVISORS
     from zmqcluster.durable.state.state_writer import AWAKE
-    from zmqcluster.durable.workers.switch.server import LayoutServer
+    from zmqcluster.durable.workers.switch import LayoutServer
 
     starter = directory.starter
     replica = running_replica(scheduler, SUPERVISORS.prefix + starter.supervisor.scope)

@@ -23,7 +23,7 @@ from zmqcluster.durable.state.state_writer import StateWriter, current_writer
 from zmqcluster.durable.workers.call import WorkerCall
 from zmqcluster.durable.workers.directory import SwitchingLayout
 from zmqcluster.durable.workers.send_queue import current_send_queue
-from zmqcluster.durable.workers.shards.shard import ShardedLayout
+from zmqcluster.durable.workers.shards import ShardedLayout
 from zmqcluster.durable.workers.starter import Layout, WorkerStarter, WorkerVia
 from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError

@@ -30,7 +30,7 @@ import zmqcluster as zc
 from tests.simulation.durable.campaigns import run_command, simulated
 from tests.simulation.durable.jobs.operated_jobs import KIND, SLOTS, Job, Ledger, build_release
 from zmqcluster.core import current_scheduler
-from zmqcluster.durable.jobs import suspects
+from zmqcluster.durable.jobs import pool
 from zmqcluster.durable.jobs.record import records_in
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted, find_letter, unstarted_work
 from zmqcluster.stores.store import Key
@@ -451,7 +451,7 @@ def problems_of(seed: int, *, prints: bool = False) -> list[str]:
     store = SimulatedStore(seed, latency_s=0.005)
     with simulated(seed, 3, prints=prints, timing=TIMING, store=store) as simulation:
         operator = Operator(simulation, store)
-        with patch.object(suspects, "running_release", operator.running_release, create=True):  # 0.4.0 lacks it
+        with patch.object(pool, "running_release", operator.running_release):
             operator.run()
         return [f"{problem}: {case}" for problem, case in operator.ledger.problems.items()]
 

@@ -15,8 +15,7 @@ from zmqcluster.durable.mail.inbox import Inbox
 from zmqcluster.durable.mail.letter import Body, with_body
 from zmqcluster.durable.server.server_state import ServerState
 from zmqcluster.durable.state.state_writer import current_writer
-from zmqcluster.durable.workers.inbox_scan import InboxScan
-from zmqcluster.durable.workers.waker import Waker
+from zmqcluster.durable.workers.waker import InboxScan, Waker
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Letter, Page, RowChange
 from zmqcluster.stores.store import Key
@@ -90,7 +89,7 @@ def retry_loses_its_place(patch: pytest.MonkeyPatch) -> None:
 
 
 def delay_is_ignored(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("zmqcluster.durable.workers.on_commit.checked_delay", lambda delay_s: 0.0)
+    patch.setattr("zmqcluster.durable.workers.letters.checked_delay", lambda delay_s: 0.0)
 
 
 def rows_of_later_handlers_are_dropped(patch: pytest.MonkeyPatch) -> None:

@@ -25,16 +25,16 @@ import zmqcluster as zc
 from tests.simulation.durable.durable_campaign import JOIN_MS_MAX, here
 from zmqcluster.cluster.supervisor.protocol.placement import count_of
 from zmqcluster.core import current_scheduler
+from zmqcluster.durable.workers import switch
 from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.durable.workers.switch import server
-from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS
+from zmqcluster.durable.workers.protocol.agreement import LOST_MS
 from zmqcluster.testing import Conditions, SimulatedStore, Simulation, checkers
 from zmqcluster.testing.simulation import note
 
 KIND = "test shard deploys"
 KEYS = [f"ledger {number}" for number in range(8)]
 COUNTS = (0, 3, 8)
-ENDING_MAX = (1, 1, server.ENDING_MAX)  # with 1, a switch of a few workers takes many steps
+ENDING_MAX = (1, 1, switch.ENDING_MAX)  # with 1, a switch of a few workers takes many steps
 WEB = "x"
 PAUSES_MS = (0, 5, 100, 600)
 CUT_MS = (50, 1_500, 4_000)
@@ -269,7 +269,7 @@ def run_seed(seed: int, *, prints: bool = False) -> None:
     chance = random.Random(f"store {seed}")
     names = "abcd"[: chance.randint(2, 4)]
     with (
-        mock.patch.object(server, "ENDING_MAX", chance.choice(ENDING_MAX)),
+        mock.patch.object(switch, "ENDING_MAX", chance.choice(ENDING_MAX)),
         Simulation(
             seed, names, clients=[WEB], store=SimulatedStore(seed), conditions=chance.choice(CONDITIONS)
         ) as simulation,

@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 import zmqcluster as zc
 from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.durable.workers.shards.shard import shard_of
+from zmqcluster.durable.workers.shards import shard_of
 from zmqcluster.testing import SimulatedStore, Simulation
 
 KIND = "test/sharded"

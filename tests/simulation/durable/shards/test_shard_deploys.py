@@ -14,10 +14,10 @@ import zmqcluster as zc
 from tests.simulation.durable.shards.shard_deploys import WEB, run_seed
 from zmqcluster.durable.commit.staleness import SETTLE_S
 from zmqcluster.durable.state.state_writer import current_writer
+from zmqcluster.durable.workers import switch
 from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.durable.workers.switch import server
-from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS, LayoutReport
-from zmqcluster.durable.workers.switch.server import LayoutServer
+from zmqcluster.durable.workers.protocol.agreement import LOST_MS, LayoutReport
+from zmqcluster.durable.workers.switch import LayoutServer
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.monitoring.metrics import METRICS
 
@@ -201,7 +201,7 @@ def test_a_call_waits_for_its_own_worker_only(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, old: int, new: int, caller: str
 ) -> None:
     """The workers end slowly and one at a time, so that the switch takes longer than a call may."""
-    monkeypatch.setattr(server, "ENDING_MAX", 1)
+    monkeypatch.setattr(switch, "ENDING_MAX", 1)
     monkeypatch.setattr(Till, "terminate", lambda self, reason: asyncio.sleep(0.04), raising=False)
     shop.deploy(f"ab{WEB}", old)
     shop.deploy("ab", new)
@@ -220,7 +220,7 @@ def test_a_call_waits_for_its_own_worker_only(
 def test_many_workers_without_shards_are_noted_once(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(server, "OUTGROWN_COUNT", len(KEYS))
+    monkeypatch.setattr(switch, "OUTGROWN_COUNT", len(KEYS))
     shop.deploy("a", None)
     shop.run_on("a", partial(tills.start_many, KEYS[1:]))
     with caplog.at_level(logging.WARNING):

@@ -12,7 +12,7 @@ import zmqcluster as zc
 from tests.support.layouts import node_of
 from zmqcluster.cluster.supervisor.protocol.placement import shard_id
 from zmqcluster.durable.jobs.pool import node_jobs
-from zmqcluster.durable.workers import due_scan, inbox_scan
+from zmqcluster.durable.workers import due_scan, waker
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.stores.memory import MemoryStore
@@ -77,7 +77,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Simulation]:
     """The nodes a and b run, and c does not. No node polls."""
     monkeypatch.setattr(due_scan, "_on_schedule", lambda *_: float("inf"))
     monkeypatch.setattr(due_scan.DueScan, "_next_s", lambda *_: float("inf"))
-    monkeypatch.setattr(inbox_scan, "STALE_S", 1e6)
+    monkeypatch.setattr(waker, "STALE_S", 1e6)
     for each in (attempts, rung, inits):
         each.clear()
     with Simulation(1, 3, store=MemoryStore(delay_s=0.002)) as simulation:

@@ -25,11 +25,11 @@ from tests.simulation.durable.shards.sharded_workers import (
 )
 from zmqcluster.cluster.supervisor.protocol.placement import count_of, shard_id
 from zmqcluster.core import STATE_WRITER, encode
+from zmqcluster.durable.workers import shards as shard
 from zmqcluster.durable.workers.call import CallRetries
 from zmqcluster.durable.workers.directory import directory_of
 from zmqcluster.durable.workers.send_queue import current_send_queue
-from zmqcluster.durable.workers.shards import shard
-from zmqcluster.durable.workers.shards.shard import ShardedLayout, address_prefix, shard_of
+from zmqcluster.durable.workers.shards import ShardedLayout, address_prefix, shard_of
 from zmqcluster.network.protocol.session.handshake import CLIENT
 from zmqcluster.testing import Simulation
 

@@ -7,8 +7,7 @@ from contextlib import suppress
 import zmqcluster as zc
 from tests.support.running import run
 from zmqcluster.core import encode
-from zmqcluster.durable.jobs.history import ended_jobs
-from zmqcluster.durable.jobs.outcomes import Outcomes
+from zmqcluster.durable.jobs.outcomes import Outcomes, ended_jobs
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 

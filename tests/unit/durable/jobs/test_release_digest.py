@@ -3,7 +3,7 @@
 import sys
 from types import SimpleNamespace
 
-from zmqcluster.durable.jobs.release import Release
+from zmqcluster.durable.jobs.fingerprints import Release
 
 
 def test_only_other_source_makes_another_release(tmp_path, monkeypatch):

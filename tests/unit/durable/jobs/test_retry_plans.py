@@ -9,9 +9,9 @@ import zmqcluster as zc
 from tests.unit.durable.jobs import test_waits_and_repairs as base
 from tests.unit.durable.jobs.test_waits_and_repairs import BODIES, DOWN, ENDED, RAN, begin, effect, ran, refunds
 from zmqcluster.durable.jobs import record
+from zmqcluster.durable.jobs.commands import plan_retry
 from zmqcluster.durable.jobs.listing import job_rows
 from zmqcluster.durable.jobs.outcomes import find_failed
-from zmqcluster.durable.jobs.retry import plan_retry
 from zmqcluster.durable.jobs.unstarted import REPAIR
 from zmqcluster.durable.rows.collection import reader_of
 from zmqcluster.durable.state.state_writer import current_writer

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.durable.workers import due_scan, inbox_scan, waker
+from zmqcluster.durable.workers import due_scan, waker
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import Simulation
 
@@ -46,7 +46,7 @@ class CountingStore(MemoryStore):
 def cluster(monkeypatch):
     """One node without the periodic scan, so that only a hint causes a read."""
     monkeypatch.setattr(due_scan, "SCAN_S", 1e6)
-    monkeypatch.setattr(inbox_scan, "STALE_S", 1e6)
+    monkeypatch.setattr(waker, "STALE_S", 1e6)
     with Simulation(nodes=1, store=CountingStore(delay_s=0.002)) as cluster:
         cluster.start("a", type("Program", (zc.Supervisor,), {"children": [desks]}))
         cluster.run_ms(15_000)

@@ -10,7 +10,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, only_without_shards
 from zmqcluster.durable.commit.store_requests import RETRY_S_MAX
 from zmqcluster.durable.mail import enqueuer
-from zmqcluster.durable.workers import inbox_scan, waker
+from zmqcluster.durable.workers import waker
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import Stage
 from zmqcluster.stores.store import Change, Key, Saved
@@ -225,7 +225,7 @@ async def test_enqueue_refuses_when_too_much_waits_for_the_store(node: zc.Node, 
 
 
 async def test_a_full_inbox_refuses_until_its_worker_starts(node: zc.Node, monkeypatch: Any, caplog: Any) -> None:
-    monkeypatch.setattr(inbox_scan, "INBOX_MAX", 50)
+    monkeypatch.setattr(waker, "INBOX_MAX", 50)
     await start(node)
     await zc.Supervisor.start_link([gates])
     with pytest.raises(zc.InboxFull, match="test gates 'x'"):

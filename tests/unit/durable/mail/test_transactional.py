@@ -18,10 +18,10 @@ import zmqcluster as zc
 from tests.support.django_apps.signups.workers import KIND, mailers
 from tests.support.loops import eventually
 from tests.support.postgres_server import Server, new_database, new_role, pgbouncer, sql, with_store_path
-from zmqcluster.durable.mail.transactional import node_lookup
+from zmqcluster.durable.mail.transactional import send as node_lookup
 from zmqcluster.durable.mail.transactional import send as pending_letter
 from zmqcluster.durable.state.state_writer import awake_servers
-from zmqcluster.durable.workers import inbox_scan, waker
+from zmqcluster.durable.workers import waker
 from zmqcluster.durable.workers.waker import Waker
 from zmqcluster.stores.open_store import open_store
 
@@ -325,7 +325,7 @@ async def test_arguments_that_no_job_could_take_are_refused(url):
 
 @on_node
 async def test_a_full_inbox_is_refused(url, monkeypatch):
-    monkeypatch.setattr(inbox_scan, "INBOX_MAX", 2)
+    monkeypatch.setattr(waker, "INBOX_MAX", 2)
     monkeypatch.setattr(pending_letter, "POLLED_MAX", 0)
     with pytest.raises(zc.InboxFull):
         await eventually(lambda: send(url))

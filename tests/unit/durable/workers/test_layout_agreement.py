@@ -7,7 +7,7 @@ from collections import deque
 import pytest
 
 from zmqcluster.cluster.supervisor.protocol.membership import SupervisorMembers
-from zmqcluster.durable.workers.switch.protocol.agreement import LOST_MS, LayoutAgreement, LayoutReport
+from zmqcluster.durable.workers.protocol.agreement import LOST_MS, LayoutAgreement, LayoutReport
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Send
 

@@ -11,7 +11,7 @@ from tests.support.durable.checkouts import ERROR, KIND, PLANS, Checkout, checko
 from tests.support.running import run
 from zmqcluster.core import encode
 from zmqcluster.durable.jobs import host
-from zmqcluster.durable.jobs.history import EndedJob
+from zmqcluster.durable.jobs.outcomes import EndedJob
 from zmqcluster.durable.jobs.unstarted import cancel_unstarted
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.tools.commands import chosen_store

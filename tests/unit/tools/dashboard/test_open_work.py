@@ -12,7 +12,7 @@ from tests.support.durable.checkouts import ERROR, KIND, PLANS, checkouts, start
 from tests.unit.tools.dashboard.test_workers import ask, view_of
 from zmqcluster.__main__ import main
 from zmqcluster.durable.mail.letter import new_body, new_letter
-from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.once.once import SKIPPED_CALLS
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands import chosen_store

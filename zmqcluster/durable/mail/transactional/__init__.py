@@ -3,7 +3,6 @@
 A *letter* is a stored message to a worker. An *adapter* wraps the connection of one database library.
 
     send.py                 makes a letter, has the adapter insert the letter, and tells the receiver after the commit
-    node_lookup.py          finds the node for code that runs outside of any node, such as a view
     transaction.py          the interface of an adapter
     django_adapter.py       the adapter for Django
     psycopg_adapter.py      the adapters for psycopg 3

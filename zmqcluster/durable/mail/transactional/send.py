@@ -10,30 +10,43 @@ cannot join the transaction: the hook then enqueues the letter.
 A *hint* tells the receiver to read its inbox. It may be lost, because a periodic scan finds every letter. A hint starts
 its worker, whose ``init`` may have effects, so there is none before a letter is known to be committed. Letters may
 commit in any order, because a receiver reads its inbox from the first id each time.
+
+Code that runs outside of any node, such as a view, uses the first of these nodes:
+
+1. the node of the running test
+2. the node that has started this thread, as for a step
+3. a node of this OS process that has the ``Workers``, as their host or their client
+4. the ``Background`` that is running
+5. the latest ``zc.client`` that lists the ``Workers``, or else the only ``Background``. It is started
 """
 
 import asyncio
 import logging
 import secrets
 import sys
+from asyncio import AbstractEventLoop
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
+from weakref import WeakValueDictionary
 
-from zmqcluster.core import DEFAULT_TIMEOUT_S, current_scheduler
+from zmqcluster.core import DEFAULT_TIMEOUT_S, Scheduler, current_scheduler
 from zmqcluster.durable.mail.enqueuer import KIND, SENDER_KIND, current_enqueuer
 from zmqcluster.durable.mail.letter import Body, body_of, new_letter
-from zmqcluster.durable.mail.transactional.node_lookup import is_on_node, lazy_node, running_loop
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction, Transaction
 from zmqcluster.durable.state.state_writer import Wakers, current_writer
-from zmqcluster.errors import CallTimeout, ClusterError, ConfigError
+from zmqcluster.errors import CallTimeout, ClusterError, ConfigError, UsageError
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_test import CurrentTest, current_test
+from zmqcluster.runtime.lazy_nodes import LAZY_NODES, LazyNode
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.mail_insert import InsertStatement, MailLocation
 from zmqcluster.stores.row_store import InboxRange, Letter
 from zmqcluster.stores.store import Key
+from zmqcluster.support.forks import reset_in_child
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.system.threads import ThreadExecutor
 
@@ -48,6 +61,36 @@ WEAKER = (
     "%r cannot join your transaction, so enqueue.using() sends after the commit. A process that is killed between the "
     "two loses the message. In production, keep the store in the PostgreSQL database of your tables"
 )
+
+OTHER_DATABASE = (
+    "the connection in using() is not to the database of {!r}, so no worker would get the message. Keep the store in "
+    "the database of your tables. Nothing was sent"
+)
+NO_RIGHTS = (
+    "the role of the connection in using() needs INSERT on zmqcluster_mail, SELECT on zmqcluster_store, and USAGE on "
+    "their schema in {!r}. Nothing was sent"
+)
+PROBLEMS = {"42P01": OTHER_DATABASE, "3F000": OTHER_DATABASE, "42501": NO_RIGHTS}  # by SQLSTATE
+NO_HOOK = (
+    "{!r} cannot join your transaction, and the connection in using() does not report its commit. Keep the store in "
+    "the same PostgreSQL database, or use Django's atomic() or a Session that is bound to an Engine. Nothing was sent"
+)
+LOST = "a transaction is committed, but its message to %s %r may be lost: %s"
+LATE = "a transaction is committed, and its message to %s %r still waits for the store"
+
+NOT_SENT = "enqueue.using() has sent nothing: this process cannot reach its store, or the loop of its node is blocked."
+
+UNKNOWN = (
+    "using() takes a connection or alias of Django, a Session or Connection of SQLAlchemy, or a connection of "
+    "psycopg 3; not an object of type {0.__module__}.{0.__qualname__}. Nothing was sent"
+)
+
+NO_NODE = (
+    "enqueue.using() finds no node for the workers {!r} in this process. Write cluster = zc.client(workers) in a "
+    "module that is imported before. Nothing was sent"
+)
+
+SCHEDULERS: WeakValueDictionary[str, Scheduler] = WeakValueDictionary()  # by kind
 
 
 def current_outbox(wakers: Wakers) -> LetterMaker:
@@ -146,26 +189,9 @@ class LetterMaker:
                     self.wakers.on_inserted(letter)
                     return
         except (ClusterError, OSError):
-            return  # the state writer has logged it
+            return  # the state writer has logged the error
         finally:
             self._polled_count -= 1
-
-
-OTHER_DATABASE = (
-    "the connection in using() is not to the database of {!r}, so no worker would get the message. Keep the store in "
-    "the database of your tables. Nothing was sent"
-)
-NO_RIGHTS = (
-    "the role of the connection in using() needs INSERT on zmqcluster_mail, SELECT on zmqcluster_store, and USAGE on "
-    "their schema in {!r}. Nothing was sent"
-)
-PROBLEMS = {"42P01": OTHER_DATABASE, "3F000": OTHER_DATABASE, "42501": NO_RIGHTS}  # by SQLSTATE
-NO_HOOK = (
-    "{!r} cannot join your transaction, and the connection in using() does not report its commit. Keep the store in "
-    "the same PostgreSQL database, or use Django's atomic() or a Session that is bound to an Engine. Nothing was sent"
-)
-LOST = "a transaction is committed, but its message to %s %r may be lost: %s"
-LATE = "a transaction is committed, and its message to %s %r still waits for the store"
 
 
 class OtherDatabase(ConfigError):
@@ -253,9 +279,6 @@ def _sqlstate(error: BaseException | None) -> str:
             return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or ""
 
 
-NOT_SENT = "enqueue.using() has sent nothing: this process cannot reach its store, or the loop of its node is blocked."
-
-
 @dataclass(frozen=True, slots=True, repr=False)
 class TransactionalSend:
     """One call of ``enqueue.using(connection)``. Only the caller's thread or task uses the connection.
@@ -325,12 +348,6 @@ class TransactionalSend:
         return PendingLetter(outbox, table, outbox.new_letter(self.to, self.new_body(), self.delay_s))
 
 
-UNKNOWN = (
-    "using() takes a connection or alias of Django, a Session or Connection of SQLAlchemy, or a connection of "
-    "psycopg 3; not an object of type {0.__module__}.{0.__qualname__}. Nothing was sent"
-)
-
-
 def transaction_of(given: Any, name: str) -> SyncTransaction | AsyncTransaction:
     """Return the adapter for a connection, without importing a library that the program has not imported.
 
@@ -369,3 +386,63 @@ def _is_of_django(given: object) -> bool:
 
 def _is(given: object, module: str, *classes: str) -> bool:
     return any(isinstance(given, getattr(sys.modules.get(module), name, ())) for name in classes)
+
+
+# --- the node for code that runs outside of it
+
+
+reset_in_child(SCHEDULERS.clear)
+
+
+def is_on_node() -> bool:
+    try:
+        return _is_running(current_scheduler())
+    except UsageError:
+        return False
+
+
+def running_loop(kind: str) -> AbstractEventLoop | None:
+    """Return the loop of the node; None if ``lazy_node`` has to start one."""
+    for each in LAZY_NODES:
+        each._stop_for_django_test()
+    test = current_test()
+    if test is not None and not _is_hosted_by_test(kind, test):
+        lazy = _client_of(kind)
+        if lazy is not None:
+            return lazy._loop_of_test()  # this starts the workers
+    if is_on_node():
+        return current_scheduler().loop
+    if test is not None and (_is_hosted_by_test(kind, test) or len(_backgrounds()) != 1):
+        return test.loop_with(LazyNode, partial(test.running, None, ()))
+    for each in (*copy_context().values(), SCHEDULERS.get(kind)):
+        if type(each) is Scheduler and _is_running(each) and each.process_count:
+            return each.loop
+    return next(filter(None, (each._running_loop() for each in LAZY_NODES)), None)
+
+
+def lazy_node(kind: str) -> LazyNode:
+    """Return the client or the ``Background`` to start for a send to this kind. Raises UsageError if there is none."""
+    client = _client_of(kind)
+    if client is not None:
+        return client
+    backgrounds = _backgrounds()
+    if len(backgrounds) != 1:
+        raise UsageError(NO_NODE.format(kind))
+    return backgrounds[0]
+
+
+def _client_of(kind: str) -> LazyNode | None:
+    return next((each for each in reversed(LAZY_NODES) if kind in (each._client_kinds() or ())), None)
+
+
+def _backgrounds() -> list[LazyNode]:
+    return [each for each in LAZY_NODES if each._client_kinds() is None]
+
+
+def _is_hosted_by_test(kind: str, test: CurrentTest) -> bool:
+    scheduler = SCHEDULERS.get(kind)
+    return scheduler is not None and scheduler.loop is test.loop
+
+
+def _is_running(scheduler: Scheduler) -> bool:
+    return scheduler.loop.is_running() and not scheduler.has_left

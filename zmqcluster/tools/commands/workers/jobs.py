@@ -24,10 +24,10 @@ from zmqcluster.durable.indexes.job_search import (
     jobs_of_worker,
     shown_status,
 )
-from zmqcluster.durable.jobs.history import EndedJob, ended_jobs
+from zmqcluster.durable.jobs.commands import plan_retry
 from zmqcluster.durable.jobs.host import JOBS_MAX
+from zmqcluster.durable.jobs.outcomes import EndedJob, ended_jobs
 from zmqcluster.durable.jobs.record import records_in
-from zmqcluster.durable.jobs.retry import plan_retry
 from zmqcluster.durable.jobs.signals import checked_signal
 from zmqcluster.durable.jobs.unstarted import Unstarted, cancel_unstarted, unstarted_work
 from zmqcluster.durable.mail.inbox import PAGE_LETTERS_MAX

@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from zmqcluster.durable.mail.letter import body_of, describe, is_returnable, retried, returned, short_id
-from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.once.once import SKIPPED_CALLS
 from zmqcluster.errors import ConfigError, DecodeError
 from zmqcluster.native.brief_text import brief_call
 from zmqcluster.stores.row_store import Letter, RowStore, row_store_of

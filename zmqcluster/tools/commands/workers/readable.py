@@ -8,8 +8,8 @@ from typing import Any
 
 from zmqcluster.durable.alarms import time_of
 from zmqcluster.durable.indexes.job_search import JobFilter, jobs_of_worker, shown_status
-from zmqcluster.durable.jobs.history import EndedJob
 from zmqcluster.durable.jobs.listing import info_of, info_of_failed, inline_rows, with_steps
+from zmqcluster.durable.jobs.outcomes import EndedJob
 from zmqcluster.durable.jobs.record import FAILED, FailedJob, records_in
 from zmqcluster.durable.jobs.row_format import row_range
 from zmqcluster.durable.mail.letter import body_of, describe, short_id

@@ -4,7 +4,7 @@ from zmqcluster.durable.indexes.job_search import shown_status
 from zmqcluster.durable.jobs.attempt import REUSED_KEY
 from zmqcluster.durable.jobs.unstarted import Unstarted
 from zmqcluster.durable.mail.letter import short_id
-from zmqcluster.durable.mail.skipped_calls import SKIPPED_CALLS
+from zmqcluster.durable.once.once import SKIPPED_CALLS
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
 from zmqcluster.support.own_command import own_command

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
 from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob, shown_status
 from zmqcluster.durable.indexes.maintenance import job_entries_in, wanted_here
-from zmqcluster.durable.jobs.suspects import LENDING_LOSSES
+from zmqcluster.durable.jobs.pool import LENDING_LOSSES
 from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.errors import IndexNotReady
 from zmqcluster.otp.server.job_info import JobInfo

@@ -1,4 +1,4 @@
-"""The server of the cluster supervisor of ``Workers``, which also takes its node from one layout to the next.
+"""The change of the number of shards in a running cluster, by the server of the cluster supervisor of ``Workers``.
 
 A *layout* is a number of shards; 0 stands for none. A *switch* changes it in a running cluster. A *child* of the
 supervisor is a shard, or a worker without shards. Each member sends a *report* of the layout that it wants and uses.
@@ -33,9 +33,9 @@ from zmqcluster.cluster.supervisor.protocol.supervisor_messages import RetryLate
 from zmqcluster.cluster.supervisor.server import NO_REPLY, HostOptions, SupervisorServer
 from zmqcluster.core import STATE_WRITER, Call, UndroppableMessage, current_scheduler
 from zmqcluster.durable.workers.directory import directory_of
-from zmqcluster.durable.workers.shards.shard import shard_of
+from zmqcluster.durable.workers.protocol.agreement import LayoutAgreement, LayoutReport
+from zmqcluster.durable.workers.shards import shard_of
 from zmqcluster.durable.workers.starter import LayoutChanged
-from zmqcluster.durable.workers.switch.protocol.agreement import LayoutAgreement, LayoutReport
 from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.native.wire_names import wire_name
@@ -45,6 +45,10 @@ from zmqcluster.runtime.lifecycle.shutdown import NO_QUORUM
 from zmqcluster.runtime.process import send, send_after
 
 log = logging.getLogger("zmqcluster.cluster")
+
+
+# MERGED server
+
 
 OUTGROWN_COUNT = 50_000  # awake workers without shards, for which each node of the cluster needs about 50 MB
 OUTGROWN = (

@@ -1,15 +1,26 @@
 """Shards: groups of workers that are placed together, so that only their node knows them.
 
-The hash of a worker's key selects its *shard*. The *address* of a worker is a name that its shard's node resolves
-without a registry. A message goes to that node, which starts the worker when the message arrives.
+Shards change only how a worker is found and started. The hash of a worker's key selects its *shard*, and the registry
+has that shard's node. A message goes to that node, to an *address* made of the kind and the key, which the node
+resolves without a registry. There the shard's table has the worker, or the worker is spawned, and the message waits in
+its mailbox while its state loads. A node without the shard refuses the message as not run, so the sender asks the shard
+and retries.
 
-``Shard`` is the child of the cluster supervisor that stands for one group. No message to a worker passes it.
-``LocalShards`` holds the shards of one layout (one number of shards) that run on this node, and their workers.
-``WorkerRestarts`` decides when a worker that has crashed starts again.
-``ShardedLayout`` finds and starts a worker from any node, and ``WarmUp`` starts shards ahead of their first use.
+    Shard            the child of the cluster supervisor that stands for one group. No message to a worker passes it
+    LocalShards      the shards of one layout (one number of shards) that run on this node, and their workers
+    WorkerRestarts   decides when a worker that has crashed starts again on its node
+    ShardedLayout    finds and starts a worker from any node
+    WarmUp           starts shards ahead of their first use
+    WorkerStart      the start of one worker
+    InitPacing       spreads slow ``init`` methods over iterations of the event loop
 
-A shard starts at its first use. It is asked to start a worker only if the pid or the reason for a refusal is needed:
-after a refused message, for several casts, and by ``Workers.start``.
+A shard starts at its first use, or after a burst of first uses together with all others of its node. One query then
+finds its workers that have a job, a letter or an alarm, and only their node wakes these. A shard is asked to start a
+worker only if the pid or the reason for a refusal is needed: after a refused message, for several casts, and by
+``Workers.start``.
+
+Each start of a worker has a *ticket*, its place in the node's start queue. If the queue refuses all calls that wait for
+a worker, the ticket is *abandoned*, and the start is dropped before ``init``.
 
     open ──> messages start workers ──> close: no worker starts, all drain ──> GRACE_S ──> the shard exits
                                                                                   └──> the busy ones get a name
@@ -26,10 +37,11 @@ Invariant: a key has at most one process here, from its start until its last com
 import asyncio
 import logging
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, cast
+from typing import Any, NoReturn, Protocol, cast
 
 from zmqcluster import telemetry
 from zmqcluster.cluster.registry.handle import ClusterRegistry
@@ -52,16 +64,17 @@ from zmqcluster.core import (
     at_end,
     call,
     caller,
+    count_unhandled,
     current_scheduler,
     end_drain,
     hash64,
     hurry_drain,
+    refuse_late_calls,
 )
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers.send_queue import PAUSES_S
-from zmqcluster.durable.workers.shards.worker_start import InitPacing, ShardsQueue, WorkerStart
-from zmqcluster.durable.workers.start_queue import StartQueue
+from zmqcluster.durable.workers.start_queue import StartQueue, Ticket
 from zmqcluster.durable.workers.starter import (
     DIRECTORIES,
     START_S_MAX,
@@ -82,20 +95,44 @@ from zmqcluster.errors import (
     Overloaded,
     Refusal,
     ServerExited,
+    StartFailed,
+    StateUnreachable,
     UsageError,
 )
-from zmqcluster.exits import Kill, NameConflict, Shutdown
+from zmqcluster.exits import Kill, NameConflict, Normal, Shutdown, Superseded
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.replication.entries import PID
-from zmqcluster.network.protocol.restart_policy import counts_towards_limit, restarts, with_restart
+from zmqcluster.network.protocol.restart_policy import IGNORED, counts_towards_limit, restarts, with_restart
 from zmqcluster.otp.gen_server import GenServer
+from zmqcluster.otp.server.start import ServerStart
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.fairness import let_others_run, wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARES, DUPLICATE, drain_children
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import trap_exits
+from zmqcluster.runtime.remote.remote_errors import portable_reason
+from zmqcluster.runtime.scheduler_hooks import reason_of
 
 log = logging.getLogger("zmqcluster.cluster")
+
+GRACE_S = 0.05  # enough for a commit; the calls to all workers of the shard wait meanwhile
+STOPS_AT_ONCE = 64  # workers of one shard that wait in the run queue to exit
+
+Table = dict[str, Pid]  # by key
+
+FAILED = "%s: child %r has failed, it exceeded its restart limit and will start again at the next call: %r"
+
+SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
+PAUSE_S_MAX = 0.05  # between two tries while a shard moves, or an earlier instance drains
+MOVE_S = 0.1  # the longest wait for a shard that fails over, moves or restarts, before the supervisor is asked
+
+BURST_COUNT, BURST_S = 8, 0.1  # so many first starts of shards within that time begin a warm-up
+
+# The pacing of ``init``.
+SLOW_S = 0.0005
+QUICK_S = 0.00005  # what a start takes anyway
+STEP_S = 0.005  # the time for the ``init`` methods of one iteration
+SLOW_COUNT = 4  # slow ones in a row; a single one may have met a garbage collection
 
 
 class ShardHost(Protocol):
@@ -154,12 +191,6 @@ class Shard(GenServer):
         if reason != MOVED and (drained := drain_children(self._local.workers_of(self._number))) is not None:
             await drained
         await self._local.close(self._number, current_pid(), reason)
-
-
-GRACE_S = 0.05  # enough for a commit; the calls to all workers of the shard wait meanwhile
-STOPS_AT_ONCE = 64  # workers of one shard that wait in the run queue to exit
-
-Table = dict[str, Pid]  # by key
 
 
 class LocalShards:
@@ -399,9 +430,6 @@ async def _do_nothing() -> None:
     pass
 
 
-FAILED = "%s: child %r has failed, it exceeded its restart limit and will start again at the next call: %r"
-
-
 class WorkerRestarts:
     """Restarts of the workers in shards, by the rules for a child of a cluster supervisor.
 
@@ -445,10 +473,6 @@ class WorkerRestarts:
 
 
 # --- the layout: how any node reaches a worker in a shard
-
-SHARD_SHUTDOWN_S = 60.0  # a shard limits the time of its workers itself, but it may have very many to stop
-PAUSE_S_MAX = 0.05  # between two tries while a shard moves, or an earlier instance drains
-MOVE_S = 0.1  # the longest wait for a shard that fails over, moves or restarts, before the supervisor is asked
 
 
 def shard_of(key: str, count: int) -> int:
@@ -553,7 +577,7 @@ class ShardedLayout:
                 await start_remotely(RegistryVia(self._kind, self._ids[number]), key, timeout_s)
         elif shard is None and not is_retry and self._is_moving(number):
             wait_s = min(MOVE_S, timeout_s / 2)
-            try:  # to ask for it would slow the node that is starting it
+            try:  # asking for the shard would slow the node that is starting it
                 await ClusterRegistry(self._kind).wait_for(self._ids[number], wait_s)
             except NameTimeout:
                 await self.start_shard(number, timeout_s - wait_s)
@@ -596,9 +620,6 @@ class ShardedLayout:
         )
 
 
-BURST_COUNT, BURST_S = 8, 0.1  # so many shards that first start here within that time begin it
-
-
 class WarmUp:
     """Starts all shards of this node at once, when the first few are used in quick succession.
 
@@ -637,3 +658,159 @@ class WarmUp:
                     await let_others_run(self._scheduler)
 
         await asyncio.gather(*(start_next() for _ in self._ids[:CALLS_MAX]))
+
+
+# --- the start of one worker
+
+
+class ShardsQueue(StartQueue):
+    """The starts in the shards of this node. While it is long, the core asks before a call starts a worker."""
+
+    def _reply_s(self) -> float:
+        """Return the time for the call's commit, which waits for a batch of loads, and then takes about as long."""
+        writer = self._scheduler.node_local.get(STATE_WRITER)
+        return 0.0 if writer is None else 2 * writer.load_s
+
+    def _set_long(self, is_long: bool) -> None:
+        self._scheduler.count_long_start_queues(is_long - self.is_long)
+        self.is_long = is_long
+
+
+class WorkerTicket(Ticket):
+    """The place in the queue of a worker whose calls wait in the mailbox of ``pid``."""
+
+    __slots__ = ("pid",)
+
+    pid: Pid
+
+    def shed(self, wait_s: float, now_s: float, queue_length: int) -> int:
+        refused_count = refuse_late_calls(self.pid, wait_s, queue_length)
+        self.is_abandoned = refused_count > 0 and not self.has_messages()
+        return refused_count
+
+    def has_messages(self) -> bool:
+        return count_unhandled(self.pid) > 1  # the start itself counts
+
+
+class NotNeeded(Exception):
+    """The calls for which a worker was started have been refused, and no other message waits for it."""
+
+
+class Owner(Protocol):
+    """The part of ``LocalShards`` that a start needs."""
+
+    queue: StartQueue
+    pacing: InitPacing
+
+    def on_started(self, key: str, pid: Pid) -> None: ...
+
+    def on_not_started(self, key: str, pid: Pid, is_unreachable: bool) -> bool: ...
+
+
+class WorkerStart(ServerStart):
+    """The start of one worker. Nobody awaits it: the calls in the mailbox get the error of a failed start.
+
+    Attributes:
+        is_restart: the worker is needed even if no message waits for it.
+    """
+
+    __slots__ = ("_init_began_s", "_is_dropped", "_is_unreachable", "_key", "_owner", "_time", "is_restart", "ticket")
+
+    def __init__(self, owner: Owner, server: type[Any], key: str) -> None:
+        ServerStart.__init__(self, object.__new__(server), (), {}, None, None, None, key)
+        self._owner = owner
+        self._key = key
+        self._time = current_scheduler().loop.time
+        self._init_began_s: float | None = None
+        self._is_unreachable = False
+        self._is_dropped = False
+        self.is_restart = False
+        self.ticket = WorkerTicket()
+
+    def on_spawned(self, pid: Pid) -> None:
+        """Tell the ticket in whose mailbox the calls wait."""
+        self.ticket.pid = pid
+
+    def mark_as_restart(self) -> None:
+        self.is_restart = True
+
+    async def _load_state(self) -> None:
+        ticket = self.ticket
+        if ticket.turn is not None:
+            await ticket.turn
+            self._check_needed()
+        await ServerStart._load_state(self)
+        turn = None if ticket.is_abandoned else self._owner.pacing.turn()
+        if turn is not None:
+            await turn
+        if ticket.is_abandoned:
+            self._check_needed()
+        self._init_began_s = self._time()
+
+    def _check_needed(self) -> None:
+        if self.ticket.is_abandoned and not self.is_restart and not self.ticket.has_messages():
+            raise NotNeeded
+
+    async def finish(self, result: Any, error: BaseException | None = None) -> None:
+        self._init_began_s = None  # the rest of its time is spent waiting
+        await ServerStart.finish(self, result, error)
+
+    def _has_started(self) -> None:
+        now_s = self._time()
+        if self._init_began_s is not None:
+            self._owner.pacing.on_init(now_s - self._init_began_s)
+        ServerStart._has_started(self)
+        self._owner.queue.complete(self.ticket, now_s)
+        self._owner.on_started(self._key, self.server._saved.pid)
+
+    def _end_with_error(self, error: BaseException, cause: str | None = None) -> NoReturn:
+        if type(error) is NotNeeded:
+            self._is_dropped = True
+            self._end(Normal())
+        if cause is not None and isinstance(error, StateUnreachable):  # its state is unreachable: it has not failed
+            self._is_unreachable = True
+            self._end(reason_of(error), error)
+        ServerStart._end_with_error(self, error, cause)
+
+    def on_end(self, pid: Pid, reason: object) -> StartFailed | None:
+        """The process has ended before its ``init`` returned. Return the error for its callers; None: they retry."""
+        self._owner.queue.discard(self.ticket)
+        has_failed = self._owner.on_not_started(self._key, pid, self._is_unreachable)
+        if not has_failed or self._is_dropped or isinstance(reason, Superseded):
+            return None
+        return StartFailed(type(self.server).__name__, IGNORED if self.is_ignored else portable_reason(reason))
+
+
+class InitPacing:
+    """Pacing of an ``init`` that blocks the event loop, for one kind on one node: each iteration runs only a few.
+
+    A thousand in the run queue would keep the workers that are awake waiting for all of them.
+    """
+
+    def __init__(self) -> None:
+        self._loop = current_scheduler().loop
+        self._slow_count = 0
+        self._took_s = 0.0  # the duration of the last ``init``
+        self._waiting: deque[asyncio.Future[None]] = deque()
+
+    def on_init(self, took_s: float) -> None:
+        """An ``init`` has held the loop for so long."""
+        self._took_s = took_s
+        self._slow_count = self._slow_count + 1 if took_s > SLOW_S else 0
+
+    def turn(self) -> asyncio.Future[None] | None:
+        """Return what the next ``init`` must wait for, if anything."""
+        if self._slow_count < SLOW_COUNT and not self._waiting:
+            return None
+        if not self._waiting:
+            self._loop.call_soon(self._release)
+        self._waiting.append(self._loop.create_future())
+        return self._waiting[-1]
+
+    def _release(self) -> None:
+        for _ in range(min(len(self._waiting), 1 + int(STEP_S / max(self._took_s, QUICK_S)))):
+            turn = self._waiting.popleft()
+            if not turn.done():
+                turn.set_result(None)
+        if self._waiting:
+            self._loop.call_soon(self._release)
