@@ -696,17 +696,6 @@ class NotNeeded(Exception):
     """The calls for which a worker was started have been refused, and no other message waits for it."""
 
 
-class Owner(Protocol):
-    """The part of ``LocalShards`` that a start needs."""
-
-    queue: StartQueue
-    pacing: InitPacing
-
-    def on_started(self, key: str, pid: Pid) -> None: ...
-
-    def on_not_started(self, key: str, pid: Pid, is_unreachable: bool) -> bool: ...
-
-
 class WorkerStart(ServerStart):
     """The start of one worker. Nobody awaits it: the calls in the mailbox get the error of a failed start.
 
@@ -716,7 +705,7 @@ class WorkerStart(ServerStart):
 
     __slots__ = ("_init_began_s", "_is_dropped", "_is_unreachable", "_key", "_owner", "_time", "is_restart", "ticket")
 
-    def __init__(self, owner: Owner, server: type[Any], key: str) -> None:
+    def __init__(self, owner: LocalShards, server: type[Any], key: str) -> None:
         ServerStart.__init__(self, object.__new__(server), (), {}, None, None, None, key)
         self._owner = owner
         self._key = key

@@ -18,11 +18,13 @@ from typing import Any
 from django.db import Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
+lazy import psycopg  # used only with a store in PostgreSQL, for which the extra is installed
 
 from zmqcluster.durable.mail.transactional.transaction import SyncTransaction
 from zmqcluster.errors import ConfigError
 from zmqcluster.integrations.django.private_names import is_in_atomic, is_manual, move_hooks_first
 from zmqcluster.stores.mail_insert import SERVER_START_US, InsertStatement
+lazy from zmqcluster.durable.mail.transactional.psycopg_adapter import PsycopgTransaction
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -49,10 +51,6 @@ class DjangoTransaction(SyncTransaction):
         self._connection.ensure_connection()  # in async code it raises, as a query does
 
     def execute(self, insert: InsertStatement) -> bool:
-        import psycopg  # the store is in PostgreSQL, so the extra is installed
-
-        from zmqcluster.durable.mail.transactional.psycopg_adapter import PsycopgTransaction
-
         try:
             with self._connection.cursor() as cursor:
                 if self._connection.alias not in PROBED:

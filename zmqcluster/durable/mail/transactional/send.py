@@ -49,6 +49,9 @@ from zmqcluster.stores.store import Key
 from zmqcluster.support.forks import reset_in_child
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.system.threads import ThreadExecutor
+lazy from zmqcluster.durable.mail.transactional.django_adapter import DjangoTransaction
+lazy from zmqcluster.durable.mail.transactional.psycopg_adapter import AsyncPsycopgTransaction, PsycopgTransaction
+lazy from zmqcluster.durable.mail.transactional.sqlalchemy_adapter import AlchemyTransaction, AsyncAlchemyTransaction
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -357,22 +360,10 @@ def transaction_of(given: Any, name: str) -> SyncTransaction | AsyncTransaction:
         given = given()
     is_async = _is(given, "sqlalchemy.ext.asyncio", "AsyncSession", "AsyncConnection")
     if is_async or _is(given, "sqlalchemy.orm", "Session") or _is(given, "sqlalchemy", "Connection"):
-        from zmqcluster.durable.mail.transactional.sqlalchemy_adapter import (
-            AlchemyTransaction,
-            AsyncAlchemyTransaction,
-        )
-
         return AsyncAlchemyTransaction(given, name) if is_async else AlchemyTransaction(given, name)
     if _is(given, "psycopg", "Connection", "AsyncConnection"):
-        from zmqcluster.durable.mail.transactional.psycopg_adapter import (
-            AsyncPsycopgTransaction,
-            PsycopgTransaction,
-        )
-
         return PsycopgTransaction(given) if _is(given, "psycopg", "Connection") else AsyncPsycopgTransaction(given)
     if _is_of_django(given):
-        from zmqcluster.durable.mail.transactional.django_adapter import DjangoTransaction
-
         return DjangoTransaction(given)
     raise ConfigError(UNKNOWN.format(type(given)))
 

@@ -12,11 +12,12 @@ This is the one module that uses private names of SQLAlchemy.
 import inspect
 import logging
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sqlalchemy import Connection, Engine, MetaData, Table, event, insert, text
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
+lazy from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession  # only for annotations: it needs greenlet
 
 from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, SyncTransaction
 from zmqcluster.errors import ConfigError, UsageError
@@ -25,10 +26,6 @@ from zmqcluster.stores.mail_insert import InsertStatement
 from zmqcluster.support.private_names import private_attribute
 
 log = logging.getLogger("zmqcluster.durable")
-
-if TYPE_CHECKING:  # it needs greenlet
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
-
 
 WRITE = insert(Table("zmqcluster_mail", MetaData()))  # only shown to ``Session.get_bind``
 NO_BIND = (
