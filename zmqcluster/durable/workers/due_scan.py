@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from zmqcluster.cluster.supervisor.joining import JOINS
+from zmqcluster.cluster.supervisor.server import JOINS
 from zmqcluster.core import STATE_WRITER, LocalMessage, at_end, current_scheduler
 from zmqcluster.core import self as current_pid
 from zmqcluster.durable.cleanup.retention import DeadlineBackfill

@@ -14,7 +14,7 @@ import sys
 import threading
 from typing import Any
 
-from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.core import DEFAULT_TIMEOUT_S, CallMethod, CastMethod, is_in_durable, running_state
 from zmqcluster.durable.jobs.handles import check_awaited, is_result_dropped
 from zmqcluster.durable.jobs.tries import STEP

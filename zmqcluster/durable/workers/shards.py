@@ -110,7 +110,7 @@ from zmqcluster.runtime.fairness import let_others_run, wait_until
 from zmqcluster.runtime.lifecycle.shutdown import DRAIN_SHARES, DUPLICATE, drain_children
 from zmqcluster.runtime.overload import report_overload
 from zmqcluster.runtime.process import trap_exits
-from zmqcluster.runtime.remote.remote_errors import portable_reason
+from zmqcluster.runtime.remote.service import portable_reason
 from zmqcluster.runtime.scheduler_hooks import reason_of
 
 log = logging.getLogger("zmqcluster.cluster")

@@ -46,10 +46,6 @@ from zmqcluster.runtime.process import send, send_after
 
 log = logging.getLogger("zmqcluster.cluster")
 
-
-# MERGED server
-
-
 OUTGROWN_COUNT = 50_000  # awake workers without shards, for which each node of the cluster needs about 50 MB
 OUTGROWN = (
     "Workers of %r: %d are awake, and every node keeps a record of each. With zc.Workers(%s, shards=1024) a node "

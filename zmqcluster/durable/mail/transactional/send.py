@@ -40,8 +40,7 @@ from zmqcluster.durable.mail.transactional.transaction import AsyncTransaction, 
 from zmqcluster.durable.state.state_writer import Wakers, current_writer
 from zmqcluster.errors import CallTimeout, ClusterError, ConfigError, UsageError
 from zmqcluster.runtime.current_node import node
-from zmqcluster.runtime.current_test import CurrentTest, current_test
-from zmqcluster.runtime.lazy_nodes import LAZY_NODES, LazyNode
+from zmqcluster.runtime.lazy_nodes import LAZY_NODES, CurrentTest, LazyNode, current_test
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.mail_insert import InsertStatement, MailLocation
 from zmqcluster.stores.row_store import InboxRange, Letter

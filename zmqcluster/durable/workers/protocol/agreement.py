@@ -20,9 +20,6 @@ from zmqcluster.core import message
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Send
 
-# MERGED agreement
-
-
 LOST_MS = 60_000  # how long a lost member that wanted another number delays a switch: it may only be cut off
 
 
