@@ -26,7 +26,22 @@ PACKAGE = Path(zmqcluster.__file__).parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
 PROGRAMS = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
 REQUEST = re.findall(r"^\$ python -m zmqcluster (.*)", README, re.MULTILINE)[0]
-FEED, DESK, PRICER, SETTLE = PROGRAMS
+FEED, DESK, ARCHIVE, CHART, PRICER = PROGRAMS
+SETTLE = """
+import sys
+import time
+import zmqcluster as zc
+
+def settle(order):
+    time.sleep(3)
+    print("settled", order.value)
+
+with zc.Bus("market", store="market.db") as bus:
+    bus.consume("orders.*", settle, queue="settlement")
+    for metal in sys.argv[1:]:
+        bus.enqueue("orders.new", metal)  # returns when it is on disk
+    bus.wait()
+"""
 COMMAND = str(Path(sysconfig.get_path("scripts"), "zmqcluster"))
 TIMEOUT_S = 600
 
@@ -75,6 +90,14 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed() -> None:
         assert desk.stdout.readline() == "ticks.gold {'price': 2650}\n"
 
 
+@pytest.mark.program
+def test_chart_of_the_readme_prints_the_stream_of_its_archive() -> None:
+    Path("archive.py").write_text(ARCHIVE, encoding="utf-8")
+    Path("chart.py").write_text(CHART, encoding="utf-8")
+    with terminal("archive.py"):
+        assert output_of(sys.executable, "chart.py").splitlines()[2:] == ["Close(day=3, price=2653.0)"]
+
+
 def await_quote(node: str) -> None:
     """Repeat the README's request until that node answers with a price, which it lacks before its first tick."""
     command = [sys.executable, "-m", "zmqcluster", *shlex.split(REQUEST)]
@@ -98,7 +121,7 @@ def test_pricer_of_the_readme_survives_the_kill_of_its_node() -> None:
 
 
 @pytest.mark.program
-def test_orders_of_the_readme_are_settled_after_a_kill() -> None:
+def test_stored_orders_are_settled_after_a_kill() -> None:
     Path("settle.py").write_text(SETTLE, encoding="utf-8")
     with terminal("settle.py", "gold", "silver", "tin") as killed:
         assert killed.stdout is not None

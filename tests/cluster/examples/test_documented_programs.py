@@ -49,7 +49,7 @@ def saved(page: str, *files: Path, hosts: str = "10.0.0.") -> None:
 
 
 def test_desk_of_the_readme_prints_the_ticks_of_its_feed(tmp_path: Path) -> None:
-    publisher, subscriber, _, _ = blocks("python")
+    publisher, subscriber, *_ = blocks("python")
     (tmp_path / "feed.py").write_text(publisher, encoding="utf-8")
     (tmp_path / "desk.py").write_text(subscriber, encoding="utf-8")
     with terminal(tmp_path / "feed.py"), terminal(tmp_path / "desk.py") as desk:
@@ -57,25 +57,21 @@ def test_desk_of_the_readme_prints_the_ticks_of_its_feed(tmp_path: Path) -> None
         assert desk.stdout.readline() == shown_output(subscriber)
 
 
-def test_orders_of_the_readme_are_settled_after_a_kill(tmp_path: Path) -> None:
-    _, _, _, program = blocks("python")
-    settle = tmp_path / "settle.py"
-    settle.write_text(program, encoding="utf-8")
-    with terminal(settle, "gold", "silver", "tin") as killed:
-        assert killed.stdout.readline() == "settled gold\n"
-    unsettled = {"silver", "tin"}
-    with terminal(settle) as restarted:
-        while unsettled and (line := restarted.stdout.readline()):
-            unsettled.discard(line.split()[1])
-    assert unsettled == set()
+def test_chart_of_the_readme_prints_the_stream_of_its_archive(tmp_path: Path) -> None:
+    _, _, service, caller, _ = blocks("python")
+    (tmp_path / "archive.py").write_text(service, encoding="utf-8")
+    (tmp_path / "chart.py").write_text(caller, encoding="utf-8")
+    with terminal(tmp_path / "archive.py"), terminal(tmp_path / "chart.py") as chart:
+        lines = chart.communicate(timeout=60)[0].splitlines(keepends=True)
+    assert (len(lines), lines[0], chart.returncode) == (3, shown_output(caller), 0)
 
 
 def test_pricer_of_the_readme_survives_the_kill_of_its_node(tmp_path: Path) -> None:
     feed, pricer = tmp_path / "feed.py", tmp_path / "pricer.py"
-    publisher, _, server, _ = blocks("python")
+    publisher, *_, server = blocks("python")
     feed.write_text(publisher, encoding="utf-8")
     pricer.write_text(server, encoding="utf-8")
-    (session,) = blocks("text")
+    session, _ = blocks("text")
     command, answer_of_a, _, _, answer_of_b = session.splitlines()
     with terminal(feed), terminal(pricer, "a") as a:
         await_answer(tmp_path, command, answer_of_a)
