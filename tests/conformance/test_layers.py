@@ -43,7 +43,7 @@ def test_architecture_names_files_that_exist() -> None:
 
 def test_architecture_shows_the_folders_of_durable_workers_in_their_order() -> None:
     section = manual("internals/architecture.md#durable-workers")
-    assert re.findall(r"^  (\w+)/", section, re.MULTILINE) == DURABLE_FOLDERS[::-1]
+    assert re.findall(r"^  (\w+)(?:/|\.py) ", section, re.MULTILINE) == DURABLE_FOLDERS[::-1]
 
 
 def test_sources_cover_python_and_cython_files() -> None:
