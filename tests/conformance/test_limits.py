@@ -52,7 +52,7 @@ def figures() -> dict[str, list[float]]:
         "the id of a message": [of("bus.checks.TOPIC_LENGTH_MAX")],
         "`delay_s` of a message": [of("runtime.wall_clock.DELAY_S_MAX") / (365 * 86_400)],
         "waiting, delayed and failed messages": [],
-        "the stored error of an": [of("bus.stored_queues.error_text.ERROR_LENGTH_MAX")],
+        "the stored error of an": [of("bus.stored_queues.retries.ERROR_LENGTH_MAX")],
         "unread items of a stream from a [service]": [of("core.STREAM_ITEMS_MAX"), of("core.STREAM_BYTES_MAX") / KIB],
         "unread items of a stream from a [server]": [
             of("otp.streams.source.BUFFERED_ITEMS_MAX"),

@@ -11,7 +11,7 @@ T = TypeVar("T")
 # By scope and topic, the encoded value that an attempt has enqueued with the id of its message; None if it had several.
 type Results = dict[tuple[str, str], bytes | None]
 
-# In a handler of a stored queue, and in the tasks that it starts: see stored_queues/reused_ids.py.
+# In a handler of a stored queue, and in the tasks that it starts: see stored_queues/message_ids.py.
 HANDLED_MESSAGE: ContextVar[tuple[Message[Any], Results] | None] = ContextVar("zmqcluster.handled", default=None)
 
 NOT_STORED = ("", 1, "")

@@ -198,8 +198,8 @@ def test_exit_publishes_the_copies_whose_announcement_was_deferred(queues):
             print([messages.get().value for _ in range(5)])
     """)
     producer = """
-        from zmqcluster.bus.stored_queues import announcer, appender
-        announcer.INTERVAL_S = appender.PAUSE_S_MIN = 3600
+        from zmqcluster.bus.stored_queues import appender, group_commit
+        group_commit.INTERVAL_S = appender.PAUSE_S_MIN = 3600
         bus = zc.Bus("f")
         bus.subscribers("work", min_count=1, timeout_s=60)
         for number in range(5):

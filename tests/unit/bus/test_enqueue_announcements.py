@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 import zmqcluster as zc
-from zmqcluster.bus.stored_queues import announcer, appender, planner
+from zmqcluster.bus.stored_queues import appender, group_commit, planner
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit
 
 WITHIN_S = 60
@@ -21,7 +21,7 @@ NEVER_S = 3600
 @pytest.fixture
 def store(tmp_path, monkeypatch):
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path / "run"))
-    monkeypatch.setattr(announcer, "INTERVAL_S", NEVER_S)
+    monkeypatch.setattr(group_commit, "INTERVAL_S", NEVER_S)
     return str(tmp_path / "docs.db")
 
 
@@ -87,8 +87,10 @@ def test_copy_does_not_overtake_an_earlier_publication(never_pauses, bus, store)
 
 def test_copy_does_not_overtake_a_publication_that_arrived_during_a_flush(bus, monkeypatch):
     is_flushing, is_committed = threading.Event(), threading.Event()
-    announce_soon = announcer.Announcer.announce_soon
-    monkeypatch.setattr(announcer.Announcer, "announce_soon", lambda *each: (announce_soon(*each), is_committed.set()))
+    announce_soon = group_commit.Announcer.announce_soon
+    monkeypatch.setattr(
+        group_commit.Announcer, "announce_soon", lambda *each: (announce_soon(*each), is_committed.set())
+    )
     bus._lifetime.attachment().outbox.put(lambda: (is_flushing.set(), is_committed.wait(WITHIN_S)))
     is_flushing.wait()
     bus.publish("t", 1)
@@ -97,7 +99,7 @@ def test_copy_does_not_overtake_a_publication_that_arrived_during_a_flush(bus, m
 
 
 def test_copy_does_not_overtake_one_that_could_not_be_deferred(never_pauses, bus, store):
-    large = bytes(announcer.DEFERRED_BYTES_MAX)
+    large = bytes(group_commit.DEFERRED_BYTES_MAX)
     with ThreadPoolExecutor(2) as threads, blocked_loop(bus):
         bus.enqueue("t", 1)
         for count, value in enumerate([large, 3], start=3):
@@ -131,9 +133,9 @@ def test_consumer_is_woken_when_the_producer_pauses(bus, monkeypatch):
         assert values.get(timeout=WITHIN_S) == number
 
 
-@pytest.mark.parametrize(("size_bytes", "count_max"), [(1, 3), (announcer.DEFERRED_BYTES_MAX, 1)])
+@pytest.mark.parametrize(("size_bytes", "count_max"), [(1, 3), (group_commit.DEFERRED_BYTES_MAX, 1)])
 def test_producer_waits_for_a_loop_that_lags_behind(bus, store, monkeypatch, size_bytes, count_max):
-    monkeypatch.setattr(announcer, "DEFERRED_MAX", 3)
+    monkeypatch.setattr(group_commit, "DEFERRED_MAX", 3)
     returned = []
 
     def produce():

@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.support.postgres_server import WITHIN_S, new_database, pgbouncer
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
-from zmqcluster.bus.stored_queues import announcer, planner, reused_ids
+from zmqcluster.bus.stored_queues import group_commit, message_ids, planner
 from zmqcluster.bus.stored_queues.group_commit import GroupCommit
 from zmqcluster.stores.queues import appending
 from zmqcluster.stores.queues.appending import MessageBatch
@@ -95,7 +95,7 @@ def test_other_value_and_removed_id_are_refused(bus, store):
 def test_far_longer_value_is_refused_without_being_read(bus, monkeypatch):
     bus.enqueue("t", bytes(1_000), id="m")
     monkeypatch.setattr(appending, "MESSAGE_BYTES_MAX", 100)
-    monkeypatch.setattr(reused_ids, "has_equal_value", None)
+    monkeypatch.setattr(message_ids, "has_equal_value", None)
     with pytest.raises(zc.KeyReused, match="another value"):
         bus.enqueue("t", b"", id="m")
 
@@ -148,7 +148,7 @@ def test_enqueue_commits_while_the_loop_of_the_node_is_blocked(bus):
 @pytest.mark.parametrize("store", ["sqlite"], indirect=True)
 def test_consumer_that_is_woken_before_the_commit_gets_the_message(bus, monkeypatch):
     monkeypatch.setattr(planner, "HEARTBEAT_S", 3600)  # so only a wake-up leads to a fetch
-    monkeypatch.setattr(announcer, "INTERVAL_S", 0)
+    monkeypatch.setattr(group_commit, "INTERVAL_S", 0)
     values = queue.SimpleQueue()
     bus.consume("t", lambda message: values.put(message.value), queue="q")
     bus.enqueue("t", 1)

@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from pydantic import BaseModel, Field
 
-from zmqcluster.bus.stored_queues.reused_ids import has_equal_value
+from zmqcluster.bus.stored_queues.message_ids import has_equal_value
 from zmqcluster.bus.values import encode_value
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)

@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.bus.values import exported, foreign
 from zmqcluster.bus.headers import encode_headers
-from zmqcluster.bus.stored_queues.reused_ids import has_equal_value
+from zmqcluster.bus.stored_queues.message_ids import has_equal_value
 from zmqcluster.bus.values import Decoder, encode_value
 from zmqcluster.core import split_enum_values
 from zmqcluster.native.codec import encode_noted, encode_payload

@@ -1,12 +1,12 @@
 """``Appender``: group commit for the messages that one Bus enqueues. Those that arrive during a commit share the next.
 
-    caller ──> queue ──> the appender's thread commits ──> the node's loop announces the commit: see announcer.py
+    caller ──> queue ──> the appender's thread commits ──> the node's loop announces the commit: see group_commit.py
 
 It finds the queues of each topic in a copy of the scope's definitions. The store refuses a commit if that is stale.
 A commit is retried until its callers give up. The ids keep a retry from storing a message twice.
 
 The thread works only while there is such a copy. Otherwise the node's loop takes over: it backs off after a failure,
-opens the store, and reads the definitions. It also checks a message without a queue: see store_check.py.
+opens the store, and reads the definitions. It also checks a message without a queue: see ``StoreCheck``.
 With the test kit's store there is no thread, and the loop also commits.
 """
 
@@ -16,14 +16,16 @@ from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
-from zmqcluster.bus.stored_queues.announcer import Announcer
-from zmqcluster.bus.stored_queues.group_commit import GroupCommit, PendingMessages, QueueMatcher
+from zmqcluster.bus.peer_wait import wait_for_peers
+from zmqcluster.bus.stored_queues.group_commit import Announcer, GroupCommit, PendingMessages, QueueMatcher
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
-from zmqcluster.bus.stored_queues.store_check import StoreCheck
 from zmqcluster.errors import ConfigError
+from zmqcluster.network.node_identity import program_name
 from zmqcluster.runtime.backoff import retry_pause_s
+from zmqcluster.runtime.broadcasts.link import Link
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.appending import Appended, append_probe
 from zmqcluster.stores.queues.database import SHORT_LOCK_S, NotCommitted, StatementTimeout
@@ -34,6 +36,13 @@ from zmqcluster.support.system.threads import Thread
 BATCH_MAX = 1_000
 BATCH_BYTES_MAX = 4 * 2**20
 PAUSE_S_MIN = 0.0005  # after a commit. A producer that has not sent its next message by then has paused
+
+WAIT_SHARE = 0.5  # of a caller's ``timeout_s``. The rest is for its commit
+OTHER_STORE = (
+    "{store!r} has no queue for the topic {topic!r}, and {peer} consumes from another store, so that program would "
+    "never get the message. Give all programs of Bus({scope!r}) the same store: a relative path depends on the working "
+    "directory, and a file serves only one host"
+)
 
 
 class Appender:
@@ -275,3 +284,54 @@ class Appender:
             self._calls.discard(pending)
             pending.is_finished = True
             pending.wake()
+
+
+# --- the check of the store
+#
+# A producer's messages are refused if the producer has opened another store than its consumers.
+#
+# That happens if a relative path meets another working directory. A message is refused if no queue of the producer's
+# store matches it, while a connected program of its scope consumes from another store. A message with a queue is always
+# stored, so a consumer that has the wrong store does not stop the producers that have the right one.
+#
+# A script may enqueue before it has heard from any peer. So the first message without a queue waits for their answers.
+
+
+class StoreCheck:
+    """Finds out whether the peers of one appender consume from another store."""
+
+    def __init__(self, attachment: BusAttachment, queues: NodeQueues) -> None:
+        self._scope = attachment.scope
+        self._topics = attachment.endpoint.topics
+        self._queues = queues
+        self._has_asked = False
+
+    def is_due(self, pending: PendingMessages, matcher: QueueMatcher) -> bool:
+        """In any thread: return whether a call has to pass ``run`` before its commit."""
+        if pending.is_store_checked or matcher.matching(pending.topic):
+            return False
+        return not self._has_asked or self._queues.wakeups.consumer_of_other_store(self._scope) is not None
+
+    async def run(self, calls: list[PendingMessages], matcher: QueueMatcher) -> dict[PendingMessages, ConfigError]:
+        """On the node's loop: return the calls to refuse. ``matcher`` has just been read from the store."""
+        due = [each for each in calls if self.is_due(each, matcher)]
+        if due and not self._has_asked:
+            await self._ask_peers(WAIT_SHARE * min(each.timeout_s for each in calls))
+            self._has_asked = True
+        for pending in due:
+            pending.is_store_checked = True
+        if (peer := self._queues.wakeups.consumer_of_other_store(self._scope)) is None:
+            return {}
+        names = {"store": self._queues.store, "peer": program_name(peer), "scope": self._scope}
+        return {each: ConfigError(OTHER_STORE.format(topic=each.topic, **names)) for each in due}
+
+    async def _ask_peers(self, limit_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if limit_s == inf else limit_s):
+                await wait_for_peers(self._topics, lambda: self._topics.addressing.links, ask=_exchange, connect_s=inf)
+
+
+async def _exchange(link: Link) -> None:
+    """Return when the peer has named its store. A process does that, and may run only after the first answer."""
+    for _ in range(2):
+        await asyncio.shield(link.marks.round_trip())

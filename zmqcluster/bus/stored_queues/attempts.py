@@ -18,6 +18,7 @@ import asyncio
 import inspect
 import json
 import threading
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -39,6 +40,9 @@ from zmqcluster.support.end_of_loop import outlast_end_of_loop
 OVERDUE_CHECK_S = 5.0  # an overdue method may end by deferring its reply
 
 CURRENT_ATTEMPT: ContextVar[HandlerAttempt | None] = ContextVar("zmqcluster.attempt", default=None)
+
+TOPICS_MAX = 100  # in one interval
+INTERVAL_S_MIN = 1.0
 
 
 class ConsumerHandler(NamedTuple):
@@ -230,3 +234,30 @@ def _error_of_result(result: object) -> TypeError | None:
     if result is not None and (inspect.isgenerator(result) or inspect.isasyncgen(result)):
         return TypeError("the function has returned a generator, whose body has not run: remove its `yield`")
     return None
+
+
+# --- rates for the dashboard
+
+
+class ConsumerActivity:
+    """Counts the attempts that a consumer starts for each topic. It has no I/O and no clock.
+
+    An interval ends when somebody reads the rates, so a consumer that nobody watches needs no timer.
+    """
+
+    def __init__(self, now_s: float) -> None:
+        self._began_s = now_s
+        self._counts = Counter[str]()
+        self._rates: dict[str, float] = {}
+
+    def on_attempt(self, topic: str) -> None:
+        if len(self._counts) < TOPICS_MAX or topic in self._counts:
+            self._counts[topic] += 1
+
+    def rates(self, now_s: float) -> dict[str, float]:
+        """Return the attempts per second since the last reading, by topic."""
+        if (length_s := now_s - self._began_s) >= INTERVAL_S_MIN:
+            self._rates = {topic: count / length_s for topic, count in self._counts.items()}
+            self._counts.clear()
+            self._began_s = now_s
+        return self._rates

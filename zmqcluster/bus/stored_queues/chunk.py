@@ -10,10 +10,9 @@ from functools import partial
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
-from zmqcluster.bus.stored_queues.bus_queues import BusQueues, queues_of
+from zmqcluster.bus.stored_queues.bus_queues import SHARED_WAIT_S, BusQueues, SharedTimer, queues_of
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
-from zmqcluster.bus.stored_queues.reused_ids import raise_for_reused_id
-from zmqcluster.bus.stored_queues.shared_timer import SHARED_WAIT_S, SharedTimer
+from zmqcluster.bus.stored_queues.message_ids import raise_for_reused_id
 from zmqcluster.core import TaskWaiter, ThreadWaiter
 from zmqcluster.errors import ConfigError, EnqueueError, UsageError
 from zmqcluster.support.interrupts import run_to_end

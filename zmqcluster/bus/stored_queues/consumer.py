@@ -25,14 +25,13 @@ from zmqcluster.bus.handlers.handler import Handlers
 from zmqcluster.bus.handlers.runner import HandlerNotStarted, HandlerRunner, HandlerStopped, ServerFailure
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
 from zmqcluster.bus.reruns import origin_of
-from zmqcluster.bus.stored_queues.activity import ConsumerActivity
-from zmqcluster.bus.stored_queues.attempts import CURRENT_ATTEMPT, ConsumerHandler, HandlerAttempt
-from zmqcluster.bus.stored_queues.broken_pools import BrokenPools, broken_pool_error
+from zmqcluster.bus.stored_queues.attempts import CURRENT_ATTEMPT, ConsumerActivity, ConsumerHandler, HandlerAttempt
 from zmqcluster.bus.stored_queues.bus_queues import queues_of
 from zmqcluster.bus.stored_queues.leases import new_holder
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.bus.stored_queues.options import ConsumerOptions, continue_backfill
 from zmqcluster.bus.stored_queues.planner import ExchangePlanner
+from zmqcluster.bus.stored_queues.poison import BrokenPools, broken_pool_error
 from zmqcluster.bus.stored_queues.reclaiming import LeaseReclaimer
 from zmqcluster.bus.stored_queues.retries import RetryPolicy
 from zmqcluster.bus.stored_queues.throttle import FAILURES_MIN, FREE_STOPS_MAX

@@ -13,8 +13,7 @@ from zmqcluster.bus.headers import checked_headers, encode_headers, with_carrier
 from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.stored_queues.chunk import store_in_task, store_in_thread
 from zmqcluster.bus.stored_queues.group_commit import PendingMessages
-from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id
-from zmqcluster.bus.stored_queues.reused_ids import note_results
+from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, new_id, note_results
 from zmqcluster.bus.values import encode_value
 from zmqcluster.core import Delivery, current_tracer, new_tuple, split_enum_values
 from zmqcluster.errors import ConfigError, FrameTooLarge

@@ -14,7 +14,7 @@ from zmqcluster.bus.lifecycle.lifetime import Lifetime
 from zmqcluster.bus.portal import PortalCall
 from zmqcluster.bus.shared_docstrings import documented_like
 from zmqcluster.bus.stored_queues.control import QueueControl
-from zmqcluster.bus.stored_queues.iterables import refuse_table
+from zmqcluster.bus.stored_queues.enqueue_many import refuse_table
 from zmqcluster.bus.stored_queues.message_ids import check_storable, checked_id, checked_ids
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts

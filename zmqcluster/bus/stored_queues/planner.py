@@ -1,24 +1,44 @@
 """``ExchangePlanner``: decides what a consumer's next exchange does. It has no I/O, no clock and no lock.
 
 An *exchange* is one transaction that saves outcomes and fetches messages: see stores/queues/exchange.py. A consumer has
-one exchange under way at a time, and fetches only what it can start at once. The planner combines the decisions of
-fetching.py, poison.py, throttle.py and saving.py.
+one exchange under way at a time, and fetches only what it can start at once. The planner combines the decisions of the
+other classes of this file with those of poison.py and throttle.py.
 
 Only one idle consumer is woken for new work. That consumer is then *on duty*: if it learns of work that it cannot take,
 it passes the wake-up on. A consumer is also on duty after it has returned a message to the queue.
 """
 
+from collections.abc import Iterable, Sequence
 from math import inf
+from typing import Literal
 
-from zmqcluster.bus.stored_queues.fetching import FetchSchedule
 from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S
 from zmqcluster.bus.stored_queues.poison import SuspectIsolation
-from zmqcluster.bus.stored_queues.saving import ExchangeSplitter, Part, UnsavedOutcomes
 from zmqcluster.bus.stored_queues.throttle import FetchThrottle
-from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, Fetch, Heartbeat
+from zmqcluster.runtime.backoff import retry_pause_s
+from zmqcluster.stores.queues.exchange_records import (
+    Exchange,
+    ExchangeResult,
+    Fetch,
+    Heartbeat,
+    Outlook,
+    QueueLookahead,
+    Source,
+)
 from zmqcluster.stores.queues.records import ACKNOWLEDGED, RELEASED, QueueDefinition, TaskLease, TaskOutcome
 
 UNSAVED_MAX = 100  # beyond its concurrency. A consumer whose outcomes the store refuses must not run the whole backlog
+
+LATE_COMMIT_MS = 1_000  # the cursor of due times stays this far behind the database's clock
+# The pause after a task was due, but another transaction had locked it. It grows with the age of that task.
+CONTESTED_S_MIN = 0.02
+CONTESTED_S_MAX = 0.5
+
+Part = Literal["heartbeat", "outcomes", "fetch"]
+
+PARTS: tuple[Part, ...] = ("heartbeat", "outcomes", "fetch")
+BATCH_MAX = 100  # of the outcomes, and of the fetched messages, in one exchange
+DEFERRAL_S = 0.25
 
 
 class ExchangePlanner:
@@ -260,3 +280,235 @@ class ExchangePlanner:
 def _in_ascii(outcome: TaskOutcome) -> TaskOutcome:
     """The encoding of the database, such as LATIN1, may lack a character of the error."""
     return outcome._replace(error=outcome.error.encode("ascii", errors="backslashreplace").decode())
+
+
+# --- what to fetch
+#
+# A queue has three *sources*: new messages, delayed messages that are due, and retries that
+# are due. They take turns, so that none can starve another.
+#
+# PostgreSQL keeps the index entries of finished tasks for as long as any snapshot can see them. So in an unordered
+# queue a consumer continues from two *cursors*, a message number and a due time. A commit that ends late may lie behind
+# them. Therefore a wake-up carries its message number, and each heartbeat looks at the start of the queue. An ordered
+# queue has no cursors, or a late commit could be overtaken.
+
+
+class FetchSchedule:
+    """What a consumer knows about the work in its queue, and which source is next. Times are by the consumer's clock.
+
+    Attributes:
+        is_retry_suspect: Whether the next retry is a suspected poison message.
+        wants_lookahead: Whether its knowledge of the sources may be out of date.
+        after_number: The cursor of the new messages.
+    """
+
+    def __init__(self, is_ordered: bool) -> None:
+        self.is_ordered = is_ordered
+        self.is_retry_suspect = False
+        self.wants_lookahead = False
+        self.after_number = 0
+        self._from_due_ms = 0
+        # When each source has work. The source that has waited longest for its turn comes first.
+        self._due_s: dict[Source, float] = {"retry": inf, "delayed": inf, "new": inf}
+        self._contested_until_s: dict[Source, float] = {}
+        self._woken_from: int | None = None  # kept apart, because the result of an exchange under way is older
+
+    @property
+    def may_have_new(self) -> bool:
+        return self._woken_from is not None or self._due_s["new"] < inf
+
+    def due_s(self, retries_from_s: float = -inf) -> float:
+        """Return when a fetch is next worthwhile for a consumer that takes no retry before ``retries_from_s``."""
+        if self.may_have_new:
+            return -inf
+        return min(self._available_s("delayed"), max(self._available_s("retry"), retries_from_s))
+
+    def next_source(self, now_s: float, retries_from_s: float) -> Source | None:
+        """Call it only between two exchanges."""
+        if self._woken_from is not None:
+            self._note_new(self._woken_from)
+            self._woken_from = None
+            self._contested_until_s.clear()
+            self.wants_lookahead = True
+        for source, due_s in self._due_s.items():
+            is_due = due_s <= now_s and self._available_s(source) <= now_s
+            if is_due and (source != "retry" or retries_from_s <= now_s):
+                return source
+        return None
+
+    def fetch(self, source: Source, count_max: int, *, allows_suspect: bool = False) -> Fetch:
+        if self.is_ordered:
+            return Fetch(source, 1, allows_suspect=allows_suspect)
+        return Fetch(source, count_max, self.after_number, self._from_due_ms, allows_suspect)
+
+    def lookahead(self, *, from_start: bool, allows_suspect: bool) -> QueueLookahead:
+        if from_start or self.is_ordered:
+            return QueueLookahead(allows_suspect=allows_suspect)
+        return QueueLookahead(self.after_number, self._from_due_ms, allows_suspect)
+
+    def _available_s(self, source: Source) -> float:
+        return max(self._due_s[source], self._contested_until_s.get(source, -inf))
+
+    # --- events
+
+    def on_wake(self, first_number: int) -> None:
+        """Messages from ``first_number`` on may be new. With 0, anything may have changed."""
+        self._woken_from = first_number if self._woken_from is None else min(self._woken_from, first_number)
+
+    def expect_retry(self, now_s: float, *, is_suspect: bool = False) -> None:
+        """Give the retries the next turn. If none is due after all, that fetch tells."""
+        self._due_s.pop("retry")
+        self._due_s = {"retry": now_s, **self._due_s}
+        self._from_due_ms = 0
+        self.is_retry_suspect = is_suspect
+
+    def forget_retry(self) -> None:
+        self._due_s["retry"] = inf
+        self.is_retry_suspect = False
+        self.wants_lookahead = True
+
+    def on_result(self, exchange: Exchange, result: ExchangeResult, now_s: float) -> None:
+        if exchange.outcomes and self.is_ordered:
+            self._contested_until_s.clear()
+        if result.outlook is not None:
+            self._note_outlook(result.outlook, now_s)
+        fetch = exchange.fetch
+        if fetch is None:
+            return
+        self._due_s[fetch.source] = self._due_s.pop(fetch.source)  # its next turn comes last
+        if fetch.source == "new":
+            self._note_new_fetch(fetch, result)
+            return
+        has_met_suspect = fetch.source == "retry" and self.is_retry_suspect and not fetch.allows_suspect
+        if not (result.fetched or has_met_suspect) and (overdue_s := now_s - self._due_s[fetch.source]) >= 0:
+            # In an ordered queue another task is in the way, and whoever finishes that task fetches this one.
+            pause_s = HEARTBEAT_S if self.is_ordered else min(max(overdue_s, CONTESTED_S_MIN), CONTESTED_S_MAX)
+            self._contested_until_s[fetch.source] = now_s + pause_s
+
+    def _note_new(self, first_number: int) -> None:
+        self._due_s["new"] = -inf
+        self.after_number = max(0, min(self.after_number, first_number - 1))
+        if not first_number:
+            self._from_due_ms = 0
+
+    def _note_new_fetch(self, fetch: Fetch, result: ExchangeResult) -> None:
+        outlook = result.outlook
+        if outlook is not None and outlook.new_number is not None and outlook.new_number <= fetch.after_number:
+            return  # the heartbeat has found a message behind the cursor
+        if result.fetched:
+            self.after_number = result.fetched[-1].lease.number
+        if not result.is_full:
+            self._due_s["new"] = inf
+        elif outlook is None:
+            self._due_s["new"] = -inf
+
+    def _note_outlook(self, outlook: Outlook, now_s: float) -> None:
+        self.wants_lookahead = False
+        self.is_retry_suspect = bool(outlook.is_retry_suspect)
+        if outlook.new_number is None:
+            self._due_s["new"] = inf
+        else:
+            self._note_new(outlook.new_number)
+        self._from_due_ms = outlook.now_ms - LATE_COMMIT_MS
+        timed: dict[Source, int | None] = {"delayed": outlook.delayed_due_ms, "retry": outlook.retry_due_ms}
+        for source, due_ms in timed.items():
+            self._due_s[source] = inf if due_ms is None else now_s + (due_ms - outlook.now_ms) / 1000
+            if due_ms is not None:
+                self._from_due_ms = min(self._from_due_ms, due_ms)
+
+
+# --- outcomes that are not saved yet, and failed exchanges
+#
+# Rule: a failed exchange is not repeated unchanged. The cause may be an outage, but also one error text, one locked
+# row, or more bytes than a ``statement_timeout`` allows, and the rest of the exchange must get through.
+
+
+class UnsavedOutcomes:
+    """The outcomes that wait for an exchange. Those that the store could not save are *deferred* for a moment."""
+
+    def __init__(self) -> None:
+        self._ready: list[TaskOutcome] = []
+        self._deferred: list[TaskOutcome] = []
+        self._deferred_until_s = inf
+
+    def __len__(self) -> int:
+        return len(self._ready) + len(self._deferred)
+
+    def numbers(self) -> list[int]:
+        return [each.lease.number for each in self._ready + self._deferred]
+
+    def due_s(self) -> float:
+        return -inf if self._ready else self._deferred_until_s
+
+    def add(self, outcome: TaskOutcome) -> None:
+        self._ready.append(outcome)
+
+    def defer(self, outcome: TaskOutcome, now_s: float) -> None:
+        self._deferred.append(outcome)
+        self._deferred_until_s = min(self._deferred_until_s, now_s + DEFERRAL_S)
+
+    def take(self, count_max: int, now_s: float) -> list[TaskOutcome]:
+        if now_s >= self._deferred_until_s:
+            self._ready += self._deferred
+            self._deferred = []
+            self._deferred_until_s = inf
+        taken = self._ready[:count_max]
+        del self._ready[:count_max]
+        return taken
+
+
+class ExchangeSplitter:
+    """After a failure, each part of an exchange gets a transaction of its own once, and the batches are halved.
+
+    Attributes:
+        failed_count: The failed exchanges since the last success.
+        has_failed_alone: Whether the last failed exchange was limited to one part.
+        paused_until_s: No exchange begins before this time.
+    """
+
+    def __init__(self) -> None:
+        self.outcomes_max = BATCH_MAX
+        self.fetch_max = BATCH_MAX
+        self.failed_count = 0
+        self.has_failed_alone = False
+        self.paused_until_s = -inf
+        self._is_limited = False  # the exchange under way
+        self._separate_parts: list[Part] = []
+
+    @property
+    def is_splitting(self) -> bool:
+        return bool(self._separate_parts)
+
+    def only_part(self, wanted: Iterable[Part]) -> Part | None:
+        """Return the part to which the next exchange is limited, or None if it may have all."""
+        while self._separate_parts:
+            if (part := self._separate_parts.pop(0)) in wanted:
+                self._is_limited = True
+                return part
+        return None
+
+    def on_success(self, exchange: Exchange) -> None:
+        self.failed_count = 0
+        self._is_limited = False
+        if exchange.outcomes and self.outcomes_max < BATCH_MAX:
+            self.outcomes_max = min(2 * self.outcomes_max, BATCH_MAX)
+        if exchange.fetch is not None and self.fetch_max < BATCH_MAX:
+            self.fetch_max = min(2 * self.fetch_max, BATCH_MAX)
+
+    def on_failure(self, exchange: Exchange, now_s: float) -> None:
+        self.failed_count += 1
+        self.has_failed_alone = self._is_limited
+        self._is_limited = False
+        self.paused_until_s = now_s + retry_pause_s(self.failed_count)
+        if exchange.outcomes:
+            self.outcomes_max = max(1, len(exchange.outcomes) // 2)
+        if exchange.fetch is not None:
+            self.fetch_max = max(1, exchange.fetch.count_max // 2)
+        parts = _parts_of(exchange)
+        first = PARTS.index(parts[0]) + 1 if len(parts) == 1 else 0  # a part that has failed alone goes last
+        self._separate_parts = [*PARTS[first:], *PARTS[:first]]
+
+
+def _parts_of(exchange: Exchange) -> Sequence[Part]:
+    contents = (exchange.heartbeat, exchange.outcomes, exchange.fetch)
+    return [part for part, content in zip(PARTS, contents, strict=True) if content]

@@ -1,4 +1,4 @@
-"""Poison messages: those that kill the program that runs them. No I/O and no clock.
+"""Poison messages: those that kill the program that runs them, or a child of its process pool. No I/O and no clock.
 
 When a consumer dies, all its messages lose their leases, and at most one of them was the cause.
 
@@ -12,11 +12,17 @@ A consumer's only message becomes a suspect at once if its next attempt is its l
 """
 
 import re
+from collections import deque
 from collections.abc import Collection
+from concurrent.futures import BrokenExecutor, Executor
 from math import inf
+from traceback import walk_tb
+from typing import Literal
+from weakref import WeakSet
 
 from zmqcluster.bus.stored_queues.leases import LEASE_S
 from zmqcluster.runtime.backoff import backoff_ms
+from zmqcluster.runtime.introspection import variable_in
 from zmqcluster.stores.queues.records import FAILED, PAUSED, TaskLease, TaskOutcome
 
 PATIENCE_S = 10.0
@@ -27,6 +33,10 @@ SILENT = (
     f"%s has not renewed its lease for {LEASE_S:g} s: it was killed, paused or cut off, or its event loop was blocked"
 )
 LOST_LEASE = re.compile(r"\S+ has (ended while it was running|not renewed its lease)")
+
+Blame = Literal["pool", "any running message", "message", "poison"]
+
+MESSAGES_MAX = 1_000
 
 
 def outcomes_of_lost_leases(
@@ -85,3 +95,58 @@ class SuspectIsolation:
         self._patient_until_s = inf
         if not self._long_running:
             self._patience_s = PATIENCE_S
+
+
+# --- messages that break a process pool
+#
+# When one child of a process pool dies, all work in that pool fails, and the pool refuses all further work.
+#
+#     the pool broke during the attempt    a failed attempt, but only a message that ran alone can become a dead letter
+#     the pool refused the work            no attempt is counted, and the consumer backs off
+#     ... of the message that broke it     a dead letter, because its retry would break the restarted program's pool
+
+
+def broken_pool_error(error: BaseException) -> BrokenExecutor | None:
+    """Return the error if it is a BrokenExecutor, or the first such error of a TaskGroup that has no others."""
+    if isinstance(error, BaseExceptionGroup):
+        errors = list(map(broken_pool_error, error.exceptions))
+        return None if None in errors else errors[0]
+    return error if isinstance(error, BrokenExecutor) else None
+
+
+def _refusing_pool(error: BrokenExecutor) -> Executor | None:
+    """Return the pool whose ``submit`` has raised the error. A future raises the same class."""
+    for frame, _ in list(walk_tb(error.__traceback__))[-1:]:
+        if frame.f_code.co_name == "submit" and isinstance(pool := variable_in(frame, "self"), Executor):
+            return pool
+    return None
+
+
+class BrokenPools:
+    """Remembers the broken pools that one consumer's handler has met, and decides whom to blame for each error."""
+
+    def __init__(self, concurrency: int) -> None:
+        self._concurrency = concurrency
+        self._refusing: WeakSet[Executor] = WeakSet()
+        self._first_refused: deque[tuple[str, str]] = deque(maxlen=MESSAGES_MAX)  # the first message of each pool
+        self._last_breaker: tuple[str, str] | None = None
+
+    @property
+    def has_refusing_pool(self) -> bool:
+        return bool(self._refusing)
+
+    def blame(self, lease: TaskLease, error: BrokenExecutor) -> Blame:
+        message = (lease.id, lease.topic)
+        pool = _refusing_pool(error)
+        if pool is not None and pool in self._refusing:
+            return "poison" if message == self._last_breaker else "pool"
+        if pool is not None:
+            self._refusing.add(pool)
+            # A message that finds one new pool after another broken has broken them itself, with its earlier parts.
+            if message not in self._first_refused:
+                self._first_refused.append(message)
+                return "pool"
+        if self._concurrency > 1 and not lease.is_suspect:
+            return "any running message"
+        self._last_breaker = message
+        return "message"

@@ -22,7 +22,7 @@ WAITING = "waiting"
 ACKNOWLEDGED = "acknowledged"
 RELEASED = "released"  # the task is paused and due, and the attempt does not count
 
-# Among the stored headers of a result that has the id of the handled message: see bus/stored_queues/reused_ids.py.
+# Among the stored headers of a result that has the id of the handled message: see bus/stored_queues/message_ids.py.
 ORIGIN_HEADER = "zc.origin"
 
 

@@ -6,12 +6,12 @@ import pytest
 
 import zmqcluster as zc
 from tests.support.bus.queue_world import fails, takes
-from zmqcluster.bus.stored_queues import joining
+from zmqcluster.bus.stored_queues import control
 
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr(joining, "PAGE_IDS", 2)
+    monkeypatch.setattr(control, "PAGE_IDS", 2)
 
 
 def join(world, *arguments, **options):
@@ -125,7 +125,7 @@ def test_count_that_outlasts_the_timeout_is_completed(world):
     join(world)
     began_s = world.now_s()
     assert join(world, 0, ids=ids) == (0, 0, 0, 0)
-    assert world.now_s() - began_s > joining.ANSWER_S
+    assert world.now_s() - began_s > control.ANSWER_S
 
 
 def test_long_wait_polls_only_one_page(world):

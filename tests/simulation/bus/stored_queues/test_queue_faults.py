@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.bus.stored_queues.queue_faults import LONG_KEEP_S, run_seed
 from tests.simulation.planted_bugs import search_from
-from zmqcluster.bus.stored_queues import chunk, reclaiming, reused_ids
+from zmqcluster.bus.stored_queues import chunk, message_ids, reclaiming
 from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
@@ -61,8 +61,8 @@ BUGS = {
     "early delivery": (exchange_sqlite, "NEXT_TASKS", IGNORES_DUE_TIMES, "^early", 1),
     "false cancel": (cancelling, "cancel", claims_every_cancel, "^not removed", 1),
     "false certainty": (chunk, "EnqueueError", denies_each_commit, "stored after all", 2),
-    "no comparison": (reused_ids, "has_equal_value", lambda *_: True, "^dropped silently", 1),
-    "refused duplicate": (reused_ids, "has_equal_value", lambda *_: False, "^an equal message", 1),
+    "no comparison": (message_ids, "has_equal_value", lambda *_: True, "^dropped silently", 1),
+    "refused duplicate": (message_ids, "has_equal_value", lambda *_: False, "^an equal message", 1),
 }
 
 
