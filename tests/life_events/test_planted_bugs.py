@@ -7,7 +7,7 @@ import pytest
 
 from tests.life_events import events
 from tests.life_events.table import ROWS, check_cell
-from zmqcluster.stores.memory_tables import RowTable
+from zmqcluster.stores.memory import RowTable
 from zmqcluster.stores.sqlite import SqliteStore
 from zmqcluster.stores.store import Change
 from zmqcluster.testing import SimulatedStore, Simulation

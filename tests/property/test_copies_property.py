@@ -10,7 +10,7 @@ from tests.support.protocols.core_network import CoreNetwork
 from zmqcluster.core import decode, encode
 from zmqcluster.ids import Pid
 from zmqcluster.network.protocol.effects import Effect, Respond
-from zmqcluster.stores.copies.protocol import copy_transfer
+from zmqcluster.stores.copies.protocol import replicated_copies
 from zmqcluster.stores.copies.protocol import rows as copy_rows
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.revisions import term_of
@@ -160,7 +160,7 @@ def total_of(row: Row) -> int:
 @pytest.fixture(autouse=True)
 def short_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let each message have few rows, so that a few keys need several."""
-    monkeypatch.setattr(copy_transfer, "SLICE_ROWS", 5)
+    monkeypatch.setattr(replicated_copies, "SLICE_ROWS", 5)
     monkeypatch.setattr(copy_rows, "STATE_BYTES_MAX", 3)
 
 

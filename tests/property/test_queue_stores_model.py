@@ -16,18 +16,21 @@ from tests.reference.queue_model import Message, QueueModel
 from tests.support.postgres_server import new_database
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.postgres.store import PostgresStore
-from zmqcluster.stores.queues import cancelling, progress, repairs
+from zmqcluster.stores.queues import progress, repairs
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
 from zmqcluster.stores.queues.exchange import ExchangeTransaction, leases_of
-from zmqcluster.stores.queues.exchange_records import Exchange, Fetch, Heartbeat, QueueLookahead
 from zmqcluster.stores.queues.records import (
     ACKNOWLEDGED,
     FAILED,
     PAUSED,
     RELEASED,
+    Exchange,
+    Fetch,
+    Heartbeat,
     NewMessage,
     QueueDefinition,
+    QueueLookahead,
     TaskOutcome,
 )
 from zmqcluster.stores.queues.retention import delete_step
@@ -188,12 +191,12 @@ class Comparison:
         message_id = self.any_id(queue)
         tasks = self.model.tasks_with_id(queue, message_id)
         numbers = [number for number, task in tasks.items() if task.state != "running"]
-        await self.check_removal(queue, numbers, cancelling.cancel(self.database, queue.definition, message_id))
+        await self.check_removal(queue, numbers, repairs.cancel(self.database, queue.definition, message_id))
 
     async def purge(self):
         queue = self.any_queue()
         numbers = [number for number, task in queue.tasks.items() if task.state in ("waiting", "paused")]
-        await self.check_removal(queue, numbers, cancelling.purge(self.database, queue.definition))
+        await self.check_removal(queue, numbers, repairs.purge(self.database, queue.definition))
 
     async def drop(self):
         async def dropped_count():

@@ -13,7 +13,7 @@ import pytest
 import zmqcluster as zc
 from tests.unit.durable.slow_store import SlowStore
 from zmqcluster.durable.rows import collection, log, table
-from zmqcluster.stores import memory_tables
+from zmqcluster.stores import memory
 
 KEYS = [(owner, number) for owner in ("", "a", "a\0", "ab") for number in (-300, -1, 0, 1, 256)]
 Step = tuple[Any, ...]
@@ -161,7 +161,7 @@ async def test_log_and_table_agree_with_a_list_and_a_dict(
         monkeypatch.setattr(module, "PAGE_ROWS", 4)
     for module in (log, collection):
         monkeypatch.setattr(module, "DELETED_ROWS_MAX", 3)
-    monkeypatch.setattr(memory_tables, "PAGE_BYTES_MAX", 7 if seed % 2 else 1000)
+    monkeypatch.setattr(memory, "PAGE_BYTES_MAX", 7 if seed % 2 else 1000)
     caplog.set_level(logging.CRITICAL, "zmqcluster")
     store = node.store = SlowStore()
     draw = random.Random(seed)

@@ -10,17 +10,14 @@
     postgres/          PostgreSQL
     copies/            copies in the memory of the nodes
     memory.py          a store in memory, for tests
-    memory_tables.py   the rows, stored messages and index entries of the store in memory
     queues/            the stored queues of the Bus, on SQLite and PostgreSQL
 
 What the two SQL stores share:
 
     sql_store.py       the interface for the schema of SQLite and PostgreSQL stores
     migrations.py      the list of the migrations of SQLite and PostgreSQL stores
-    sqlite_row_ids.py  rebuilds a SQLite table for a migration
     sql_rows.py        the rows of states, and the tombstones of deleted states
     last_commit.py     detects a database that has gone back in time
-    backup_rows.py     the rows of a backup
-    backup_queues.py   the stored queues of a backup
+    backup.py          the rows and the stored queues of a backup
     mail_insert.py     inserts a stored message through the program's own connection to PostgreSQL
 """

@@ -32,7 +32,7 @@ class InsertStatement(NamedTuple):
 
 
 class MailLocation(NamedTuple):
-    """``text`` is the statement for the store ``identity`` in ``database``: see postgres/mail_location.py."""
+    """``text`` is the statement for the store ``identity`` in ``database``: see postgres/store.py."""
 
     text: str
     identity: str

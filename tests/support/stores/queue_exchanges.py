@@ -1,7 +1,7 @@
 """Runs single exchanges of a stored queue's consumer, for tests that need tasks in certain states."""
 
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
-from zmqcluster.stores.queues.exchange_records import Exchange, Fetch
+from zmqcluster.stores.queues.records import Exchange, Fetch
 
 
 async def exchange(database, queue, holder, *outcomes, number=1, count=0, source="new", **parts):

@@ -15,13 +15,13 @@ from tests.support.bus.queue_scripts import await_value
 from tests.support.postgres_server import WITHIN_S, new_database, with_store_path
 from tests.support.stores.either_store import execute
 from zmqcluster.__main__ import main as command
-from zmqcluster.stores.queues import cancelling, repairs
+from zmqcluster.stores.queues import repairs
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
-    monkeypatch.setattr(cancelling, "STEP_ROWS", 2)
+    monkeypatch.setattr(repairs, "STEP_ROWS", 2)
     monkeypatch.setattr(repairs, "STEP_ROWS", 2)
     return new_database() if request.param == "postgres" else str(tmp_path / "docs.db")
 
@@ -164,7 +164,7 @@ def test_cancel_awaits_the_outcome_of_an_open_fetch_and_blocks_nothing(
     bus: zc.Bus, store: str, is_fetched: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     steps: SimpleQueue[object] = SimpleQueue()
-    monkeypatch.setattr(cancelling, "within_step", lambda rows: steps.put(rows) or rows)
+    monkeypatch.setattr(repairs, "within_step", lambda rows: steps.put(rows) or rows)
     enqueue(bus, "a")
     with ThreadPoolExecutor() as threads, psycopg.connect(with_store_path(store)) as fetch:
         fetch.execute("UPDATE zmqcluster_tasks SET state = 'running'")

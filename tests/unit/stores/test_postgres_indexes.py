@@ -15,7 +15,7 @@ from tests.support.running import until
 from tests.support.stores.released_schema import OF_0_1, OF_0_2
 from tests.unit.stores.test_postgres_stages import ask
 from zmqcluster.stores.index_store import IndexRange, Repair
-from zmqcluster.stores.postgres import index_queries, indexes
+from zmqcluster.stores.postgres import indexes
 from zmqcluster.stores.postgres import store as postgres_store
 from zmqcluster.stores.postgres.backup import read_rows, restore_rows
 from zmqcluster.stores.postgres.store import PostgresStore
@@ -129,7 +129,7 @@ def test_of_two_overlapping_swaps_one_holds(url: str, old: str | None) -> None:
     "slow", [repair(Repair("a", 2, GATED)), lambda store: store.count_index(ALL)], ids=["backfill", "count"]
 )
 def test_commits_and_finds_pass_a_slow_request(url: str, slow: Request, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(index_queries, "COUNT", f"{index_queries.COUNT}, pg_advisory_xact_lock(1)")
+    monkeypatch.setattr(indexes, "COUNT", f"{indexes.COUNT}, pg_advisory_xact_lock(1)")
 
     async def others(store: PostgresStore) -> list[tuple[bytes, str]]:
         assert await store.save([change("b", SECOND)]) == [True] and await store.catalogs(["k"]) == {}

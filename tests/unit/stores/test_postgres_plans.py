@@ -9,7 +9,7 @@ import pytest
 from tests.support.postgres_server import new_database, sql
 from tests.unit.stores.test_postgres_indexes import change
 from zmqcluster.stores.index_store import IndexRange, Repair
-from zmqcluster.stores.postgres import short_inboxes
+from zmqcluster.stores.postgres import row_queries
 from zmqcluster.stores.postgres import store as postgres_store
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
@@ -117,7 +117,7 @@ async def pages_read(store: CountingStore) -> dict[str, int]:
 def test_each_request_reads_a_few_pages(letters_count: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Plans are made for empty tables and kept, then made from stale statistics, then from current ones."""
     monkeypatch.setattr(postgres_store, "PAGE_ROWS", 4)
-    monkeypatch.setattr(short_inboxes, "INBOXES_MIN", len(INBOXES))
+    monkeypatch.setattr(row_queries, "INBOXES_MIN", len(INBOXES))
     url = new_database()
 
     async def main() -> None:

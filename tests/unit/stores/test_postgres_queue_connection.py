@@ -12,7 +12,7 @@ from tests.support.running import until
 from tests.support.stores.counting_proxy import counting_proxy
 from tests.support.stores.stalling_proxy import StallingProxy
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.postgres import blocking_requests
+from zmqcluster.stores.postgres import queue_connection
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.queues.appending import MessageBatch
@@ -216,7 +216,7 @@ def test_append_takes_one_round_trip(count, size_bytes):
 
 
 def test_late_answer_is_awaited_until_another_server_is_the_primary(monkeypatch):
-    monkeypatch.setattr(blocking_requests, "LATE_S", 0.01)
+    monkeypatch.setattr(queue_connection, "LATE_S", 0.01)
 
     async def test(database):
         assert await database.read(("SELECT 1 FROM pg_sleep(0.2)", {})) == [[(1,)]]

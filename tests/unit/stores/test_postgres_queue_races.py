@@ -16,8 +16,7 @@ from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import NotCommitted
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
-from zmqcluster.stores.queues.exchange_records import Heartbeat
-from zmqcluster.stores.queues.records import ACKNOWLEDGED, PAUSED, NewMessage, QueueDefinition, TaskOutcome
+from zmqcluster.stores.queues.records import ACKNOWLEDGED, PAUSED, Heartbeat, NewMessage, QueueDefinition, TaskOutcome
 from zmqcluster.stores.queues.repairs import drop_failed
 from zmqcluster.stores.queues.retention import delete_step
 from zmqcluster.stores.queues.store import QueueStore

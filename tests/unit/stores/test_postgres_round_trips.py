@@ -20,7 +20,7 @@ from zmqcluster.durable.cleanup import sweeper
 from zmqcluster.durable.state.state_writer import awake_servers, current_writer
 from zmqcluster.durable.workers import due_scan, waker
 from zmqcluster.stores.index_store import IndexRange
-from zmqcluster.stores.postgres import client, shared_reads
+from zmqcluster.stores.postgres import client
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites
@@ -131,7 +131,7 @@ def test_the_scans_of_200_kinds_take_one_round_trip(proxy: CountingProxy) -> Non
 
 
 def test_a_commit_waits_for_one_transaction_of_reads(proxy: CountingProxy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_reads, "READS_MAX", 10)
+    monkeypatch.setattr(client, "READS_MAX", 10)
 
     async def commit_beside_reads(store: PostgresStore) -> None:
         await store.identity()
@@ -147,7 +147,7 @@ def test_a_commit_waits_for_one_transaction_of_reads(proxy: CountingProxy, monke
 
 def test_large_answers_are_not_all_in_memory_at_once(proxy: CountingProxy, monkeypatch: pytest.MonkeyPatch) -> None:
     answer_bytes = 100_000
-    monkeypatch.setattr(shared_reads, "ANSWERS_BYTES_MAX", 3.5 * answer_bytes)
+    monkeypatch.setattr(client, "ANSWERS_BYTES_MAX", 3.5 * answer_bytes)
 
     async def read_large(store: PostgresStore, number: int) -> None:
         query = Statement(f"SELECT $1, convert_to(repeat('x', {answer_bytes}), 'UTF8')", [number])

@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.postgres_server import WITHIN_S, new_hosted_database, pgbouncer, sql, with_store_path
 from tests.support.running import until
-from zmqcluster.stores.postgres import row_queries, short_inboxes
+from zmqcluster.stores.postgres import row_queries
 from zmqcluster.stores.postgres.batch import statements_for
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, RowChange, RowRange, RowWrites, StoredRow
@@ -289,12 +289,12 @@ def test_an_inbox_is_read_by_id_whether_few_or_many_letters_are_due(run: Run, ex
 
 def test_many_inboxes_at_once_have_the_same_pages_as_each_alone(run: Run) -> None:
     draw = random.Random(1)
-    keys = [Key("accounts", f"{number:0{draw.choice([1, 300])}}") for number in range(4 * short_inboxes.INBOXES_MIN)]
+    keys = [Key("accounts", f"{number:0{draw.choice([1, 300])}}") for number in range(4 * row_queries.INBOXES_MIN)]
     bodies = [b"", bytes(50_000), *[b"body"] * 30]
     sent = [
         Letter(key, draw.randbytes(4), draw.choice([A, B]), draw.choice([0, 0, 5, 6, None]), draw.choice(bodies))
         for key in keys
-        for _ in range(draw.randrange(short_inboxes.LONG_COUNT + 3))
+        for _ in range(draw.randrange(row_queries.LONG_COUNT + 3))
     ]
     ranges = [
         InboxRange(key, 5, draw.choice([1, 3, 99]), draw.choice([b"", b"@"]), draw.choice([[], [B]])) for key in keys

@@ -12,7 +12,7 @@ from tests.support.running import until
 from tests.support.stores.released_schema import OF_0_1 as RELEASED
 from tests.support.stores.released_schema import ROWS_DDL, STATES_DDL
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.backup_rows import BackupItem, LifeRow
+from zmqcluster.stores.backup import BackupItem, LifeRow
 from zmqcluster.stores.postgres.backup import read_rows, restore_rows
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites, Stage

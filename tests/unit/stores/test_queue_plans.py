@@ -11,13 +11,10 @@ from zmqcluster.stores.postgres import queue_connection as postgres
 from zmqcluster.stores.postgres.migration_sql import create_store
 from zmqcluster.stores.queues import (
     appending,
-    batches,
-    cancelling,
     definitions,
     exchange,
     exchange_postgres,
     exchange_sqlite,
-    listing,
     progress,
     repairs,
     retention,
@@ -119,7 +116,7 @@ def statements(database):
     own = {"sqlite": exchange_sqlite, "postgres": exchange_postgres}[database]
     earlier = f"{database.upper()}_EARLIER"
     yield earlier, getattr(appending, earlier)
-    for module in (batches, cancelling, definitions, exchange, own, listing, progress, repairs, retention, summary):
+    for module in (definitions, exchange, own, progress, repairs, retention, summary):
         for name, value in vars(module).items():
             text = getattr(value, database) if isinstance(value, Sql) else value
             is_statement = isinstance(text, str) and re.match(r"\s*(SELECT|UPDATE|DELETE|INSERT|WITH)", text)

@@ -14,7 +14,7 @@ from tests.unit.stores.test_sqlite_files import OLD_TABLES
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores import sql_rows
 from zmqcluster.stores.row_store import InboxRange, Stage, StoredRow
-from zmqcluster.stores.sqlite import SqliteStore, backup, row_reads
+from zmqcluster.stores.sqlite import SqliteStore, backup, row_sql
 from zmqcluster.stores.store import Key
 from zmqcluster.testing.row_store_contract import LIFE, all_of, inbox, letter, put, row_change, stored, whole
 from zmqcluster.testing.store_contract import KEY, OTHER_KEY, change, load
@@ -50,8 +50,8 @@ async def steps_among(count: int, store: SqliteStore) -> dict[str, int]:
         "consume": store.save([row_change(1, key=Key("immediate", "x"), consumed=[keys[-1]])]),
         "lives": all_of(store.lives(KEY.kind)),
         "remove": store.remove_life(KEY, LIFE, 9, 2**62),
-        "list rows": store._executor.read(row_reads.rows_of, KEY, LIFE, StoredRow("log", keys[-9], b"")),
-        "list mail": store._executor.read(row_reads.letters, None, None, sent[-9]),
+        "list rows": store._executor.read(row_sql.rows_of, KEY, LIFE, StoredRow("log", keys[-9], b"")),
+        "list mail": store._executor.read(row_sql.letters, None, None, sent[-9]),
         **{f"inboxes {kind}": all_of(store.inboxes(kind, 5)) for kind in ("delayed", "parked")},
         **{f"mail {kind}": store.read_mail([InboxRange(Key(kind, "x"), 5, 9, keys[-90])]) for kind in DUE_MS},
     }
@@ -223,9 +223,9 @@ def test_short_inboxes_equal_those_of_the_general_query(tmp_path: Path, monkeypa
 
     async def main(store: SqliteStore) -> None:
         await store.save([row_change(1, sent=sent)])
-        assert any(row_reads.read_short_inboxes(store._executor.reader(), ranges))
+        assert any(row_sql.read_short_inboxes(store._executor.reader(), ranges))
         pages = await store.read_mail(ranges)
-        monkeypatch.setattr(row_reads, "read_short_inboxes", lambda *_: None)
+        monkeypatch.setattr(row_sql, "read_short_inboxes", lambda *_: None)
         assert pages == await store.read_mail(ranges)
 
     using(tmp_path / "state.db", main)

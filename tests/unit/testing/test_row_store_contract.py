@@ -10,7 +10,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from tests.unit.stores import test_stores
-from zmqcluster.stores import memory_tables
+from zmqcluster.stores import memory
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.postgres.store import PostgresStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
@@ -82,7 +82,7 @@ class PlantedStore(MemoryStore):
 
     def _save(self, change: Change) -> bool:
         if change.state is None and self.bug == "forgets mail":
-            self.mail_table = memory_tables.MailTable()
+            self.mail_table = memory.MailTable()
         if not isinstance(change, RowChange):
             return super()._save(change)
         key, rows = change.key, change.rows
@@ -210,7 +210,7 @@ def test_rule_bites_on_planted_bug(bug: str, test: str, monkeypatch: pytest.Monk
     if bug == "hangs in a listing":
         contract.timeout_s, failure = HANGS_S, TimeoutError
     if bug == "has pages of any size":
-        monkeypatch.setattr(memory_tables, "PAGE_BYTES_MAX", 2**40)
+        monkeypatch.setattr(memory, "PAGE_BYTES_MAX", 2**40)
     with pytest.raises(failure):
         getattr(contract, f"test_{test}")()
 

@@ -40,8 +40,14 @@ from zmqcluster.native.error_copies import NoRoom
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.exchange import ExchangeTransaction
-from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult, HeartbeatResult
-from zmqcluster.stores.queues.records import ACKNOWLEDGED, RELEASED, TaskOutcome
+from zmqcluster.stores.queues.records import (
+    ACKNOWLEDGED,
+    RELEASED,
+    Exchange,
+    ExchangeResult,
+    HeartbeatResult,
+    TaskOutcome,
+)
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.node_log import RateLimit
 

@@ -18,11 +18,10 @@ from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.bus.stored_queues.retries import may_take_effect
 from zmqcluster.errors import ConfigError, NoConnectionError
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
-from zmqcluster.stores.queues import cancelling, progress, repairs
-from zmqcluster.stores.queues.batches import PageProgress, examine_page
+from zmqcluster.stores.queues import progress, repairs
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, read_scope
-from zmqcluster.stores.queues.progress import MessageStatus, QueueCounts
+from zmqcluster.stores.queues.progress import MessageStatus, PageProgress, QueueCounts, examine_page
 from zmqcluster.stores.queues.records import RUNNING, QueueDefinition
 from zmqcluster.stores.queues.retention import knows_all_ids
 from zmqcluster.stores.queues.summary import tasks_with_id
@@ -79,7 +78,7 @@ async def cancel_and_warn(
 ) -> int:
     """Return the number of removed messages. Warn if the last attempt of one may still take effect."""
     errors = [task.error for task in await tasks_with_id(database, queue, message_id) if task.state != RUNNING]
-    removed_count = await cancelling.cancel(database, queue, message_id)
+    removed_count = await repairs.cancel(database, queue, message_id)
     has_just_ended = removed_count > len(errors)  # an attempt has ended between the two transactions, for any reason
     if removed_count and (has_just_ended or any(map(may_take_effect, errors))):
         warn(MAY_TAKE_EFFECT.format(message_id, queue.name))
@@ -113,7 +112,7 @@ class QueueControl:
         return await self._change(partial(repairs.retry, message_id=message_id)) > 0
 
     async def purge(self) -> int:
-        return await self._change(cancelling.purge)
+        return await self._change(repairs.purge)
 
     async def join(self, timeout_s: float, ids: list[str] | None) -> QueueCounts:
         join = QueueJoin(self, timeout_s)

@@ -16,16 +16,20 @@ from zmqcluster.bus.stored_queues.leases import HEARTBEAT_S
 from zmqcluster.bus.stored_queues.poison import SuspectIsolation
 from zmqcluster.bus.stored_queues.throttle import FetchThrottle
 from zmqcluster.runtime.backoff import retry_pause_s
-from zmqcluster.stores.queues.exchange_records import (
+from zmqcluster.stores.queues.records import (
+    ACKNOWLEDGED,
+    RELEASED,
     Exchange,
     ExchangeResult,
     Fetch,
     Heartbeat,
     Outlook,
+    QueueDefinition,
     QueueLookahead,
     Source,
+    TaskLease,
+    TaskOutcome,
 )
-from zmqcluster.stores.queues.records import ACKNOWLEDGED, RELEASED, QueueDefinition, TaskLease, TaskOutcome
 
 UNSAVED_MAX = 100  # beyond its concurrency. A consumer whose outcomes the store refuses must not run the whole backlog
 

@@ -10,8 +10,7 @@ from zmqcluster.bus.stored_queues.leases import LeaseWatch, is_proved_dead, node
 from zmqcluster.bus.stored_queues.node_queues import NodeQueues
 from zmqcluster.bus.stored_queues.poison import DIED, SILENT, outcomes_of_lost_leases
 from zmqcluster.stores.queues.exchange import ExchangeTransaction, leases_of
-from zmqcluster.stores.queues.exchange_records import Exchange
-from zmqcluster.stores.queues.records import TaskOutcome
+from zmqcluster.stores.queues.records import Exchange, TaskOutcome
 
 
 class LeaseReclaimer:

@@ -24,7 +24,7 @@ from zmqcluster.network.protocol.node_events import NodeDown, NodeUp
 from zmqcluster.network.protocol.session.handshake import COPIES, Terms
 from zmqcluster.network.protocol.session.nodedown_reasons import LEFT
 from zmqcluster.network.protocol.timing import Timing
-from zmqcluster.stores.copies.protocol.copy_limits import CopyLimits
+from zmqcluster.stores.copies.protocol.copy_quorum import CopyLimits
 from zmqcluster.stores.copies.protocol.copy_table import TOMBSTONE_MS
 from zmqcluster.stores.copies.protocol.replicated_copies import ReplicatedCopies
 from zmqcluster.stores.copies.protocol.rows import REVISION, ROWS_MAX, STATE, VERSION, Row, count_for_message

@@ -3,8 +3,8 @@
 In the extended query protocol, the server runs each statement as it arrives, and then holds its locks while it waits
 for the next one. No timeout of the server covers that wait. So a client that is frozen or cut off in the middle of a
 request could stop a whole queue. In the simple query protocol, the server begins only when it has the last byte, and
-commits without any further help, but that protocol has no parameters, which the user's data needs (bound_values.py).
-A transaction therefore has one of these forms:
+commits without any further help, but that protocol has no parameters, which the user's data needs (see
+``BoundValues``). A transaction therefore has one of these forms:
 
     without the user's data    one simple query
     with the user's data       a binding statement; after its answer, one simple query
@@ -18,29 +18,39 @@ the connection. So ``in_one_trip`` is only for appends, which share their lock, 
     behind a pooler      the settings and the whole statements, so that nothing stays in the session
 """
 
+import asyncio
 import re
-from collections.abc import Sequence
+import select
+from binascii import unhexlify
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
+import psycopg
 from psycopg import pq
 from psycopg.pq.abc import PGresult
 
-from zmqcluster.stores.postgres.blocking_requests import (
-    ONE_WRITE_BYTES_MAX,
-    BlockingRequests,
-    PipelinedStatement,
-    run_on_new_loop,
-    size_of,
+from zmqcluster.stores.postgres.client import (
+    ANSWER_S_MAX,
+    LATE_S,
+    LOCKED_TABLE,
+    close_after_failover,
+    connect_to_primary,
+    prepare_session,
 )
-from zmqcluster.stores.postgres.bound_values import BoundValues, has_user_data, may_be_literal, with_parameters
-from zmqcluster.stores.postgres.client import ANSWER_S_MAX, LOCKED_TABLE, connect_to_primary, prepare_session
-from zmqcluster.stores.postgres.connection import Connection, error_of, first_error, is_about_policies
+from zmqcluster.stores.postgres.connection import (
+    DRAIN_S,
+    Connection,
+    error_of,
+    first_error,
+    is_about_policies,
+    transfer_s,
+)
 from zmqcluster.stores.postgres.failures import Rejected, RolledBack, Unfinished
-from zmqcluster.stores.postgres.literals import literal, text_rows, type_name, typed_literal
 from zmqcluster.stores.postgres.row_security import ALLOW_OPEN_POLICIES
 from zmqcluster.stores.postgres.url import PostgresUrl
-from zmqcluster.stores.queues.database import Query, Rows
+from zmqcluster.stores.postgres.values import BIGINT, BOOLEAN, BYTEA, INTEGER, SMALLINT, Row
+from zmqcluster.stores.queues.database import Query, Rows, TextList
 
 TextAndValues = tuple[str, dict[str, Any]]
 
@@ -64,8 +74,25 @@ OF_TRANSACTION = (b"SET TRANSACTION ISOLATION LEVEL READ COMMITTED", SETTINGS.fo
 UNSYNCED_SESSION = b"SET synchronous_commit = off"
 UNSYNCED_TRANSACTION = b"SET LOCAL synchronous_commit = off"
 OPEN_POLICIES = ALLOW_OPEN_POLICIES.encode()
-BEGIN = PipelinedStatement(b"BEGIN")
-COMMIT = PipelinedStatement(b"COMMIT")
+
+ONE_WRITE_BYTES_MAX = 8_000  # libpq writes to the socket whenever it has 8 KiB
+STATEMENT_BYTES = 64  # of the messages around the text of a statement
+FIELD_BYTES = 6  # the length and the format of a parameter
+READ_OR_WRITE = select.POLLIN | select.POLLOUT
+
+# The parameters that name a program, a scope or one of our own states.
+PLAIN = frozenset({"holder", "publisher", "scope", "tombstone_scope", "state", "kept_state", "status"})
+BINARY = pq.Format.BINARY
+TEXT = pq.Format.TEXT
+
+TYPE_NAMES: dict[type, bytes] = {list: b"bigint[]", TextList: b"text[]", bytes: b"bytea"}
+DECODERS: dict[int, Callable[[bytes], Any]] = {
+    BOOLEAN: b"t".__eq__,
+    BYTEA: lambda field: unhexlify(memoryview(field)[2:]),
+    **dict.fromkeys((SMALLINT, INTEGER, BIGINT), int),
+}
+
+
 
 
 class QueueConnection:
@@ -245,3 +272,254 @@ def _template_of(text: str) -> tuple[bytes, list[str]]:
     """Return the statement with ``%(name)b`` for each parameter, and their names."""
     template = PARAMETER.sub(r"%(\1)b", text.replace("%", "%%"))
     return template.encode(), list(dict.fromkeys(PARAMETER.findall(text)))
+
+
+# --- requests that block this thread
+
+
+class PipelinedStatement(NamedTuple):
+    """``text`` is SQL, or the name of a statement that ``is_prepared``. ``fields`` are its parameters."""
+
+    text: bytes
+    fields: Sequence[bytes] = ()
+    formats: Sequence[pq.Format] = ()
+    is_prepared: bool = False
+
+
+BEGIN = PipelinedStatement(b"BEGIN")
+COMMIT = PipelinedStatement(b"COMMIT")
+
+
+def size_of(statements: Sequence[PipelinedStatement]) -> int:
+    """Return an upper bound of the bytes that libpq sends for the statements."""
+    size_bytes = 0
+    for text, fields, _, _ in statements:
+        size_bytes += STATEMENT_BYTES + len(text) + FIELD_BYTES * len(fields) + sum(map(len, fields))
+    return size_bytes
+
+
+class BlockingRequests:
+    """Sends a simple query or a pipeline on a ``Connection``, and waits for the answer in this thread.
+
+    A request returns its results, one of which may be an error. It raises OSError if the answer is incomplete.
+    """
+
+    def __init__(self, connection: Connection, url: PostgresUrl) -> None:
+        self._connection = connection
+        self._pq = connection.pq
+        self._url = url
+        self._silence_s = ANSWER_S_MAX
+        self._pq.exit_pipeline_mode()
+
+    def query(self, statements: Sequence[bytes]) -> list[PGresult]:
+        """Send one simple query. Outside of a transaction, the server runs its statements as one transaction."""
+        request = b"\n;".join(statements)
+        results: list[PGresult] = []
+        self._begin(len(request))
+        try:
+            self._pq.send_query(request)
+            self._wait(self._lacks_result, LATE_S)
+            self._read_statement(results)
+        except psycopg.OperationalError as error:
+            raise _unfinished(error, results) from None
+        return results
+
+    def pipeline(self, head: Sequence[PipelinedStatement], tail: Sequence[PipelinedStatement]) -> list[PGresult]:
+        """Send the statements in one round trip. ``tail`` has at most ONE_WRITE_BYTES_MAX, and is a single write."""
+        size_bytes = size_of(head) + size_of(tail)
+        results: list[PGresult] = []
+        self._begin(size_bytes)
+        try:
+            self._pq.enter_pipeline_mode()
+            self._send(head)
+            if tail and size_bytes > ONE_WRITE_BYTES_MAX:
+                self._wait(self._lacks_room, LATE_S)
+            self._send(tail)
+            self._pq.pipeline_sync()
+            self._wait(self._lacks_result, LATE_S)
+            for _ in range(len(head) + len(tail)):
+                self._read_statement(results)
+            self._next_result()  # which marks the end of the pipeline
+            self._pq.exit_pipeline_mode()
+        except psycopg.OperationalError as error:
+            raise _unfinished(error, results) from None
+        return results
+
+    def _begin(self, size_bytes: int) -> None:
+        self._connection.warning_sources.clear()
+        self._silence_s = ANSWER_S_MAX + transfer_s(size_bytes)
+
+    def _send(self, statements: Sequence[PipelinedStatement]) -> None:
+        for text, fields, formats, is_prepared in statements:
+            if is_prepared:
+                self._pq.send_query_prepared(text, fields, formats)
+            else:
+                self._pq.send_query_params(text, fields, None, formats)
+
+    def _read_statement(self, results: list[PGresult]) -> None:
+        while (result := self._next_result()) is not None:
+            results.append(result)
+
+    def _next_result(self) -> PGresult | None:
+        if self._pq.is_busy():
+            self._wait(self._lacks_result, DRAIN_S)
+        return self._pq.get_result()
+
+    def _lacks_result(self) -> int:
+        if self._pq.flush():
+            return READ_OR_WRITE
+        return select.POLLIN if self._pq.is_busy() else 0
+
+    def _lacks_room(self) -> int:
+        """When libpq has sent everything and the socket is writable, the socket has room for one more write."""
+        return READ_OR_WRITE if self._pq.flush() or not self._poll(select.POLLOUT, 0) else 0
+
+    def _wait(self, awaited_events: Callable[[], int], pause_s: float) -> None:
+        """Send and read until the function names no event of the socket to wait for. See ``Connection._receive``.
+
+        A wait that is late continues on an event loop, which looks for a failover.
+        """
+        waited_s = 0.0
+        while events := awaited_events():
+            if waited_s >= LATE_S:
+                is_ready = run_on_new_loop(self._wait_or_fail_over(events, self._silence_s - waited_s))
+                if not is_ready:
+                    raise Unfinished(f"no answer within {self._silence_s:.3g} s")
+            else:
+                is_ready = self._poll(events, pause_s)
+            waited_s = 0.0 if is_ready else waited_s + pause_s
+            pause_s = DRAIN_S if is_ready else 2 * pause_s
+            self._pq.consume_input()
+
+    def _poll(self, events: int, within_s: float) -> bool:
+        poller = select.poll()
+        poller.register(self._pq.socket, events)
+        return bool(poller.poll(within_s * 1000))
+
+    async def _wait_or_fail_over(self, events: int, within_s: float) -> bool:
+        watch = asyncio.create_task(close_after_failover(self._connection, self._url))
+        try:
+            return await self._connection.wait(reads=True, writes=bool(events & select.POLLOUT), within_s=within_s)
+        finally:
+            watch.cancel()
+
+
+def run_on_new_loop[T](work: Coroutine[Any, Any, T]) -> T:
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        return runner.run(work)
+
+
+def _unfinished(error: psycopg.OperationalError, results: list[PGresult]) -> Unfinished:
+    failed = first_error(results)
+    last_words = "" if failed is None else str(error_of(failed))
+    return Unfinished(last_words or " ".join(str(error).split()))
+
+
+# --- the user's data, which stays out of the text of statements
+#
+# PostgreSQL shows the text of a statement to monitoring roles, and logs that text when the statement fails. The user's
+# data therefore always travels in parameters. If the statement that needs the data cannot have parameters, a *binding
+# statement* comes first. It takes no lock, and only copies each of its parameters to a setting of the transaction:
+#
+#     SELECT set_config('zmqcluster.value_1', $1::text, true)        INSERT ... current_setting('zmqcluster.value_1')
+#
+# Numbers, and the texts in PLAIN, may be literals. Most transactions of a consumer have no other parameters.
+
+
+def has_user_data(names: Iterable[str], values: dict[str, Any]) -> bool:
+    """Return whether any of these parameters must not be a literal."""
+    for name in names:
+        value = values[name]
+        if isinstance(value, (str, bytes, TextList)) and value and name not in PLAIN:
+            return True
+    return False
+
+
+def may_be_literal(name: str, value: object) -> bool:
+    """Return whether a parameter stays in the text beside a binding statement. A list does not, as it may be long."""
+    return isinstance(value, int) or name in PLAIN
+
+
+def with_parameters(text: bytes, values: Sequence[Any], *, is_prepared: bool = False) -> PipelinedStatement:
+    """Return a statement with these values for $1, $2 and so on. Raises as ``text_form``."""
+    fields = [value if isinstance(value, bytes) else text_form(value) for value in values]
+    formats = [BINARY if isinstance(value, bytes) else TEXT for value in values]
+    return PipelinedStatement(text, fields, formats, is_prepared)
+
+
+class BoundValues:
+    """Collects the values of one binding statement."""
+
+    def __init__(self) -> None:
+        self._values: list[Any] = []
+        self._calls: list[bytes] = []
+
+    def add(self, value: Any) -> bytes:
+        """Return the expression with which a later statement reads the value."""
+        self._values.append(value)
+        number = len(self._values)
+        parameter = b"$%d::bytea" % number if isinstance(value, bytes) else b"$%d" % number
+        self._calls.append(b"set_config('zmqcluster.value_%d', %b::text, true) IS NULL" % (number, parameter))
+        return b"current_setting('zmqcluster.value_%d')::%b" % (number, type_name(value))
+
+    def binding_statement(self) -> PipelinedStatement:
+        """No operand of OR is true, so all are evaluated, and the answer has no row. Raises as ``text_form``."""
+        return with_parameters(b"SELECT WHERE " + b" OR ".join(self._calls), self._values)
+
+
+# --- values in the text format of the simple query protocol
+#
+# The user's data never becomes a literal. A literal means the same whatever the server's settings
+# are. The client's encoding is UTF-8.
+
+
+def type_name(value: object) -> bytes:
+    return b"bigint" if isinstance(value, int) else b"text" if isinstance(value, str) else TYPE_NAMES[type(value)]
+
+
+def typed_literal(value: object) -> bytes:
+    """``literal`` for a statement that is not prepared, so the server does not know the types of its parameters."""
+    return b"%b::%b" % (literal(value), type_name(value))
+
+
+def literal(value: Any) -> bytes:
+    """Return an argument of EXECUTE. Raises as ``text_form``."""
+    if isinstance(value, int):
+        return b"'%d'" % value
+    return b"E'%b'" % text_form(value).replace(b"\\", b"\\\\").replace(b"'", b"''")
+
+
+def text_form(value: Any) -> bytes:
+    """Return a value as PostgreSQL reads it. Raises Rejected for a text that it cannot store."""
+    if isinstance(value, int):
+        return b"%d" % value
+    if isinstance(value, str):
+        text = value
+    elif isinstance(value, bytes):
+        text = "\\x" + value.hex()
+    elif isinstance(value, TextList):
+        items = ['"' + each.replace("\\", "\\\\").replace('"', '\\"') + '"' for each in value]
+        text = "{" + ",".join(items) + "}"
+    else:
+        return b"{%b}" % b",".join([b"%d" % each for each in value])
+    if "\0" in text:  # in a literal, it would end the request
+        raise Rejected("a text has the character NUL, which PostgreSQL cannot store", "")
+    return text.encode()
+
+
+def text_rows(result: PGresult) -> list[Row]:
+    """Return the rows of a result. A value that is no integer, boolean or binary value stays text."""
+    if not result.ntuples:
+        return []
+    columns = _columns_of(tuple(map(result.ftype, range(result.nfields))))
+    value_at = result.get_value
+    return [
+        tuple([None if (field := value_at(row, column)) is None else decode(field) for column, decode in columns])
+        for row in range(result.ntuples)
+    ]
+
+
+@cache
+def _columns_of(types: tuple[int, ...]) -> list[tuple[int, Callable[[bytes], Any]]]:
+    """Return the position and the decoder of each column."""
+    return [(column, DECODERS.get(type_id, bytes.decode)) for column, type_id in enumerate(types)]

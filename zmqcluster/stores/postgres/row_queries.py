@@ -4,10 +4,14 @@ A lookup for many keys is a LATERAL subquery that cannot be turned into a join, 
 """
 
 from collections.abc import Sequence
+from itertools import count
 
-from zmqcluster.stores.postgres.statement_parts import FULL_NAME, LETTER, indexed, insert_letters
-from zmqcluster.stores.postgres.values import Row
-from zmqcluster.stores.row_store import PAGE_BYTES_MAX
+from zmqcluster.core import new_pair, new_tuple
+from zmqcluster.stores.postgres.connection import Statement
+from zmqcluster.stores.postgres.statement_parts import FULL_NAME, LETTER, indexed, insert_letters, unnested
+from zmqcluster.stores.postgres.values import BIGINT, BYTEA, TEXT, Row, columns_of
+from zmqcluster.stores.row_store import PAGE_BYTES_MAX, InboxRange, Letter, Page
+from zmqcluster.stores.store import Key
 
 ANSWER_BYTES_MAX = 16 * PAGE_BYTES_MAX  # of all pages of one query, so that it fits the timeout
 FEW_LETTERS = 200
@@ -130,3 +134,42 @@ WITH deleted AS (
 ), inserted AS ({insert_letters(NEW_LETTER)})
 SELECT count(*) FROM deleted
 """
+
+
+# --- a read of many inboxes at once, most of which have a few small letters
+#
+# This read takes the server less than half as long as READ_MAIL, because it neither sorts letters nor adds up their
+# sizes. It has no answer for an inbox with more or larger letters, which is then read with READ_MAIL.
+
+
+INBOXES_MIN = 50  # fewer would not make up for a second request
+LONG_COUNT = 12  # letters, also delayed and parked ones
+assert ANSWER_BYTES_MAX // INBOXES_MIN <= PAGE_BYTES_MAX  # so no page is full by its size
+READ_SHORT_INBOXES = f"""
+SELECT inbox, letter.* FROM {unnested("inbox, kind, name, after", count(1))} AS q, LATERAL (
+    SELECT id, sender_kind, sender_name, due_ms, CASE WHEN octet_length(body) <= $5 THEN body END
+    {IN_INBOX} AND id > q.after ORDER BY id LIMIT {LONG_COUNT}
+) AS letter
+"""
+
+
+def short_inboxes_query(ranges: list[InboxRange]) -> Statement:
+    inboxes = [(position, key[0], key[1], after) for position, (key, _, _, after, _) in enumerate(ranges)]
+    body_bytes_max = ANSWER_BYTES_MAX // (len(ranges) * LONG_COUNT)
+    return Statement(READ_SHORT_INBOXES, [*columns_of(inboxes, (BIGINT, TEXT, TEXT, BYTEA)), body_bytes_max])
+
+
+def short_inboxes_in(rows: list[Row], ranges: list[InboxRange]) -> tuple[list[Page[Letter]], list[int]]:
+    """Return a page for each range, and the positions of those that must be read again."""
+    pages: list[Page[Letter]] = [new_pair(Page, [], False) for _ in ranges]
+    counts = [0] * len(ranges)
+    incomplete: set[int] = set()
+    for position, letter_id, sender_kind, sender_name, due_ms, body in rows:
+        to, until_ms, count_max, _, skipped = ranges[position]
+        sender = new_pair(Key, sender_kind, sender_name)
+        counts[position] += 1
+        if body is None or counts[position] == LONG_COUNT or counts[position] >= count_max:
+            incomplete.add(position)
+        elif due_ms is not None and due_ms <= until_ms and sender not in skipped:
+            pages[position].items.append(new_tuple(Letter, to, letter_id, sender, due_ms, body))
+    return pages, sorted(incomplete)

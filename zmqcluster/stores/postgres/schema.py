@@ -4,13 +4,60 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from zmqcluster.stores.migrations import BASE, FORMAT, POSTGRES_FIRST_ROW, postgres_has_rows
-from zmqcluster.stores.postgres import leftover_mail, migration_sql, own_schema
+from zmqcluster.stores.postgres import migration_sql, own_schema
 from zmqcluster.stores.postgres.connection import Connection, Statement
 from zmqcluster.stores.postgres.failures import Rejected
 from zmqcluster.stores.postgres.values import Row
 from zmqcluster.stores.sql_store import DROPPED, NO_TABLES
 
 log = logging.getLogger("zmqcluster.durable")
+
+
+# --- the detection of mail that a restore has left behind
+#
+# A dump from before release 0.2 has no table of mail, so ``pg_restore --clean`` takes the states back, and keeps the
+# letters that later states have sent. Such a dump brings back format 1, and keeps ``zmqcluster_stage`` too, which every
+# later dump replaces. A store of format 2 therefore gets a mark in that table. At format 1 the mark is left over, and
+# so is the mail.
+
+
+LEFTOVER_MAIL = (
+    "its states were restored from a dump from before release 0.2, and zmqcluster_mail has messages that were sent "
+    "later. They would be handled without the changes that sent them, so nothing is read or saved. If nodes of 0.2 "
+    "have served since that restore, keep their data, and only DELETE FROM zmqcluster_stage. Otherwise complete the "
+    "restore with: TRUNCATE zmqcluster_rows, zmqcluster_mail, zmqcluster_stage"
+)
+IS_UPGRADED = f"(SELECT max(format) >= {FORMAT} FROM zmqcluster_store)"
+IS_MARKED = "EXISTS (SELECT FROM zmqcluster_stage WHERE stage = 'upgraded')"
+
+
+def _may(privilege: str, table: str) -> str:
+    return f"has_table_privilege(to_regclass('zmqcluster_{table}'), '{privilege}')"
+
+
+# The inner condition has one snapshot, in case the store is being upgraded.
+_CHECK = f"""IF {_may("SELECT", "stage")} AND {_may("SELECT", "mail")} AND NOT {IS_UPGRADED} THEN
+    IF NOT {IS_UPGRADED} AND {IS_MARKED} AND EXISTS (SELECT FROM zmqcluster_mail) THEN RAISE '{LEFTOVER_MAIL}'; END IF;
+END IF"""
+_MARK = f"""IF {_may("SELECT", "stage")} AND {_may("INSERT", "stage")} AND {_may("DELETE", "stage")}
+    AND current_setting('transaction_read_only') = 'off'
+    AND (SELECT coalesce(max(format), 0) FROM zmqcluster_store) <= {FORMAT}
+THEN
+    IF {IS_UPGRADED} AND NOT {IS_MARKED} THEN
+        INSERT INTO zmqcluster_stage VALUES ('upgraded') ON CONFLICT DO NOTHING;
+    ELSIF {IS_MARKED} AND NOT {IS_UPGRADED} THEN
+        DELETE FROM zmqcluster_stage WHERE stage = 'upgraded';
+    END IF;
+END IF"""
+CHECK_MAIL = f"DO $$ BEGIN {_CHECK}; END $$"
+CHECK_MAIL_AND_MARK = f"DO $$ BEGIN {_CHECK}; {_MARK}; END $$"  # without mail, a mark that is left over is removed
+BEFORE_READ = Statement(
+    CHECK_MAIL, is_needed=Statement("SELECT true FROM zmqcluster_store WHERE format < $1", [FORMAT])
+)
+
+
+# --- the tables
+
 
 LOCK = Statement(f"SELECT {migration_sql.LOCK}")
 STAGE = Statement(migration_sql.STAGE)
@@ -87,7 +134,7 @@ async def prepare_tables(connection: Connection, *, only_reads: bool) -> bool:
     [tables] = await connection.fetch(TABLES)
     if not all(tables):
         await _create_tables(connection, only_reads=only_reads)
-    check = Statement(leftover_mail.CHECK if only_reads else leftover_mail.CHECK_AND_MARK)
+    check = Statement(CHECK_MAIL if only_reads else CHECK_MAIL_AND_MARK)
     [(found,)], [(has_rows,)], _ = await connection.transact(PRESENT_FORMAT, HAS_ROWS, check)
     _check_format(found)
     if found == FORMAT and not has_rows:  # the replies of ``once`` are in them

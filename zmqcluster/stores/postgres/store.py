@@ -9,32 +9,42 @@ failover can undo.
 Needs the extra ``zmqcluster[postgres]``. See docs/operation/postgresql.md.
 """
 
+import re
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 
 from zmqcluster.core import new_pair
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.last_commit import LastCommit
-from zmqcluster.stores.mail_insert import MailLocation
+from zmqcluster.stores.mail_insert import SERVER_START_US, MailLocation
 from zmqcluster.stores.migrations import MIGRATIONS
-from zmqcluster.stores.postgres import leftover_mail, migration_sql, row_queries, short_inboxes
+from zmqcluster.stores.postgres import migration_sql, row_queries
 from zmqcluster.stores.postgres.batch import LETTER_IS_GONE, is_committed, statements_for, writer_in
 from zmqcluster.stores.postgres.client import PostgresClient
 from zmqcluster.stores.postgres.connection import Statement
 from zmqcluster.stores.postgres.failures import LOCK_TIMEOUT, Rejected, Unfinished
 from zmqcluster.stores.postgres.indexes import PostgresIndexes
-from zmqcluster.stores.postgres.mail_location import find_mail_table
 from zmqcluster.stores.postgres.migrator import Migrator
 from zmqcluster.stores.postgres.row_queries import is_full, size_of
-from zmqcluster.stores.postgres.schema import IDENTITY, NEW_IDENTITY, STAGE, applied_count
+from zmqcluster.stores.postgres.schema import (
+    BEFORE_READ,
+    CHECK_MAIL_AND_MARK,
+    IDENTITY,
+    NEW_IDENTITY,
+    STAGE,
+    applied_count,
+)
 from zmqcluster.stores.postgres.statement_parts import (
     BY_INDEX,
+    LETTER,
     LETTER_TYPES,
+    NAME_CHARS_MAX,
     REPLICATED,
     REPLICATED_READ,
     ROW_TYPES,
+    indexed,
     letter_of,
     row_of_letter,
 )
@@ -263,7 +273,7 @@ class PostgresStore(PostgresIndexes, SqlStore):
             if not self.only_reads:
                 await self.identity()
             return Stage.NO_ROWS
-        mark = [] if self.only_reads else [Statement(leftover_mail.CHECK_AND_MARK)]
+        mark = [] if self.only_reads else [Statement(CHECK_MAIL_AND_MARK)]
         [(stage, has_identity)] = await self._read(*mark, STAGE_AND_IDENTITY)
         if not has_identity and not self.only_reads:
             await self.identity()  # which decides whether empty tables are a new store
@@ -309,16 +319,16 @@ class PostgresStore(PostgresIndexes, SqlStore):
         return await self._delete(row_queries.REMOVE_LIFE, *key, life, count_max, restored)
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
-        if len(ranges) < short_inboxes.INBOXES_MIN:
+        if len(ranges) < row_queries.INBOXES_MIN:
             return await self._read_inboxes(ranges)
-        rows = await self._read(leftover_mail.BEFORE_READ, BY_INDEX, short_inboxes.query_for(ranges))
-        pages, long = short_inboxes.pages_in(rows, ranges)
+        rows = await self._read(BEFORE_READ, BY_INDEX, row_queries.short_inboxes_query(ranges))
+        pages, long = row_queries.short_inboxes_in(rows, ranges)
         for position, page in zip(long, await self._read_inboxes([ranges[each] for each in long]), strict=True):
             pages[position] = page
         return pages
 
     async def _read_inboxes(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
-        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, leftover_mail.BEFORE_READ)
+        pages = await self._read_pages(row_queries.READ_MAIL, ranges, _inbox_values, BEFORE_READ)
         return [
             new_pair(Page, [letter_of(wanted.key, row[1:]) for row in rows], is_full(rows, wanted.count_max))
             for wanted, rows in zip(ranges, pages, strict=True)
@@ -420,3 +430,45 @@ def _inbox_values(ranges: list[InboxRange]) -> list[Array]:
     inboxes = [(*each.key, each.until_ms, each.count_max, each.after) for each in ranges]
     skipped = [(position, *sender) for position, each in enumerate(ranges, 1) for sender in each.skipped]
     return [*columns_of(inboxes, INBOX_TYPES), *columns_of(skipped, (BIGINT, *KEY_TYPES))]
+
+
+# --- the schema and the database of a store, for a letter in the user's own transaction
+
+
+LOCATION = Statement(f"""
+SELECT nspname::text, current_database()::text, {SERVER_START_US}
+FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+WHERE pg_class.oid = 'zmqcluster_mail'::regclass
+""")
+# Under REPEATABLE READ, a transaction that is older than the store sees its tables without rows. So does one in a
+# schema-only copy on another server, which must be refused.
+INSERT = f"""
+INSERT INTO {{schema}}.zmqcluster_mail (kind, name, long_name, {LETTER})
+SELECT kind, {indexed("name")}, CASE WHEN length(name) > {NAME_CHARS_MAX} THEN name END, {LETTER}
+FROM (VALUES (
+    CAST(%(kind)s AS text), CAST(%(name)s AS text), CAST(%(id)s AS bytea), CAST(%(sender_kind)s AS text),
+    CAST(%(sender_name)s AS text), CAST(%(due_ms)s AS bigint), CAST(%(body)s AS bytea)
+)) AS letter(kind, name, {LETTER})
+WHERE current_database() = CAST(%(database)s AS text) AND coalesce(
+    (SELECT bool_or(s.id = CAST(%(identity)s AS text)) FROM {{schema}}.zmqcluster_store s),
+    {SERVER_START_US} = CAST(%(server_start_us)s AS bigint)
+)
+RETURNING 1
+"""
+
+
+async def find_mail_table(url: PostgresUrl) -> MailLocation:
+    """It has a connection of its own, so any event loop may run it. Raises OSError and ConfigError."""
+    with closing(PostgresClient(url, lambda: False)) as client:
+        try:
+            [(schema, database, server_start_us)], found = await client.transact(LOCATION, IDENTITY)
+            found = found or (await client.transact(*NEW_IDENTITY, IDENTITY))[-1]  # a schema-only dump has no row
+        except Rejected as error:
+            raise ConfigError(f"the store {url}: {error}") from None
+    return MailLocation(INSERT.format(schema=_quoted(schema)), found[0][0], database, server_start_us)
+
+
+def _quoted(name: str) -> str:
+    """Return an identifier without the characters that a driver takes for placeholders."""
+    escaped = re.sub(r'["\\%:$]', lambda found: f"\\{ord(found[0]):04x}", name)
+    return f'"{name}"' if escaped == name else f'U&"{escaped}"'

@@ -4,20 +4,17 @@
     zmqcluster_messages   a row for each message, with its value
     zmqcluster_tasks      a row for each message that a queue has yet to handle. It is written with the message
 
-    records.py      what is stored, and a consumer's leases and outcomes
+    records.py      what is stored, and a consumer's leases, outcomes, requests and answers
     database.py     the interface of a connection, and of its transactions
     store.py        ``QueueStore``: migrates the store, and has the connections
     definitions.py  creates a queue, and gives the queue the messages that are retained
     appending.py    the transaction of a producer: stores messages with their tasks
-    exchange.py     the transaction of a consumer: saves outcomes, renews leases and fetches. Its request and answer are
-                    in exchange_records.py, and its statements in exchange_sqlite.py and exchange_postgres.py
+    exchange.py     the transaction of a consumer: saves outcomes, renews leases and fetches. Its statements are in
+                    exchange_sqlite.py and exchange_postgres.py
     retention.py    deletes the messages that have expired
-    summary.py      counts the messages, and reads the messages that have errors
-    progress.py     exact counts of a queue, the status of one message, and whether the queue is finished
-    batches.py      the progress of the messages with some ids
-    listing.py      lists the messages of a queue that have a status
-    cancelling.py   removes one message, or all waiting messages, from a queue
-    repairs.py      retries and drops messages, and changes and deletes queues
+    summary.py      counts and lists the messages for operators, and reads the messages that have errors
+    progress.py     exact counts of a queue, the status of a message or a batch, and whether the queue is finished
+    repairs.py      retries, drops and cancels messages, and changes and deletes queues
 
 The connections are in stores/sqlite and stores/postgres.
 """

@@ -7,7 +7,7 @@ Invariant: an exchange may be committed however late, and an outcome more than o
 lease. The exception is a *late acknowledgement*: in an unordered queue, a success completes the message even if the
 lease has gone to another consumer. That change names the message's id, topic and time.
 
-exchange_records.py has the request and the answer. exchange_sqlite.py and exchange_postgres.py have the statements.
+records.py has the request and the answer. exchange_sqlite.py and exchange_postgres.py have the statements.
 """
 
 import sqlite3
@@ -15,9 +15,8 @@ from typing import NamedTuple
 
 from zmqcluster.stores.queues.database import QueueDatabase, Sql, Transact
 from zmqcluster.stores.queues.exchange_postgres import exchange_on_postgres
-from zmqcluster.stores.queues.exchange_records import Exchange, ExchangeResult
 from zmqcluster.stores.queues.exchange_sqlite import exchange_on_sqlite
-from zmqcluster.stores.queues.records import TaskLease
+from zmqcluster.stores.queues.records import Exchange, ExchangeResult, TaskLease
 
 LEASES = Sql(
     sqlite="""

@@ -13,17 +13,20 @@ from typing import Any
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.queues.database import NOW_MS, NotCommitted, Rows, Transact
-from zmqcluster.stores.queues.exchange_records import (
+from zmqcluster.stores.queues.records import (
+    ACKNOWLEDGED,
     BACKOFF_MS_MAX,
     FETCH_BYTES_MAX,
     Exchange,
     ExchangeResult,
     Fetch,
+    FetchedMessage,
     HeartbeatResult,
     Outlook,
+    TaskLease,
+    TaskOutcome,
     outcome_values,
 )
-from zmqcluster.stores.queues.records import ACKNOWLEDGED, FetchedMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import HAS_DUE
 
 Statement = tuple[str, dict[str, Any]]

@@ -9,18 +9,22 @@ import json
 from sqlite3 import Connection
 
 from zmqcluster.core import new_tuple
-from zmqcluster.stores.queues.exchange_records import (
+from zmqcluster.stores.queues.records import (
+    ACKNOWLEDGED,
     BACKOFF_MS_MAX,
     FETCH_BYTES_MAX,
+    PAUSED,
     Exchange,
     ExchangeResult,
     Fetch,
+    FetchedMessage,
     Heartbeat,
     HeartbeatResult,
     Outlook,
+    TaskLease,
+    TaskOutcome,
     outcome_values,
 )
-from zmqcluster.stores.queues.records import ACKNOWLEDGED, PAUSED, FetchedMessage, TaskLease, TaskOutcome
 from zmqcluster.stores.queues.retention import HAS_DUE
 from zmqcluster.stores.sqlite.statements import filled_up, prepared
 

@@ -11,26 +11,31 @@ from pathlib import Path
 from typing import Any
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.backup_queues import (
+from zmqcluster.stores.backup import (
     MESSAGES,
     MESSAGES_COUNT,
     QUEUE_TABLES,
     QUEUES,
+    ROWS,
+    SUMMARY,
     TASKS,
+    BackupItem,
     BackupMessage,
     BackupQueue,
     BackupTask,
+    LifeRow,
     QueueItem,
+    Restore,
     has_queue_tables,
     not_migrated,
     require_queues,
+    restored_stage,
 )
-from zmqcluster.stores.backup_rows import ROWS, SUMMARY, BackupItem, LifeRow, Restore, restored_stage
 from zmqcluster.stores.row_store import Letter, Stage
 from zmqcluster.stores.sqlite.file import SqliteFile, check_log, explained_errors
 from zmqcluster.stores.sqlite.lock import LockFile
 from zmqcluster.stores.sqlite.pin import beside
-from zmqcluster.stores.sqlite.row_writes import PUT_LETTERS, PUT_ROWS
+from zmqcluster.stores.sqlite.row_sql import PUT_LETTERS, PUT_ROWS
 from zmqcluster.stores.sqlite.schema import (
     change_stage,
     check_format,
@@ -139,7 +144,7 @@ def restore_rows(path: Path, rows: Iterable[BackupItem], *, may_replace: bool) -
 
 
 def _renumbered(items: Iterable[BackupItem]) -> Iterator[BackupItem]:
-    """Give the messages new numbers, in their old order. stores/backup_queues.py says why.
+    """Give the messages new numbers, in their old order. stores/backup.py says why.
 
     The offset is random, because SQLite forgets the numbers of deleted messages, which a lease may still name.
     """

@@ -19,11 +19,9 @@ from typing import Any
 
 from zmqcluster.core import CommitWatch
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.file import IDLE_S, SqliteFile, explain_error, explained_errors, is_busy
+from zmqcluster.stores.sqlite.file import IDLE_S, LongReader, SqliteFile, explain_error, explained_errors, is_busy
 from zmqcluster.stores.sqlite.forks import StoreThreadLocks
-from zmqcluster.stores.sqlite.lock import LockIsHeld, lock_pauses
-from zmqcluster.stores.sqlite.lock_holders import lock_is_held, transaction_is_open
-from zmqcluster.stores.sqlite.long_reader import LongReader
+from zmqcluster.stores.sqlite.lock import LockIsHeld, lock_is_held, lock_pauses, transaction_is_open
 from zmqcluster.support.daemon_threads import DaemonThreads
 
 

@@ -15,19 +15,21 @@ import logging
 import os
 import sqlite3
 import stat
+import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from typing import Any
 from weakref import WeakSet
 
 from zmqcluster.core import CommitWatch
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.sqlite.inherited import check_index, may_come_from_index
 from zmqcluster.stores.sqlite.lock import LOCK_S_MAX, LockFile, LockIsHeld, LogBase
-from zmqcluster.stores.sqlite.long_reader import LongReader
 from zmqcluster.stores.sqlite.pin import FileId, LogIndex, Pin, beside, read_index
 from zmqcluster.stores.sqlite.schema import allow_writes, check_tables, create_tables
+from zmqcluster.support.forks import is_forked
+from zmqcluster.support.system.descriptors import is_open_for_writing
 from zmqcluster.support.system.file_identity import file_id
 from zmqcluster.support.system.files import file_system
 
@@ -58,6 +60,13 @@ NETWORK_FILE_SYSTEMS = {
 _connected: WeakSet[SqliteFile] = WeakSet()
 _inherited: list[SqliteFile] = []
 _watches: dict[CommitWatch, FileId | None] = {}  # those that are attached, each with the log of its file
+
+INHERITED = (
+    "store={!r}: this process has a SQLite connection to that file whose log has since been deleted, so using the file "
+    "here could corrupt it. This happens if the program had its own connection when it forked. Close that connection "
+    "before the fork (in Django: connections.close_all()), start the child with the method 'spawn' or with uWSGI's "
+    "--lazy-apps, or give the store a file of its own"
+)
 
 
 def disconnect_all() -> None:
@@ -445,3 +454,83 @@ def create_privately(path: Path, usual_mode: int) -> None:
         mode = 0o666
     with suppress(FileExistsError):
         os.close(os.open(path.resolve(), os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode))
+
+
+# --- the connection for long queries
+#
+# It only reads, and serves the queries whose time grows with the store. Another thread uses it, so commits continue.
+#
+# It is closed before the connection that writes: SQLite shares the index of the log among the connections of a process,
+# so one that stayed open would pass the index of a deleted log on to the next.
+
+
+class LongReader:
+    """The second connection of a ``SqliteFile``, whose thread opens and closes it."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._in_use = threading.Lock()
+        self._is_closed = False
+        address = f"{path.absolute().as_uri()}?mode=ro"
+        self._database = sqlite3.connect(address, uri=True, timeout=LOCK_S_MAX, check_same_thread=False)
+        try:
+            self._database.execute("SELECT count(*) FROM sqlite_master").fetchall()  # which opens the log
+        except BaseException:
+            self._database.close()
+            raise
+
+    def read[T](self, query: Callable[..., T], *arguments: Any) -> T:
+        """Call ``query``, which executes one statement. Raises OSError if it is closed meanwhile."""
+        with self._in_use:
+            try:
+                return query(self._database, *arguments)
+            except sqlite3.DatabaseError as error:
+                if self._is_closed:
+                    raise OSError(f"{self._path} was closed during a query") from error
+                raise
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._database.interrupt()
+        with self._in_use:
+            self._database.close()
+
+
+# --- connections that a forked child has inherited
+#
+# A store is refused if an inherited SQLite connection would make the child corrupt the file.
+#
+# A fork closes the store's connections first (see forks.py), but it cannot close those of the program. All connections
+# of a process to one file share the index of the write-ahead log (the file ``-shm``), and the locks that keep other
+# processes from deleting that index. A child inherits the index but not the locks, and SQLite does not take them again.
+# Source: https://sqlite.org/howtocorrupt.html#_carrying_an_open_database_connection_across_a_fork_
+#
+# While the store is connected, its pin replaces those locks (see pin.py). So the child is safe unless the index was
+# deleted before it connects, which happens when all other processes have closed the file. The child would then write to
+# the new log by the old index.
+#
+# Limit: a transaction that was open at the fork is not detected. docs/reference/node-rules.md has its effects.
+
+
+def check_index(path: Path, *, was_usable: bool) -> None:
+    """Raise ConfigError if the new connection of a forked child does not use the index that is beside ``path``.
+
+    If the store ``was_usable``, raise OSError, because a retry succeeds once the outdated connection is closed.
+    """
+    if is_forked() and not _uses(beside(path, "-shm")):
+        raise (OSError if was_usable else ConfigError)(INHERITED.format(str(path)))
+
+
+def may_come_from_index(error: BaseException, path: Path) -> bool:
+    """Return whether a deleted index may have made a new connection fail. It can make a sound file look corrupted."""
+    if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CORRUPT:
+        return beside(path, "-wal").exists()  # a connection that has opened no log, as to a backup, uses no index
+    return isinstance(error, FileNotFoundError)
+
+
+def _uses(index: Path) -> bool:
+    """SQLite opens the index for writing if it may, and a pin never does."""
+    try:
+        return is_open_for_writing(index) or not os.access(index, os.W_OK)
+    except FileNotFoundError:
+        return False

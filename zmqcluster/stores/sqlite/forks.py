@@ -7,7 +7,7 @@ since been deleted, which loses the commit. Source: https://sqlite.org/howtocorr
 A thread uses a connection only with a lock of its executor's ``StoreThreadLocks``. A fork takes them all.
 
 A fork in C, such as uWSGI's, runs no hook before the fork, so the child inherits open connections. The locks then tell
-exactly whether one was in use. An idle connection is as harmless as one of the program: see inherited.py. If one was
+exactly whether one was in use. An idle connection is as harmless as one of the program: see ``check_index``. If one was
 in use, SQLite's own locks are lost, so the child and its descendants refuse all SQLite stores.
 """
 

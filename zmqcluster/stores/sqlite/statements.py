@@ -1,6 +1,6 @@
 """Execution of one SQL statement for many rows. ``{rows}`` in a statement stands for a list of ``row``.
 
-See batches.py for why statements are few. The driver looks for an adapter for bytes and None, which takes longer than
+See state_sql.py for why statements are few. The driver looks for an adapter for bytes and None, which takes longer than
 saving the row, so callers pass a bytearray.
 """
 

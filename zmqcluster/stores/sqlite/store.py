@@ -15,8 +15,7 @@ from zmqcluster.stores.last_commit import LastCommit
 from zmqcluster.stores.row_store import InboxRange, Letter, LetterRange, Page, RowRange, Stage, StoredRow
 from zmqcluster.stores.sql_rows import FORGET_STEP, expired_tombstones
 from zmqcluster.stores.sql_store import Schema, SqlStore
-from zmqcluster.stores.sqlite import batches as sqlite_batches
-from zmqcluster.stores.sqlite import index_reads, index_writes, row_reads, row_writes, state_writes
+from zmqcluster.stores.sqlite import index_sql, row_sql, state_sql
 from zmqcluster.stores.sqlite.executor import SqliteExecutor
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
@@ -86,7 +85,7 @@ class SqliteStore(SqlStore):
         return await self._executor.query(_identity)
 
     async def load(self, keys: list[Key]) -> list[Saved]:
-        return await self._executor.query(sqlite_batches.load, keys)
+        return await self._executor.query(state_sql.load, keys)
 
     async def save(self, changes: list[Change]) -> list[bool]:
         unaffected = [self._watch] if self._watch is not None and self._is_watcher() else []
@@ -113,7 +112,7 @@ class SqliteStore(SqlStore):
 
     async def kinds(self) -> list[str]:
         """Return the kinds that have a state, and perhaps those that had one."""
-        return await self._executor.read(row_reads.kinds)
+        return await self._executor.read(row_sql.kinds)
 
     async def close(self) -> None:
         await self._executor.close()
@@ -139,46 +138,46 @@ class SqliteStore(SqlStore):
         return await self._executor.write(change_stage, old, new)
 
     async def read_rows(self, ranges: list[RowRange]) -> list[Page[tuple[bytes, bytes]]]:
-        return await self._executor.read(row_reads.read_rows, ranges)
+        return await self._executor.read(row_sql.read_rows, ranges)
 
     async def count_rows(self, ranges: list[RowRange]) -> list[int]:
-        return await self._executor.read(row_reads.count_rows, ranges)
+        return await self._executor.read(row_sql.count_rows, ranges)
 
     def rows_of(self, key: Key, life: int) -> AsyncIterator[StoredRow]:
-        return self._listing(row_reads.rows_of, key, life)
+        return self._listing(row_sql.rows_of, key, life)
 
     async def lives(self, kind: str, name: str | None = None) -> AsyncIterator[tuple[str, int]]:
-        async for found, life in self._listing(row_reads.lives, kind, name):
+        async for found, life in self._listing(row_sql.lives, kind, name):
             if life:  # the rows of life 0 are index entries
                 yield found, life
 
     async def remove_life(self, key: Key, life: int, count_max: int, loaded: int | None = None) -> int:
-        return await self._executor.write(row_writes.remove_life, key, life, count_max, loaded)
+        return await self._executor.write(row_sql.remove_life, key, life, count_max, loaded)
 
     async def read_mail(self, ranges: list[InboxRange]) -> list[Page[Letter]]:
-        return await self._executor.read(row_reads.read_mail, ranges)
+        return await self._executor.read(row_sql.read_mail, ranges)
 
     async def inboxes(self, kind: str, until_ms: int) -> AsyncIterator[tuple[str, int]]:
-        for inbox in await self._executor.query(row_reads.inboxes, kind, until_ms):
+        for inbox in await self._executor.query(row_sql.inboxes, kind, until_ms):
             yield inbox
 
     def letters(self, kind: str | None = None, name: str | None = None) -> AsyncIterator[Letter]:
-        return self._listing(row_reads.letters, kind, name)
+        return self._listing(row_sql.letters, kind, name)
 
     async def count_parked(self, kind: str, names_max: int) -> tuple[int, list[str]]:
         """Return the number of parked letters, and the first names that have some."""
-        return await self._executor.read(row_reads.count_parked, kind, names_max)
+        return await self._executor.read(row_sql.count_parked, kind, names_max)
 
     async def count_letters(self, wanted: LetterRange, count_max: int, names_max: int) -> tuple[int, list[str]]:
         """Return the number of letters in a range, up to ``count_max``, and some of the names that have them."""
-        return await self._executor.read(row_reads.count_letters, wanted, count_max, names_max)
+        return await self._executor.read(row_sql.count_letters, wanted, count_max, names_max)
 
     async def mail_kinds(self) -> list[str]:
         """Return the kinds that have letters."""
-        return await self._executor.read(row_reads.mail_kinds)
+        return await self._executor.read(row_sql.mail_kinds)
 
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
-        return await self._executor.write(row_writes.replace_letter, old, new)
+        return await self._executor.write(row_sql.replace_letter, old, new)
 
     async def _listing[T](self, page_after: Callable[..., Page[T]], *arguments: Any) -> AsyncIterator[T]:
         """Iterate over pages. The last argument of ``page_after`` is the last item so far, or None."""
@@ -194,39 +193,39 @@ class SqliteStore(SqlStore):
     # --- indexes
 
     async def has_indexes(self) -> bool:
-        return await self._executor.query(index_reads.has_indexes)
+        return await self._executor.query(index_sql.has_indexes)
 
     async def read_index(self, wanted: IndexRange) -> tuple[str | None, Page[Hit]]:
-        return await self._executor.query(index_reads.read_index, wanted)
+        return await self._executor.query(index_sql.read_index, wanted)
 
     async def count_index(self, wanted: IndexRange) -> tuple[str | None, int]:
-        catalog, count = await self._executor.query(index_reads.count_index, wanted, SHORT_COUNT)
+        catalog, count = await self._executor.query(index_sql.count_index, wanted, SHORT_COUNT)
         if count < SHORT_COUNT:
             return catalog, count
-        return await self._executor.read_long(index_reads.count_index, wanted)
+        return await self._executor.read_long(index_sql.count_index, wanted)
 
     async def catalogs(self, kinds: list[str] | None = None) -> dict[str, str]:
         if self.only_reads and await self.stage() is Stage.NO_ROWS:  # a store that writes has created the table
             return {}
-        return await self._executor.query(index_reads.catalogs, kinds)
+        return await self._executor.query(index_sql.catalogs, kinds)
 
     async def write_catalog(
         self, kind: str, old: str | None, new: str | None, repairs: Sequence[Repair] = ()
     ) -> list[bool] | None:
-        return await self._executor.write(index_writes.write_catalog, kind, old, new, repairs)
+        return await self._executor.write(index_sql.write_catalog, kind, old, new, repairs)
 
     async def scan_states(self, kind: str, after: str, count_max: int) -> Page[IndexedState]:
-        return await self._executor.read(index_reads.scan_states, kind, after, count_max)
+        return await self._executor.read(index_sql.scan_states, kind, after, count_max)
 
     async def load_indexed(self, kind: str, names: list[str]) -> list[IndexedState]:
-        return await self._executor.read(index_reads.load_indexed, kind, names)
+        return await self._executor.read(index_sql.load_indexed, kind, names)
 
     async def count_states(self, kind: str) -> int:
-        return await self._executor.read_long(index_reads.count_states, kind)
+        return await self._executor.read_long(index_sql.count_states, kind)
 
     async def orphans(self, kind: str) -> AsyncIterator[str]:
         start = ""
-        while names := await self._executor.read_long(index_reads.orphans, kind, start):
+        while names := await self._executor.read_long(index_sql.orphans, kind, start):
             for name in names:
                 yield name
             start = names[-1] + "\0"
@@ -239,14 +238,14 @@ class SqliteStore(SqlStore):
     def _save(self, changes: list[Change], unaffected: list[CommitWatch]) -> list[bool]:
         try:
             return self._commit(changes, unaffected, checks_first=False)
-        except row_writes.RowConflict:
+        except row_sql.RowConflict:
             return self._commit(changes, unaffected, checks_first=True)
 
     def _commit(self, changes: list[Change], unaffected: list[CommitWatch], *, checks_first: bool) -> list[bool]:
         with self._executor.transaction(unaffected) as database:
             self._verify(database, changes)
             tombstones = expired_tombstones(changes)
-            accepted = row_writes.save(database, changes, has_tombstones=bool(tombstones), checks_first=checks_first)
+            accepted = row_sql.save(database, changes, has_tombstones=bool(tombstones), checks_first=checks_first)
             if tombstones:
                 database.executemany(REMOVE_NUMBERS, [(each[0], *each) for each in tombstones])
                 database.executemany(REMOVE, tombstones)
@@ -264,7 +263,7 @@ class SqliteStore(SqlStore):
         if self._watch is not None:
             self._executor.attach(self._watch)
         self._verify(database, changes)
-        return state_writes.check(database, changes)
+        return state_sql.check(database, changes)
 
     def _verify(self, database: sqlite3.Connection, changes: list[Change]) -> None:
         if (key := self._last_commit.key_for(changes)) is not None:

@@ -19,8 +19,7 @@ from typing import Any
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.durable.state.state_writer import CHECK_S
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.backup_queues import BackupMessage, BackupQueue, BackupTask
-from zmqcluster.stores.backup_rows import BackupItem, LifeRow
+from zmqcluster.stores.backup import BackupItem, BackupMessage, BackupQueue, BackupTask, LifeRow
 from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.row_store import Letter
 from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path

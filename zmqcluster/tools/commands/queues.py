@@ -20,7 +20,7 @@ from zmqcluster.errors import ConfigError, DecodeError, UsageError
 from zmqcluster.native.codec import ENUM_HEADER
 from zmqcluster.runtime.broadcasts.protocol.patterns import matches
 from zmqcluster.stores.open_store import COPIES
-from zmqcluster.stores.queues import cancelling, listing, repairs, summary
+from zmqcluster.stores.queues import repairs, summary
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.progress import QueueCounts
 from zmqcluster.stores.queues.records import FAILED, ORIGIN_HEADER, PAUSED, RUNNING, WAITING, QueueDefinition
@@ -192,7 +192,7 @@ async def _list_messages(database: QueueDatabase, options: Options) -> None:
     """Print each page when it is read, so that a large backlog needs no memory."""
     queue = await _named_queue(database, options)
     listed_count = 0
-    async for tasks in listing.pages_with_status(database, queue, options.list):
+    async for tasks in summary.pages_with_status(database, queue, options.list):
         listed_count += len(tasks)
         if options.json:
             print("\n".join(to_json(_fields(queue, task) | {"due": _due_time(task)}) for task in tasks))
@@ -360,7 +360,7 @@ async def _cancel(database: QueueDatabase, options: Options) -> None:
 async def _purge(database: QueueDatabase, options: Options) -> None:
     queue = await _named_queue(database, options)
     await finish_backfill(database, queue)
-    purged_count = await cancelling.purge(database, queue)
+    purged_count = await repairs.purge(database, queue)
     print_remark(f"{purged_count} message(s) purged; running and failed messages are left as they are")
 
 

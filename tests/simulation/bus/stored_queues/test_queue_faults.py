@@ -8,7 +8,7 @@ from zmqcluster.bus.stored_queues import chunk, message_ids, reclaiming
 from zmqcluster.bus.stored_queues.leases import LeaseWatch
 from zmqcluster.bus.stored_queues.wakeups import Wakeups
 from zmqcluster.errors import EnqueueError
-from zmqcluster.stores.queues import cancelling, exchange_sqlite, retention
+from zmqcluster.stores.queues import exchange_sqlite, repairs, retention
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.testing.virtual_loop import CELL
 
@@ -42,7 +42,7 @@ class CountsOutages(LeaseWatch):
         return super().on_heartbeats(heartbeats, now_s)
 
 
-async def claims_every_cancel(*arguments, cancel=cancelling.cancel, **options):
+async def claims_every_cancel(*arguments, cancel=repairs.cancel, **options):
     """As if it had not noticed that a fetch has won the race."""
     return max(1, await cancel(*arguments, **options))
 
@@ -59,7 +59,7 @@ BUGS = {
     "no wake-ups": (Wakeups, "wake", lambda *_: None, "waits beside a free member", 3),
     "no order": (exchange_sqlite, "BLOCKING_TASK", "SELECT ?, ? WHERE 0", "out of order", 1),
     "early delivery": (exchange_sqlite, "NEXT_TASKS", IGNORES_DUE_TIMES, "^early", 1),
-    "false cancel": (cancelling, "cancel", claims_every_cancel, "^not removed", 1),
+    "false cancel": (repairs, "cancel", claims_every_cancel, "^not removed", 1),
     "false certainty": (chunk, "EnqueueError", denies_each_commit, "stored after all", 2),
     "no comparison": (message_ids, "has_equal_value", lambda *_: True, "^dropped silently", 1),
     "refused duplicate": (message_ids, "has_equal_value", lambda *_: False, "^an equal message", 1),

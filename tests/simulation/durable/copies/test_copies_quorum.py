@@ -11,7 +11,7 @@ import pytest
 import zmqcluster as zc
 from tests.support.layouts import both_layouts
 from zmqcluster.errors import StateUnreachable
-from zmqcluster.stores.copies.protocol import copy_transfer
+from zmqcluster.stores.copies.protocol import replicated_copies
 from zmqcluster.stores.copies.store import CopiesStore
 from zmqcluster.stores.store import Change, Key
 from zmqcluster.testing import Simulation, checkers
@@ -209,7 +209,7 @@ def test_two_of_three_nodes_are_killed_together_and_restart_then_nobody_waits() 
 def test_node_partitioned_before_it_has_its_copies_gives_no_defaults(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(copy_transfer, "SLICE_ROWS", 1)
+    monkeypatch.setattr(replicated_copies, "SLICE_ROWS", 1)
     with cluster(2, started="a") as simulation:
         simulation.start("b")
         store = store_of(simulation, "b")

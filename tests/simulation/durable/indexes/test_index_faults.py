@@ -10,8 +10,7 @@ from tests.simulation.durable.indexes.index_faults import Deploys
 from tests.simulation.planted_bugs import search_from
 from zmqcluster.durable.indexes.catalog import Catalog
 from zmqcluster.durable.indexes.index import Query
-from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.stores.memory_tables import EntryTable
+from zmqcluster.stores.memory import EntryTable, MemoryStore
 from zmqcluster.stores.store import Key
 
 SEEDS_COUNT = 8  # a run has three deploys

@@ -30,7 +30,7 @@ from zmqcluster.durable.limits.protocol import PermitRequest, request_of
 from zmqcluster.durable.limits.server import LimitServer
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.durable.rows.stored_format import decode_value
-from zmqcluster.stores.backup_rows import Restore
+from zmqcluster.stores.backup import Restore
 from zmqcluster.stores.row_store import StoredRow
 from zmqcluster.stores.store import Key, Saved
 from zmqcluster.testing import FaultRun, note
@@ -54,7 +54,7 @@ async def _ignore_alarm(server: LimitServer, message: Any, handle_info: Any = Li
 
 def restored_revision(store: Any) -> int:
     """Return the revision that a restore gives each row, by the virtual clock."""
-    with patch("zmqcluster.stores.backup_rows.now_ms", lambda: int(zc.now().timestamp() * 1000)):
+    with patch("zmqcluster.stores.backup.now_ms", lambda: int(zc.now().timestamp() * 1000)):
         revision_max = max(saved.revision for _, saved in store.rows.values())
         return Restore.after(store, (revision_max, 0), may_replace=True).revision
 

@@ -12,7 +12,7 @@ import pytest
 from tests.support.postgres_server import new_database
 from zmqcluster.__main__ import main
 from zmqcluster.errors import ConfigError
-from zmqcluster.stores.backup_rows import BackupRow
+from zmqcluster.stores.backup import BackupRow
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.postgres import backup as postgres_backup
 from zmqcluster.stores.sqlite import backup as sqlite_backup

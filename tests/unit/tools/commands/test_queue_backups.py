@@ -14,7 +14,7 @@ from tests.support.running import until
 from tests.support.stores.either_store import execute, remove_stored_queues
 from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.__main__ import main as command
-from zmqcluster.stores.backup_rows import BackupItem
+from zmqcluster.stores.backup import BackupItem
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.postgres import backup as postgres_backup
 from zmqcluster.stores.postgres.migration_sql import GRANTS

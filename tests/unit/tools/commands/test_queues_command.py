@@ -19,7 +19,7 @@ from tests.support.stores.queue_exchanges import exchange
 from zmqcluster.__main__ import main
 from zmqcluster.bus.stored_queues.group_commit import QueueMatcher
 from zmqcluster.stores.open_store import open_store
-from zmqcluster.stores.queues import listing, repairs, summary
+from zmqcluster.stores.queues import repairs, summary
 from zmqcluster.stores.queues.appending import MessageBatch
 from zmqcluster.stores.queues.database import QueueDatabase
 from zmqcluster.stores.queues.definitions import backfill_step, create_queue, read_scope
@@ -122,7 +122,7 @@ def test_counts_and_errors_are_shown_as_text(operator: Operator, monkeypatch: py
 
 
 def test_list_prints_the_messages_of_one_state_in_pages(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing, "PAGE_ROWS", 2)
+    monkeypatch.setattr(summary, "PAGE_ROWS", 2)
     operator.in_store(append, "new.txt", "xyz", "docs", HOUR_MS)
     operator.in_store(append, "new.txt", "gh")
     for state, ids in {"waiting": "fgh", "delayed": "dxyz", "running": "e", "failed": "abc"}.items():

@@ -12,12 +12,11 @@ from zmqcluster.errors import StateUnreachable
 from zmqcluster.network.protocol.effects import Effect
 from zmqcluster.network.protocol.replication.hybrid_clock import HybridClock
 from zmqcluster.stores.copies.protocol.copy_holders import CopyHolders
-from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership
+from zmqcluster.stores.copies.protocol.copy_membership import CopyMembership, absent_holders
 from zmqcluster.stores.copies.protocol.copy_messages import CheckRows, FindAlarms, HolderLoss, ListRows, SaveRows
+from zmqcluster.stores.copies.protocol.copy_quorum import RequestAttempt
 from zmqcluster.stores.copies.protocol.copy_requests import CopyRequests, Then
 from zmqcluster.stores.copies.protocol.copy_table import CopyTable
-from zmqcluster.stores.copies.protocol.lost_holders import absent_holders
-from zmqcluster.stores.copies.protocol.quorum_gate import RequestAttempt
 from zmqcluster.stores.copies.protocol.revisions import begin_history, time_of
 from zmqcluster.stores.copies.protocol.rows import (
     NAME,
