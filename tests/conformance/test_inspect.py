@@ -21,7 +21,7 @@ from zmqcluster.otp.registry import Registry
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import forever, link, monitor, self, send, set_label, spawn, spawn_link
 from zmqcluster.testing.simulation import Simulation
-from zmqcluster.tools.monitoring import child_search, inspect, supervision_tree
+from zmqcluster.tools.monitoring import inspect, supervision_tree
 
 
 class Ledger(GenServer):
@@ -224,7 +224,7 @@ def test_child_of_a_cluster_supervisor_then_its_id_is_in_the_label(pair: Simulat
 def test_inspector_with_many_processes_then_the_loop_turns_meanwhile(
     pair: Simulation, look: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (inspect, supervision_tree, child_search):
+    for module in (inspect, supervision_tree, supervision_tree):
         monkeypatch.setattr(module, "CHUNK", 10)
 
     async def main() -> int:

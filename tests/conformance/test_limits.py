@@ -226,28 +226,28 @@ def figures() -> dict[str, list[float]]:
             of(f"native.scheduler.tallies.{name}")
             for name in ("TALLIES_MAX", "TALLIED_NAME_LENGTH_MAX", "TALLIES_KEPT")
         ],
-        "calls that hang": [of("tools.monitoring.traffic.node_details.HANGS_MAX")],
+        "calls that hang": [of("tools.monitoring.traffic.node_counts.HANGS_MAX")],
         "what a node reports": [
             of(f"tools.monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")
         ],
         "the page of a worker": [
-            *(of(f"tools.monitoring.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
+            *(of(f"tools.monitoring.workers.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
             of("tools.monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
             of("tools.monitoring.shown_values.TEXT_CHARS_MAX"),
         ],
-        "messages of one kind that are counted": [of("tools.monitoring.open_work.waiting_mail.COUNTED_MAX")],
+        "messages of one kind that are counted": [of("tools.monitoring.workers.waiting_mail.COUNTED_MAX")],
         "due messages of one kind": [
-            of(f"tools.monitoring.open_work.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
+            of(f"tools.monitoring.workers.waiting_mail.{name}") for name in ("SAMPLED_MAX", "INBOXES_MAX")
         ],
         "jobs of one kind that are read": [
-            of(f"tools.monitoring.open_work.survey.{name}") for name in ("SUSPECTED_MAX", "FAILED_MAX")
+            of(f"tools.monitoring.workers.surveys.{name}") for name in ("SUSPECTED_MAX", "FAILED_MAX")
         ],
         "workers of one kind that are read": [
-            of(f"tools.monitoring.open_work.overdue_work.{name}") for name in ("STATES_MAX", "NAMES_MAX")
+            of(f"tools.monitoring.workers.surveys.{name}") for name in ("STATES_MAX", "NAMES_MAX")
         ],
         "stored [traces]": [
             of("durable.alarms.TRACES_MAX"),
-            *(of(f"tools.monitoring.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
+            *(of(f"tools.monitoring.workers.work_tracer.{name}") for name in ("TRACESTATE_LENGTH_MAX", "HOPS_MAX")),
         ],
     }
 

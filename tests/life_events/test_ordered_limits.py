@@ -10,7 +10,7 @@ from tests.support.program_releases import deploy
 from zmqcluster.durable.jobs import steps
 from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.testing import SimulatedStore, Simulation
-from zmqcluster.tools.monitoring.open_work.saved_holder import read_reservations
+from zmqcluster.tools.monitoring.workers.saved_limit import read_reservations
 
 KIND = "ordered updates"
 

@@ -19,7 +19,7 @@ import zmqcluster as zc
 from zmqcluster.testing import SimulatedStore, Simulation
 from zmqcluster.tools.dashboard.watch import ClusterWatch
 from zmqcluster.tools.monitoring import inspect
-from zmqcluster.tools.monitoring.open_work import survey, waiting_mail
+from zmqcluster.tools.monitoring.workers import surveys, waiting_mail
 
 KIND = "headline orders"
 SOON_S, MONTH_S = 20, 30 * 86_400
@@ -261,9 +261,9 @@ async def nothing(*_):
     ("owner", "name", "planted", "trouble", "harmed"),
     [
         (waiting_mail.WaitingMail, "read", nothing, "other arguments", "start"),
-        (survey.Survey, "_read_overdue", nothing, "init hangs", "long step"),
-        (survey.KindList, "read", nothing, "kind not hosted", "alarm"),
-        (survey, "OVERDUE_MS", -1_000 * MONTH_S, None, None),
+        (surveys.Survey, "_read_overdue", nothing, "init hangs", "long step"),
+        (surveys.KindList, "read", nothing, "kind not hosted", "alarm"),
+        (surveys, "OVERDUE_MS", -1_000 * MONTH_S, None, None),
     ],
 )
 @pytest.mark.always

@@ -30,7 +30,7 @@ from zmqcluster.errors import ClusterError, IndexNotReady
 from zmqcluster.runtime.current_node import node
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.shown_text import printable, printable_lines
-from zmqcluster.tools.monitoring.masking import masked
+from zmqcluster.tools.monitoring.shown_values import masked
 
 PAGE_TASKS = 50
 READ_S = 5.0  # longer than a read waits for a new index

@@ -20,8 +20,8 @@ Our stores declare what else they can do by optional attributes, so that nobody 
     forget_step                  makes a deletion a compare-and-swap: durable/cleanup/forgetting.py
     batch_count                  the best size of a transaction
     shares_round_trips           concurrent reads take one round trip, so a node begins them together: committer.py
-    count_parked, count_letters  count letters without reading them: tools/monitoring/open_work/waiting_mail.py
-    mail_kinds                   lists the kinds that have letters: tools/monitoring/open_work/survey.py
+    count_parked, count_letters  count letters without reading them: tools/monitoring/workers/waiting_mail.py
+    mail_kinds                   lists the kinds that have letters: tools/monitoring/workers/surveys.py
     kinds                        lists the kinds that have or had a state: tools/commands/workers/limits.py
     has_last_commit              an empty check detects a restore: last_commit.py
     show_commits                 a node without peers sees the commits of others without a check: staleness.py

@@ -42,7 +42,7 @@ async def main():
 zc.run(main, name="asker@127.0.0.1", topologies=[zc.Local()])
 '''
 REQUESTS = "zmqcluster.bus.services.caller"
-INSPECTOR = "zmqcluster.tools.monitoring.child_search"
+INSPECTOR = "zmqcluster.tools.monitoring.supervision_tree"
 
 bus = zc.Bus("first")
 bus.publish("news", 1)

@@ -13,7 +13,7 @@ from tests.support.node_process import free_name, free_port
 from zmqcluster.network.transport.interface import Endpoints, TransportHandler
 from zmqcluster.network.transport.zeromq.transport import ZmqTransport
 from zmqcluster.tools.commands.doctor import EXIT_CODES
-from zmqcluster.tools.monitoring import connection_diagnosis
+from zmqcluster.tools.monitoring import diagnosis
 
 pytestmark = pytest.mark.cluster
 
@@ -165,7 +165,7 @@ def test_doctor_of_a_node_whose_voters_do_not_answer(host: CommandHost, nodes: d
 
 
 def test_doctor_of_a_stopped_node(host: CommandHost, nodes: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection_diagnosis, "ANSWER_S_MAX", 0.5)
+    monkeypatch.setattr(diagnosis, "ANSWER_S_MAX", 0.5)
     with child(host, "well").paused():
         assert_cause(host.run("doctor", nodes["well"]), "silent", "accepts the connection but sends nothing")
 
@@ -174,8 +174,8 @@ def test_doctor_of_a_node_behind_a_firewall_that_drops_packets(
     host: CommandHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A listener with a full queue drops packets as a firewall does; tests/netlab has a test with a real cut."""
-    monkeypatch.setattr(connection_diagnosis, "ANSWER_S_MAX", 0.5)
-    monkeypatch.setattr(connection_diagnosis, "DIAL_S_MAX", 0.5)
+    monkeypatch.setattr(diagnosis, "ANSWER_S_MAX", 0.5)
+    monkeypatch.setattr(diagnosis, "DIAL_S_MAX", 0.5)
     with socket.socket() as full, contextlib.ExitStack() as fillers:
         full.bind(("127.0.0.1", 0))
         full.listen(0)

@@ -14,7 +14,7 @@ from tests.support.node_process import free_port
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.runtime.current_node import node
 from zmqcluster.tools.dashboard.watch import ClusterWatch
-from zmqcluster.tools.monitoring import host_nodes
+from zmqcluster.tools.monitoring import node_lists
 from zmqcluster.tools.monitoring.hidden_node import run_hidden_node
 
 pytestmark = pytest.mark.cluster
@@ -150,7 +150,7 @@ def test_ls_of_a_stopped_node_and_one_with_another_cookie(host: CommandHost) -> 
 
 
 def test_ls_of_a_node_whose_event_loop_is_blocked(host: CommandHost, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host_nodes, "STALLED_MS_MIN", 200)
+    monkeypatch.setattr(node_lists, "STALLED_MS_MIN", 200)
     app = "tests.support.command_line.shop:hang"
     assert host.node("a@127.0.0.1", "--local", "--timing", "local", "--app", app).ready
     time.sleep(0.5)

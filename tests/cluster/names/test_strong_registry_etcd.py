@@ -27,7 +27,7 @@ from zmqcluster.network.etcd.transactions import WatchEnded, put
 from zmqcluster.otp.gen_server import stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, forever, is_alive, spawn, whereis
-from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
+from zmqcluster.tools.monitoring.diagnosis import voter_problems
 
 pytestmark = [pytest.mark.cluster, needs_etcd]
 

@@ -19,9 +19,9 @@ from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.stores.store import Key
 from zmqcluster.tools.dashboard.watch import ClusterWatch
 from zmqcluster.tools.monitoring import inspect
-from zmqcluster.tools.monitoring.open_work.survey import Survey
-from zmqcluster.tools.monitoring.saved_worker import saved_worker
 from zmqcluster.tools.monitoring.shown_values import ShownValues
+from zmqcluster.tools.monitoring.workers.saved_worker import saved_worker
+from zmqcluster.tools.monitoring.workers.surveys import Survey
 
 HOUR_S = 3_600
 DOOMED = []  # the nodes that have run out of memory

@@ -7,7 +7,7 @@ from zmqcluster.cluster.strong_registry.handle import StrongRegistry
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import forever
 from zmqcluster.testing.simulation import Simulation
-from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
+from zmqcluster.tools.monitoring.diagnosis import voter_problems
 
 A, B, C, D = (f"{name}@10.0.0.{number}:7100" for number, name in enumerate("abcd", 1))
 

@@ -12,7 +12,7 @@ import zmqcluster as zc
 from zmqcluster.django.management.commands.runnode import JOIN_S, warn_of_unhosted
 from zmqcluster.support.own_command import python_arguments, set_python_arguments
 from zmqcluster.testing import Simulation
-from zmqcluster.tools.monitoring.open_work.repair_commands import limit_commands
+from zmqcluster.tools.monitoring.workers.repair_commands import limit_commands
 
 PASSWORD = "correct-horse"
 

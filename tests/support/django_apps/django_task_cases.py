@@ -33,9 +33,9 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.testing import SimulatedStore, Simulation
 from zmqcluster.tools.commands.workers.jobs import JobRepairs, JobSelection
-from zmqcluster.tools.monitoring.open_work.unasked_backlog import UnaskedBacklog
-from zmqcluster.tools.monitoring.saved_worker import shown_letter
 from zmqcluster.tools.monitoring.shown_values import ShownValues
+from zmqcluster.tools.monitoring.workers.saved_limit import UnaskedBacklog
+from zmqcluster.tools.monitoring.workers.saved_worker import shown_letter
 
 OPTIONS = {"STORE": "unused.db", "LIMITS": {"mail": {"running": 1}}, "KEEP_RESULTS_S": 100}
 ENTRY = {"BACKEND": "zmqcluster.django.TaskBackend", "QUEUES": ["default", "mail"], "OPTIONS": OPTIONS}

@@ -15,8 +15,8 @@ from zmqcluster.stores.open_store import COPIES, open_store
 from zmqcluster.stores.sql_store import SqlStore
 from zmqcluster.stores.store import Store
 from zmqcluster.tools.commands.command import FAILED, Options, add_security, print_remark, security_of
-from zmqcluster.tools.monitoring.cluster_nodes import list_members
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
+from zmqcluster.tools.monitoring.node_lists import list_members
 
 Action = Callable[[Store, Options], Awaitable[int]]  # returns the exit code
 

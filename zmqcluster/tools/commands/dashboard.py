@@ -21,8 +21,13 @@ from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.tools.commands.chosen_cluster import nodes_of_this_host, security_to_watch
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, print_text
 from zmqcluster.tools.monitoring import inspect
-from zmqcluster.tools.monitoring.hidden_node import connect_to, full_name_of, nodes_called, run_hidden_node
-from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
+from zmqcluster.tools.monitoring.hidden_node import (
+    connect_to,
+    full_name_of,
+    nodes_called,
+    run_hidden_node,
+    with_unconnected_programs,
+)
 
 LOOK_AGAIN_S = 0.5
 

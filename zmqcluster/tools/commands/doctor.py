@@ -23,10 +23,9 @@ from zmqcluster.tools.commands.chosen_cluster import required_nodes_of_this_host
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_text, security_of
 from zmqcluster.tools.dashboard.watch import check_up
 from zmqcluster.tools.monitoring import inspect
-from zmqcluster.tools.monitoring.connection_diagnosis import CAUSES, FIREWALL, PORT, Diagnosis
+from zmqcluster.tools.monitoring.diagnosis import CAUSES, FIREWALL, PORT, Diagnosis
 from zmqcluster.tools.monitoring.hidden_node import PATIENT_TIMING, connect_to, full_name_of, run_hidden_node
-from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
-from zmqcluster.tools.monitoring.traffic.findings import verdict
+from zmqcluster.tools.monitoring.traffic.findings import Finding, verdict
 
 EXIT_CODES: Mapping[str, int] = {cause: code for code, cause in enumerate(CAUSES, 10)}
 TRAFFIC_EXIT_CODE = 20

@@ -28,10 +28,16 @@ from zmqcluster.tools.commands.command import (
     print_text,
     security_of,
 )
-from zmqcluster.tools.monitoring.cluster_nodes import MemberRow, list_members, members_table, overviews
-from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
-from zmqcluster.tools.monitoring.host_nodes import HostRow, list_nodes, nodes_table
-from zmqcluster.tools.monitoring.unconnected_programs import unconnected_counts
+from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node, unconnected_counts
+from zmqcluster.tools.monitoring.node_lists import (
+    HostRow,
+    MemberRow,
+    list_members,
+    list_nodes,
+    members_table,
+    nodes_table,
+    overviews,
+)
 
 
 def _configure(options: argparse.ArgumentParser) -> None:

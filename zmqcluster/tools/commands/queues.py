@@ -30,9 +30,8 @@ from zmqcluster.stores.store import Store
 from zmqcluster.support.constants import QUEUE_COUNT_MAX
 from zmqcluster.tools.commands.chosen_store import run_with_store, store_name
 from zmqcluster.tools.commands.command import DONE, Command, Options, print_remark, print_text, to_json, utf_8_text
-from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
-from zmqcluster.tools.monitoring.shown_values import sendable, written
+from zmqcluster.tools.monitoring.shown_values import masked, sendable, written
 from zmqcluster.tools.monitoring.text_table import capped_count, columns, duration, listed
 
 ALL = "all"

@@ -38,8 +38,7 @@ from zmqcluster.tools.commands.chosen_cluster import (
 from zmqcluster.tools.commands.command import Command, Options, add_security, print_remark, utf_8_text
 from zmqcluster.tools.commands.tap_lines import TappedBroadcast, TappedGap, exact_line, json_line, text_line
 from zmqcluster.tools.monitoring import inspect
-from zmqcluster.tools.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node
-from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
+from zmqcluster.tools.monitoring.hidden_node import connect_to, full_name_of, run_hidden_node, with_unconnected_programs
 
 LAST_LINES_S = 2.0  # after Ctrl-C, for the broadcasts that still wait
 CLOSED_PIPE_S = 0.25  # between two checks for a closed pipe, while there is nothing to write

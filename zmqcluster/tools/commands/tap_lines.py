@@ -25,9 +25,8 @@ from zmqcluster.support.constants import MASK, MESSAGE_BYTES_MAX
 from zmqcluster.support.shown_text import printable
 from zmqcluster.tools.commands.arguments import STRICT_JSON
 from zmqcluster.tools.commands.command import to_json
-from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
-from zmqcluster.tools.monitoring.shown_values import sendable, written
+from zmqcluster.tools.monitoring.shown_values import masked, sendable, written
 from zmqcluster.values.plain import CLASS
 
 LONG_INTEGER = 10**4300  # from here on, Python refuses to write or read the decimal digits

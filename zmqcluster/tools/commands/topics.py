@@ -20,9 +20,8 @@ from zmqcluster.tools.commands.command import (
 from zmqcluster.tools.dashboard.watch import check_up
 from zmqcluster.tools.monitoring.hidden_node import full_name_of, run_hidden_node
 from zmqcluster.tools.monitoring.text_table import columns, count, listed, short_duration, size
-from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
 from zmqcluster.tools.monitoring.traffic.collect import INTERVAL_S, TIMEOUT_S
-from zmqcluster.tools.monitoring.traffic.findings import verdict
+from zmqcluster.tools.monitoring.traffic.findings import Finding, verdict
 from zmqcluster.tools.monitoring.traffic.rows import Flow, LinkRow, ServiceRow, SubscriptionRow, Summary, TopicRow
 from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
 

@@ -4,7 +4,7 @@
     GET node?name=...   the supervision trees and the longest queues of a node
     GET find?text=...   where children of cluster supervisors run, and sleeping workers with this key
     GET worker?kind=...&key=...     one worker
-    GET jobs            the first jobs and letters of each kind and status: see tools/monitoring/open_work/survey.py
+    GET jobs            the first jobs and letters of each kind and status: see tools/monitoring/workers/surveys.py
 
 All endpoints are read-only.
 """
@@ -196,7 +196,7 @@ def _process(process: ProcessInfo) -> dict[str, Any]:
 
 
 async def worker_page(members: Sequence[str], kind: str, key: str, *, reads_store: bool = True) -> Fields:
-    """Return all that the page of a worker shows. ``saved`` is the answer of tools/monitoring/saved_worker.py."""
+    """Return all that the page of a worker shows. ``saved`` is the answer of monitoring/workers/saved_worker.py."""
     answers, unasked = await _ask_all(members, "instance", kind, key)
     hosts = {name: each for name, each in answers.items() if each["server"]}
     if not hosts:

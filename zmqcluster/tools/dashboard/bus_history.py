@@ -26,13 +26,11 @@ from zmqcluster.tools.dashboard.view import (
 )
 from zmqcluster.tools.monitoring.recent_events import Level
 from zmqcluster.tools.monitoring.text_table import capped_count, duration, listed, short_duration
-from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
-from zmqcluster.tools.monitoring.traffic.findings import findings
+from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
 from zmqcluster.tools.monitoring.traffic.hangs import LONG
 from zmqcluster.tools.monitoring.traffic.rows import Flow, Summary
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, StoredQueueRow
-from zmqcluster.tools.monitoring.traffic.summary import summarize
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot, summarize
 
 SNAPSHOTS_MAX = 5
 ROWS_PER_POLL = 1_000  # a larger snapshot serves for several polls, so that looking stays cheap

@@ -31,8 +31,7 @@ from zmqcluster.tools.dashboard.worker_history import CallHistory, KindHistory
 from zmqcluster.tools.monitoring.inspect import NodeReport, ProcessInfo
 from zmqcluster.tools.monitoring.recent_events import OVERLOAD_GAP_MS, RAISED, Event
 from zmqcluster.tools.monitoring.server_faults import CRASHES_MIN, WINDOW_S
-from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot, label_of, program_names
 from zmqcluster.tools.web.edge import Edge
 
 OWN_NAME, HOST_NAME = "the dashboard", "the run directory"  # as reporters of an event
@@ -200,7 +199,7 @@ class ClusterHistory:
         self.bus.add(self._clock_ms, replace(snapshot, silent=silent), running)
 
     def add_stores(self, answers: Mapping[str, Mapping[str, Any]]) -> None:
-        """Add what the nodes have said of their stores in the last poll: see tools/monitoring/worker_requests.py."""
+        """Add what the nodes have said of their stores in the last poll: see tools/monitoring/workers/answers.py."""
         self._stores = {name: answer for name, answer in sorted(answers.items()) if "kinds" in answer}
 
     def peers(self) -> set[str]:

@@ -90,7 +90,7 @@ class CallRow:
 
 @dataclass(frozen=True, slots=True)
 class StoreRow:
-    """The store as one node sees it. ``backlog`` counts the servers that wait; see monitoring/worker_requests.py."""
+    """The store as one node sees it. ``backlog`` counts the servers that wait; see monitoring/workers/answers.py."""
 
     node: str
     store: str
@@ -127,7 +127,7 @@ class KindRow:
 
 @dataclass(frozen=True, slots=True)
 class WorkRow:
-    """The open work of a kind by status: see monitoring/open_work/survey.py.
+    """The open work of a kind by status: see monitoring/workers/surveys.py.
 
     With a ``problem`` the counts are missing or old. A row without a kind says that the kinds themselves are unknown.
     """
@@ -136,7 +136,7 @@ class WorkRow:
     counts: dict[str, int]
     tries: int  # of a step that is being retried
     problem: str
-    limit: dict[str, Any] | None = None  # if the kind is that of one: see monitoring/open_work/answers.py
+    limit: dict[str, Any] | None = None  # if the kind is that of one: see monitoring/workers/answers.py
     lower_bounds: list[str] = field(default_factory=list)  # the statuses of which there may be more
     is_hosted: bool = True  # by any member
     killers: dict[str, dict[str, Any]] = field(default_factory=dict)  # by status: the job that was lost most often

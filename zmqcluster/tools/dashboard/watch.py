@@ -35,27 +35,24 @@ from zmqcluster.stores.store import Store
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.dashboard.view import Sentence, View, WorkRow
 from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.hidden_node import endpoints_of, runs_on_this_host, with_unconnected_programs
 from zmqcluster.tools.monitoring.inspect import NodeReport
-from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
 from zmqcluster.tools.monitoring.queue_readings import QueueReadings
 from zmqcluster.tools.monitoring.recent_events import RecentEvents, record_events
-from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.checks.finding import Finding
 from zmqcluster.tools.monitoring.traffic.collect import (
     INTERVAL_S,
     TIMEOUT_S,
     add_queues,
     add_server_faults,
+    explain_silence,
     measure,
     store_at,
     traffic_at,
 )
-from zmqcluster.tools.monitoring.traffic.findings import findings
-from zmqcluster.tools.monitoring.traffic.program_names import program_names
+from zmqcluster.tools.monitoring.traffic.findings import Finding, findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, QueueReport, StoreCounts
-from zmqcluster.tools.monitoring.unconnected_programs import runs_on_this_host, with_unconnected_programs
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot, program_names
 
 log = logging.getLogger("zmqcluster.dashboard")
 
@@ -309,7 +306,7 @@ class OpenWork:
         return [_row(each) for each in await self.ask("work counts", timeout_s)]
 
     async def ask(self, request: str, timeout_s: float) -> list[Fields]:
-        """Return the answer for each kind: see tools/monitoring/open_work/answers.py."""
+        """Return the answer for each kind: see tools/monitoring/workers/answers.py."""
         hosted = {each["kind"] for node in self._nodes.values() for each in node.get("kinds", ())}
         hosted.update(kind for node in self._nodes.values() for kind in node.get("surveyed", ()))
         readers = [name for name, each in self._nodes.items() if each.get("surveys_any")]

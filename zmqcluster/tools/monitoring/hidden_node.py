@@ -6,21 +6,24 @@ As in Erlang, its peers do not list a hidden node and do not announce it to othe
 dials, and reaches clients through the nodes. It listens at no port.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any
 
-from zmqcluster.errors import ConfigError, ConnectionFailed
+from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name, unique_name
 from zmqcluster.network.protocol.timing import Timing
-from zmqcluster.network.transport.addresses import own_address
-from zmqcluster.network.transport.node_entry import list_entries
-from zmqcluster.network.transport.run_directory import RunDirectories
+from zmqcluster.network.transport.addresses import own_address, resolve, tcp_endpoint
+from zmqcluster.network.transport.node_entry import NodeEntry, list_entries
+from zmqcluster.network.transport.run_directory import RunDirectories, is_of_this_host, local_endpoint
 from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.lifecycle.run_node import run_in_new_loop
 from zmqcluster.runtime.node import Node
+from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.own_command import own_command
-from zmqcluster.tools.monitoring.peer_endpoints import endpoints_of
+from zmqcluster.tools.monitoring import inspect
+from zmqcluster.tools.monitoring.node_overview import Overview
 
 # The peer may have any timing, so this sends heartbeats as often as the fastest preset and waits like the slowest.
 PATIENT_TIMING = Timing.of(Timing.local().beat_ms, beats_lost=100, delay_ms=2_000)
@@ -95,3 +98,72 @@ async def connect_to(target: str, timeout_s: float = TIMEOUT_S, *, known_to: str
         problem = node().last_problem(target) or f"no answer within {timeout_s:g} s"
         arguments = ["--", target] if target.startswith("-") else [target]
         raise ConnectionFailed(target, f"{problem} (to find out: {own_command('doctor', *arguments)})")
+
+
+# --- the endpoints of a node that listens at a free port: from another host, only its peers know that port
+#
+# A member of a cluster is told the endpoints of all others. A hidden node is not, so it asks. It does not
+# use the answer for a client to which a node offers a tunnel.
+
+
+async def endpoints_of(peer: str, known_to: str | None, timeout_s: float) -> tuple[str, ...]:
+    """Return where to dial ``peer``, as the connected node ``known_to`` says. Empty: where its name says."""
+    if known_to is None:
+        return ()
+    try:
+        name, run_dirs = NodeName.parse(peer), node().run_directories()
+        own_host = name.host if is_client_name(peer) else node().name.host  # the name of a client is unique
+        if name.port or not run_dirs or local_endpoint(name, run_dirs, own_host):
+            return ()
+        port = await inspect.at(known_to).port_of.within(timeout_s)(peer)
+        if port is None and node().is_client(known_to) and name.host != NodeName.parse(known_to).host:
+            # These two clients talk through a node, to which the tool may still be connecting.
+            await wait_until(lambda: _is_introduced(peer), timeout_s)
+        return () if port is None or port == DEFAULT_PORT else (tcp_endpoint(await resolve(name.host), port),)
+    except ClusterError:  # the attempt with the name reports what is wrong
+        return ()
+
+
+def _is_introduced(peer: str) -> bool:
+    """Return whether a node has offered a tunnel to ``peer``, or this node uses no tunnels."""
+    links = node().links
+    return links is None or links.relay.tunnels is None or links.relay.tunnels.neighbour(peer) is not None
+
+
+# --- Buses of one host connect only on need, so a tool that follows the peers of one would miss the others
+
+
+def runs_on_this_host(nodes: Collection[str]) -> bool:
+    """Return whether the notes of this host may concern a cluster with these nodes. Its name is often the default."""
+    own_host = node().name.host
+    if not nodes or any(is_of_this_host(NodeName.parse(each), own_host) for each in nodes):
+        return True
+    return any(each.name in nodes for each in list_entries())
+
+
+def with_unconnected_programs(nodes: Iterable[str]) -> list[str]:
+    """Return ``nodes``, and the programs of this host to which one of them would connect on need."""
+    names = dict.fromkeys(nodes)
+    if not node().run_directories() or not any(map(is_client_name, names)):
+        return list(names)
+    entries = [each for each in list_entries() if each.is_alive and each.needs is not None]
+    clusters = {cluster for each in entries if each.name in names for cluster in _clusters_of(each)}
+    return list(names | {each.name: None for each in entries if not clusters.isdisjoint(_clusters_of(each))})
+
+
+def unconnected_counts(answers: Mapping[str, Overview]) -> dict[str, int]:
+    """Return for each node that has answered how many of the others it would connect to on need."""
+    counts = dict.fromkeys(answers, 0)
+    if not node().run_directories() or not any(map(is_client_name, answers)):
+        return counts
+    entries = [each for each in list_entries() if each.name in answers and each.needs is not None]
+    clusters = {each.name: set(_clusters_of(each)) for each in entries}
+    for name, own in clusters.items():
+        others = clusters.keys() - {name, *(peer.node for peer in answers[name].peers)}
+        counts[name] = sum(not own.isdisjoint(clusters[each]) for each in others)
+    return counts
+
+
+def _clusters_of(entry: NodeEntry) -> list[tuple[str | None, str]]:
+    """Return the name of the entry's cluster with each of its cookies."""
+    return [(entry.bus_cluster, cookie_id) for cookie_id in entry.cookie_ids or [""]]

@@ -43,13 +43,18 @@ from zmqcluster.runtime.process import monitor, receive, send, spawn
 from zmqcluster.support.constants import INSPECTOR_NAME
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.shown_text import encodable
-from zmqcluster.tools.monitoring.child_search import ChildPlace, find_children
-from zmqcluster.tools.monitoring.connection_diagnosis import Diagnosis, diagnose
+from zmqcluster.tools.monitoring.diagnosis import Diagnosis, diagnose, voter_problems
 from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview, children_counts, overview, unreached_nodes
 from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS, Event, record_events
 from zmqcluster.tools.monitoring.server_faults import REPORTED_MAX, fault_fields
-from zmqcluster.tools.monitoring.supervision_tree import Branch, label_text, tree, tree_with_pauses
-from zmqcluster.tools.monitoring.voters_diagnosis import voter_problems
+from zmqcluster.tools.monitoring.supervision_tree import (
+    Branch,
+    ChildPlace,
+    find_children,
+    label_text,
+    tree,
+    tree_with_pauses,
+)
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
 
 __all__ = [
@@ -513,7 +518,7 @@ class Inspector(SystemServer):
                 spawn(_reply_about_queues, wait_s, caller)
                 return NoReply()
             case ("detailed traffic",):
-                from zmqcluster.tools.monitoring.traffic.node_details import detailed_traffic
+                from zmqcluster.tools.monitoring.traffic.node_counts import detailed_traffic
 
                 return detailed_traffic(own_node())
         return super().handle_call(request, caller)
@@ -527,12 +532,12 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
     if request == ("store",) and STATE_WRITER not in current_scheduler().node_local and not children_counts():
         fields: dict[str, Any] = {"kinds": [], "store": None}  # each poll asks this, also of programs without workers
     else:
-        from zmqcluster.tools.monitoring.worker_requests import answer  # slow to import, unless the program has workers
+        from zmqcluster.tools.monitoring.workers.answers import answer  # slow to import, unless the program has workers
 
         fields = await answer(request)
     if request == ("store",):
         from zmqcluster.tools.monitoring import queue_readings  # slow to import
-        from zmqcluster.tools.monitoring.traffic.node_details import droppable_backlogs
+        from zmqcluster.tools.monitoring.traffic.node_counts import droppable_backlogs
 
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
         fields["store_use"] = queue_readings.store_use(own_node())
@@ -606,7 +611,7 @@ async def diagnose_at(name: str, target: str, timeout_s: float) -> Diagnosis:
 
 
 async def ask_about_workers(name: str, request: tuple[Any, ...], timeout_s: float) -> dict[str, Any]:
-    """Return the answer of the node ``name`` to a request of tools/monitoring/worker_requests.py."""
+    """Return the answer of the node ``name`` to a request of tools/monitoring/workers/answers.py."""
     found: dict[str, Any] = await call((NAME, name), ("workers", request), timeout_s=timeout_s)
     return found
 

@@ -42,7 +42,7 @@ def _import_inspector() -> None:
     """Import the inspector, and what it needs for the questions of ``top`` and ``topics``."""
     import zmqcluster.tools.monitoring.inspect
     import zmqcluster.tools.monitoring.queue_readings
-    import zmqcluster.tools.monitoring.traffic.node_details  # noqa: F401
+    import zmqcluster.tools.monitoring.traffic.node_counts  # noqa: F401
 
 
 async def _hand_over(question: Any) -> None:

@@ -2,7 +2,7 @@
 
 All counters exist anyway, so a metric costs nothing until it is read. Any thread may read, also while the event loop is
 blocked: a reader copies each collection in one step, and calls no process. What is counted in the store is the result
-of the last survey, and reading it asks for the next one: see open_work/surveys.py.
+of the last survey, and reading it asks for the next one: see workers/surveys.py.
 
 Rule: labels have a low cardinality. Calls are counted for ``CALL_METHODS_MAX`` methods at most. Peers after the
 first ``PEERS_MAX`` are summed as ``other``. Names that users choose are labels only where a program has few:
@@ -39,16 +39,22 @@ from zmqcluster.runtime.overload import REASONS, overload_counts
 from zmqcluster.runtime.thread_pool import ThreadPool
 from zmqcluster.support import constants
 from zmqcluster.support.node_local import ScopedKeys
-from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit
-from zmqcluster.tools.monitoring.open_work.survey import COUNTED, Survey
-from zmqcluster.tools.monitoring.open_work.surveys import Surveys, hosted_kinds, kind_lists_of, surveys_of
-from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 from zmqcluster.tools.monitoring.queue_readings import may_have_queues, members_of, queue_readings, surveys_any_kind
 from zmqcluster.tools.monitoring.server_faults import down_children, recent_crashes
 from zmqcluster.tools.monitoring.traffic import series
-from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
+from zmqcluster.tools.monitoring.traffic.series import read_safely
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import KindCounts, kind_counts
+from zmqcluster.tools.monitoring.workers.saved_limit import SavedLimit
+from zmqcluster.tools.monitoring.workers.surveys import (
+    COUNTED,
+    Survey,
+    Surveys,
+    hosted_kinds,
+    kind_lists_of,
+    surveys_of,
+)
+from zmqcluster.tools.monitoring.workers.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
 
 PEERS_MAX = 100
 OTHER = "other"

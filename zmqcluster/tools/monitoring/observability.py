@@ -44,8 +44,8 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
 
     if enabled:
         with needs_extra("opentelemetry"):
-            from zmqcluster.tools.monitoring.bus_tracer import BusTracer
-            from zmqcluster.tools.monitoring.work_tracer import WorkTracer
+            from zmqcluster.tools.monitoring.opentelemetry import BusTracer
+            from zmqcluster.tools.monitoring.workers.work_tracer import WorkTracer
         set_tracer(BusTracer(provider))
         tracing.trace_with(WorkTracer(provider))
     else:

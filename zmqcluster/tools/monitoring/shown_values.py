@@ -1,4 +1,4 @@
-"""ShownValues: decides what a node reveals of a worker's values. Every value of a worker's page passes through it.
+"""What a node reveals of values and error texts to an operator. Every value of a worker's page passes ``ShownValues``.
 
 Rule: without the setting ``inspect_values`` no value is decoded, and an error is reduced to the name of its class.
 """
@@ -6,21 +6,24 @@ Rule: without the setting ``inspect_values`` no value is decoded, and an error i
 import json
 import re
 from collections.abc import Callable
+from dataclasses import fields, is_dataclass
 from typing import Any
 
 from zmqcluster.errors import DecodeError
 from zmqcluster.native.annotations import signature
+from zmqcluster.native.shapes.custom_shape import ENCODED
 from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.support.constants import MASK
 from zmqcluster.support.secret_text import is_secret_name, masked_text
 from zmqcluster.support.shown_text import encodable
-from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value
 from zmqcluster.values.plain import CLASS
 
 VALUE_BYTES_MAX = 64 * 1024  # a larger value would block the event loop while it is decoded
 TEXT_CHARS_MAX = 4_000
 ERROR_CLASS = re.compile(r"\w+(?=: )")
+
+UNNAMED = ("$fields", ENCODED)
 
 
 def sendable(text: str) -> str:
@@ -93,3 +96,26 @@ def written(value: object) -> str:
         return f"{{{', '.join(f'{written(name)}: {written(part)}' for name, part in value.items())}}}"
     fields = ", ".join(f"{name}={written(part)}" for name, part in value.items() if name != CLASS)
     return f"{str(value[CLASS]).rpartition(':')[2]}({fields})"
+
+
+# --- masking of secrets
+#
+# A secret is recognised by its type (those of pydantic, see readable_state.py), by the name under which it is stored,
+# or by its place in a text, such as the password of a URL. Source: SafeExceptionReporterFilter of Django.
+
+
+def masked(value: Any) -> Any:
+    """Return a result of ``readable_value`` without its secrets, in the types of JSON."""
+    if is_dataclass(value) and not isinstance(value, type):
+        value = {"$class": type(value).__name__} | {each.name: getattr(value, each.name) for each in fields(value)}
+    if isinstance(value, dict):
+        # UNNAMED parts were saved without their names, so any of them may be a secret.
+        return {
+            masked_text(str(name)): MASK if name in UNNAMED or is_secret_name(name) else masked(part)
+            for name, part in value.items()
+        }
+    if isinstance(value, list | tuple | set | frozenset):
+        parts = [masked(part) for part in value]
+        is_pair = len(parts) == 2 and is_secret_name(parts[0]) and " " not in parts[0]  # such as an HTTP header
+        return [parts[0], MASK] if is_pair else parts
+    return value if value is None or isinstance(value, int | float) else masked_text(str(value))

@@ -7,16 +7,22 @@ Invariant: a process is in one branch at most; a child that does not run has a b
 """
 
 import asyncio
+import heapq
 from collections.abc import Iterable
 from itertools import islice
+from operator import attrgetter
 from typing import Any
 
+from zmqcluster.cluster.replica_keys import SUPERVISORS
 from zmqcluster.core import current_scheduler, message
 from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
+lazy from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+lazy from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 lazy from zmqcluster.otp.supervision.child_table import ChildInfo
+lazy from zmqcluster.otp.supervisor import Supervisor
 
 CHUNK = 2_000  # processes read in one turn of the event loop: a millisecond or two
 
@@ -118,11 +124,6 @@ class TreeBuilder:
 
     def _children(self, pid: Pid) -> tuple[list[ChildInfo], int]:
         """Return the first children, up to the limit, and the number of all."""
-        # Supervisors are slow to import, and most nodes are not asked.
-        from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
-        from zmqcluster.otp.supervision.child_table import ChildInfo
-        from zmqcluster.otp.supervisor import Supervisor
-
         server = self._server(pid)
         if isinstance(server, Supervisor | DynamicSupervisor):
             try:
@@ -132,10 +133,9 @@ class TreeBuilder:
         if hasattr(server, "unlisted_count"):  # a shard
             return [], server.unlisted_count()
         started = self._started.get(pid, [])
-        id_of = getattr(server, "child_id_of", lambda _: None)  # of a cluster supervisor
-        return [ChildInfo(id_of(each) or "", each, "running", "") for each in started[: self._children_max]], len(
-            started
-        )
+        id_of = getattr(server, "child_id_of", lambda _: None)  # only a cluster supervisor has this method
+        children = [ChildInfo(id_of(each) or "", each, "running", "") for each in started[: self._children_max]]
+        return children, len(started)
 
     def _is_supervisor(self, pid: Pid) -> bool:
         return bool(getattr(self._server(pid), "is_supervisor", False))
@@ -150,3 +150,44 @@ def label_text(label: Any) -> str:
         return encodable(str(label))
     except Exception as error:
         return f"<{type(label).__qualname__}, whose str raised {error!r}>"
+
+
+# --- search for children of the cluster supervisors by a part of their ids
+
+
+@message(tag="inspect.child")
+@frozen
+class ChildPlace:
+    """Says where a child of a cluster supervisor runs, as returned by ``inspect.find_children``.
+
+    Attributes:
+        scope: The scope of the cluster supervisor.
+        id: The id of the child.
+        node: The node on which the child runs.
+        state: The child's state, such as ``"running"``.
+    """
+
+    scope: str
+    id: str
+    node: str
+    state: str
+
+
+async def find_children(text: str, count: int) -> list[ChildPlace]:
+    """Search the children of this node's cluster supervisors, and return the matches, sorted by scope and id. Shards
+    and the workers in them are not included.
+
+    Args:
+        text: The text that an id must contain. Case is ignored.
+        count: Maximum number of results.
+    """
+    found: list[ChildPlace] = []
+    for scope, supervisor in SUPERVISORS.items(current_scheduler().node_local):
+        child_ids = supervisor.requests.child_ids()
+        for first in range(0, len(child_ids), CHUNK):
+            matching = [each for each in child_ids[first : first + CHUNK] if text.lower() in each.lower()]
+            matching = [each for each in matching if not each.startswith(SHARD_PREFIX)]
+            found += [ChildPlace(scope, *row) for row in map(supervisor.requests.find, matching) if row is not None]
+            found = heapq.nsmallest(count, found, key=attrgetter("scope", "id"))
+            await asyncio.sleep(0)
+    return found

@@ -18,7 +18,7 @@ from zmqcluster.durable.workers.starter import WorkerStarter
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
-from zmqcluster.tools.monitoring import worker_requests
+from zmqcluster.tools.monitoring.workers import answers
 
 KIND, SHARDS = "test kilns", 32
 KEYS = [f"kiln {number}" for number in range(24)]
@@ -196,10 +196,10 @@ def test_shards_that_do_not_run_start_for_their_alarms_jobs_and_letters(cluster:
 
 def test_the_command_call_reaches_a_worker_in_a_shard(cluster: Simulation) -> None:
     for name in "ab":
-        load = partial(worker_requests._call, Key(KIND, "x"), "load", ("0.0",), {}, True, 5.0)
+        load = partial(answers._call, Key(KIND, "x"), "load", ("0.0",), {}, True, 5.0)
         cluster.run_on(name, load)
         cluster.run_ms(50)
-        read = partial(worker_requests._call, Key(KIND, "x"), "read", (), {}, False, 5.0)
+        read = partial(answers._call, Key(KIND, "x"), "read", (), {}, False, 5.0)
         assert "reply" in cluster.run_on(name, read)
     assert cluster.run_on("a", kilns["x"].read) == 2
 

@@ -14,7 +14,7 @@ from zmqcluster.durable.limits.settings import key_of_limit
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.tools.commands import chosen_store
 from zmqcluster.tools.commands.workers import forget, limits, repair_letters
-from zmqcluster.tools.monitoring.open_work import unasked_backlog
+from zmqcluster.tools.monitoring.workers import saved_limit
 
 
 @pytest.fixture
@@ -137,6 +137,6 @@ def test_only_so_many_letters_are_read_for_the_backlog(command, terminal, monkey
         for key in "abc":
             await reports[key].write.start.enqueue()
 
-    monkeypatch.setattr(unasked_backlog, "READ_MAX", 2)
+    monkeypatch.setattr(saved_limit, "READ_MAX", 2)
     assert command(children=[], first=enqueue, store="new") == 0 and rows(terminal) == ["desks stalled 0 2"]
     assert "a backlog may be longer" in terminal.err

@@ -8,7 +8,7 @@ from zmqcluster.tools.dashboard.bus_history import FLOWS_SHOWN, TOPICS_SHOWN
 from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.dashboard.view import SAMPLES_MAX
 from zmqcluster.tools.monitoring.traffic.report import Count, LinkState, NodeTraffic, ScopeTraffic, Subscribed
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot
 
 OVEN = "oven-client-11-00000a@10.0.0.1"
 KILN = "kiln-client-12-00000b@10.0.0.1"

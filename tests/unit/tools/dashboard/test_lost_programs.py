@@ -10,8 +10,8 @@ from zmqcluster.tools.dashboard.cluster_history import ClusterHistory
 from zmqcluster.tools.dashboard.merged_events import EVENTS_MAX
 from zmqcluster.tools.dashboard.view import GONE_MS
 from zmqcluster.tools.monitoring.recent_events import Event
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import UNKNOWN_S, CountedQueue, QueueReport, StoreCounts
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot
 
 A, B = NAMES[:2]
 STEADY = "steady-client-1-000000@h"

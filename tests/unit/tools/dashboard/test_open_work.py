@@ -19,8 +19,8 @@ from zmqcluster.tools.commands import chosen_store
 from zmqcluster.tools.dashboard.watch import OpenWork
 from zmqcluster.tools.monitoring import inspect, top
 from zmqcluster.tools.monitoring.metrics import METRICS
-from zmqcluster.tools.monitoring.open_work import survey, surveys
-from zmqcluster.tools.monitoring.open_work.repair_commands import job_commands
+from zmqcluster.tools.monitoring.workers import surveys
+from zmqcluster.tools.monitoring.workers.repair_commands import job_commands
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def scrape(cluster):
 @pytest.mark.parametrize("has_index", [True, False])
 def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, has_index):
     if not has_index:
-        monkeypatch.setattr(survey.JobIndex, "check", AsyncMock(side_effect=zc.IndexNotReady("kind", "jobs", "a test")))
+        monkeypatch.setattr(surveys.JobIndex, "check", AsyncMock(side_effect=zc.IndexNotReady("kind", "jobs", "a test")))
     cluster.run_on("a", lambda: start("suspended"))
     assert headline(cluster) == ["All is well:"]
     fill(cluster)
@@ -90,7 +90,7 @@ def test_all_is_not_well_while_the_jobs_cannot_be_counted(cluster, monkeypatch, 
         raise OSError
 
     assert headline(cluster) == ["All is well:"]
-    monkeypatch.setattr(survey.Survey, "read", read)
+    monkeypatch.setattr(surveys.Survey, "read", read)
     cluster.run_ms(60_000)
     assert headline(cluster) == [f"The jobs and mail of {KIND} are unknown:"]
     [late] = [each for each in METRICS if each.name == "zmqcluster_work_count_late_seconds"]
@@ -106,7 +106,7 @@ async def test_the_kinds_of_an_old_or_silent_node_are_unknown(node):
 
 @pytest.mark.parametrize("allows_values", [False, True])
 def test_pages_have_the_first_jobs_and_error_texts_only_if_allowed(cluster, monkeypatch, allows_values):
-    monkeypatch.setattr(survey, "SHOWN_MAX", 1)
+    monkeypatch.setattr(surveys, "SHOWN_MAX", 1)
     cluster.node("b").inspect_values = allows_values
     fill(cluster)
     groups = ask(cluster, "/jobs")["kinds"][0]["groups"]

@@ -10,7 +10,7 @@ import pytest
 from zmqcluster.errors import ConfigError
 from zmqcluster.network.transport.name_lock import NameLock
 from zmqcluster.network.transport.run_directory import RunDirectories
-from zmqcluster.tools.monitoring.host_nodes import HostRow, list_nodes, nodes_table
+from zmqcluster.tools.monitoring.node_lists import HostRow, list_nodes, nodes_table
 from zmqcluster.tools.monitoring.node_overview import Overview, PeerOverview
 
 NAME = "orders@127.0.0.1:7101"

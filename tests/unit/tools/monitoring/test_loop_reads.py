@@ -11,15 +11,15 @@ import zmqcluster as zc
 from tests.support.node_process import free_name
 from zmqcluster.core import current_scheduler
 from zmqcluster.tools.monitoring.metrics import METRICS, Sample
-from zmqcluster.tools.monitoring.traffic import loop_reads, series
-from zmqcluster.tools.monitoring.traffic.loop_reads import read_safely
+from zmqcluster.tools.monitoring.traffic import series
+from zmqcluster.tools.monitoring.traffic.series import read_safely
 
 
 @pytest.fixture
 def background(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[zc.Background]:
     monkeypatch.setenv("ZMQCLUSTER_RUN_DIR", str(tmp_path))
-    monkeypatch.setattr(loop_reads, "IS_FREE_THREADED", True)
-    monkeypatch.setattr(loop_reads, "ANSWER_S_MAX", 60)
+    monkeypatch.setattr(series, "IS_FREE_THREADED", True)
+    monkeypatch.setattr(series, "ANSWER_S_MAX", 60)
     with zc.Background(name=free_name("scraped"), cookie="of this test alone") as background:
         yield background
 
@@ -65,7 +65,7 @@ def test_blocked_loop_is_asked_once_and_again_when_it_runs(background: zc.Backgr
     node.scheduler.loop.call_soon_threadsafe(may_resume.wait)
     try:
         with monkeypatch.context() as impatient:
-            impatient.setattr(loop_reads, "ANSWER_S_MAX", 0.01)
+            impatient.setattr(series, "ANSWER_S_MAX", 0.01)
             assert read_safely(node, lambda: reads.append("first")) is None
         assert read_safely(node, lambda: reads.append("second")) is None
     finally:

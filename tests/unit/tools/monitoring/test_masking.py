@@ -4,7 +4,7 @@ import pytest
 
 from zmqcluster.support.constants import MASK
 from zmqcluster.support.secret_text import is_secret_name, masked_text
-from zmqcluster.tools.monitoring.masking import masked
+from zmqcluster.tools.monitoring.shown_values import masked
 
 
 @pytest.mark.parametrize("name", ["password", "db_password2", "apiKey", "X-API-Key", "secretValue", "access_token"])

@@ -6,8 +6,8 @@ import zmqcluster as zc
 from tests.support.running import run
 from zmqcluster.core import current_scheduler
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.tools.monitoring.open_work import overdue_work
-from zmqcluster.tools.monitoring.open_work.surveys import surveys_of
+from zmqcluster.tools.monitoring.workers import surveys
+from zmqcluster.tools.monitoring.workers.surveys import surveys_of
 
 KIND = "overdue pollers"
 
@@ -26,7 +26,7 @@ class Poller(zc.GenServer, durable=KIND):
 
 
 def test_busy_workers_do_not_hide_an_alarm_that_keeps_failing(monkeypatch):
-    monkeypatch.setattr(overdue_work, "STATES_MAX", 4)
+    monkeypatch.setattr(surveys, "STATES_MAX", 4)
     pollers = zc.Workers(Poller)
 
     async def main():

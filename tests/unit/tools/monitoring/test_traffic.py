@@ -21,7 +21,6 @@ from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.prometheus import exposition
 from zmqcluster.tools.monitoring.traffic.collect import collect, measure
 from zmqcluster.tools.monitoring.traffic.findings import findings
-from zmqcluster.tools.monitoring.traffic.program_names import program_names
 from zmqcluster.tools.monitoring.traffic.report import (
     HAS_LEFT,
     NO_INSPECTOR,
@@ -31,8 +30,7 @@ from zmqcluster.tools.monitoring.traffic.report import (
     Subscribed,
 )
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.traffic.summary import summarize
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot, program_names, summarize
 
 pubsub = zc.PubSub("plant")
 

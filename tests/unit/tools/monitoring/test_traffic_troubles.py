@@ -14,7 +14,7 @@ import zmqcluster as zc
 from tests.unit.tools.monitoring.test_traffic import cluster, exported, look, publish, read
 from zmqcluster.testing import Simulation
 from zmqcluster.tools.commands.topics import Tables
-from zmqcluster.tools.monitoring.top_traffic import traffic_lines
+from zmqcluster.tools.monitoring.top import traffic_lines
 from zmqcluster.tools.monitoring.traffic.collect import traffic_at
 from zmqcluster.tools.monitoring.traffic.findings import findings
 from zmqcluster.tools.monitoring.traffic.rows import Summary

@@ -10,9 +10,9 @@ from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.open_store import open_store
 from zmqcluster.stores.row_store import Letter, RowChange, RowWrites
 from zmqcluster.stores.store import Change, Key
-from zmqcluster.tools.monitoring.open_work import waiting_mail
-from zmqcluster.tools.monitoring.open_work.survey import KindList
-from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, PARKED, QUEUED, WaitingMail
+from zmqcluster.tools.monitoring.workers import waiting_mail
+from zmqcluster.tools.monitoring.workers.surveys import KindList
+from zmqcluster.tools.monitoring.workers.waiting_mail import DELAYED, HELD, OVERDUE, PARKED, QUEUED, WaitingMail
 
 KIND = "hooks"
 NOW_MS = 1_800_000_000_000

@@ -23,7 +23,7 @@ from zmqcluster.durable.jobs import pool
 from zmqcluster.durable.state.tracing import Destination
 from zmqcluster.stores.store import Key
 from zmqcluster.testing import SimulatedStore, Simulation
-from zmqcluster.tools.monitoring import work_tracer
+from zmqcluster.tools.monitoring.workers import work_tracer
 
 KIND = "traced"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-"

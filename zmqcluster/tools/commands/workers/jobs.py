@@ -53,7 +53,7 @@ from zmqcluster.tools.commands.command import (
 from zmqcluster.tools.commands.selection import check_selection
 from zmqcluster.tools.commands.workers.readable import ended_fields, ended_lines, job_lines, unstarted_lines
 from zmqcluster.tools.commands.workers.repair_letters import POLL_S, WAIT_S, RepairLetters
-from zmqcluster.tools.monitoring.open_work.known_starts import TASKS, known_start, task_result
+from zmqcluster.tools.monitoring.workers.waiting_mail import TASKS, known_start, task_result
 
 REPAIRED_STATUS = {"retry": "failed", "accept": "waiting"}
 ENDED_MAX = 1_000  # in a listing without --status

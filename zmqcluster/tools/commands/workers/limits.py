@@ -33,10 +33,17 @@ from zmqcluster.tools.commands.command import (
 )
 from zmqcluster.tools.commands.workers.readable import job_lines
 from zmqcluster.tools.commands.workers.repair_letters import POLL_S, WAIT_S, RepairLetters
-from zmqcluster.tools.monitoring.open_work.saved_holder import SavedHolder, read_holders, read_reservations
-from zmqcluster.tools.monitoring.open_work.saved_limit import SavedLimit, limit_name, read_limit
-from zmqcluster.tools.monitoring.open_work.unasked_backlog import READ_MAX, UnaskedBacklog
 from zmqcluster.tools.monitoring.text_table import columns, count, duration
+from zmqcluster.tools.monitoring.workers.saved_limit import (
+    READ_MAX,
+    SavedHolder,
+    SavedLimit,
+    UnaskedBacklog,
+    limit_name,
+    read_holders,
+    read_limit,
+    read_reservations,
+)
 
 Override = tuple[dict[str, Any], list[str]]  # the arguments of LimitServer.override
 HEADER = ("LIMIT", "STATUS", "HOLDERS", "BACKLOG", "OLDEST WAIT", "SETTINGS")

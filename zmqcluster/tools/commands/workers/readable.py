@@ -20,8 +20,8 @@ from zmqcluster.errors import DecodeError
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.row_store import Letter, RowStore
 from zmqcluster.stores.store import Key, Store
-from zmqcluster.tools.monitoring.masking import masked
 from zmqcluster.tools.monitoring.readable_state import readable_value, shown
+from zmqcluster.tools.monitoring.shown_values import masked
 
 RESULT_LENGTH_MAX = 200  # of a job's result in the text; --json has the whole result
 LAST_MS = 253_402_300_799_000  # the last time that a datetime can have

@@ -1,7 +1,10 @@
 """Asks the nodes and clients of a cluster for their traffic. It only calls their inspectors."""
 
 import asyncio
+import json
+import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 from zmqcluster.core import call
@@ -16,22 +19,25 @@ from zmqcluster.errors import (
 from zmqcluster.exits import is_expected
 from zmqcluster.ids import NodeName, other_spelling
 from zmqcluster.network.node_identity import is_client_name
+from zmqcluster.network.transport.node_entry import list_entries
+from zmqcluster.network.transport.run_directory import BLOCKED_SUFFIX, RunDirectories, socket_path
 from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.runtime.current_node import node as own_node
+from zmqcluster.runtime.thread_stack import line_among
+from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring import inspect
-from zmqcluster.tools.monitoring.hidden_node import connect_to
+from zmqcluster.tools.monitoring.hidden_node import connect_to, with_unconnected_programs
 from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
-from zmqcluster.tools.monitoring.traffic.blocked_loop import explain_silence
-from zmqcluster.tools.monitoring.traffic.details import Details
-from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, NodeTraffic
+from zmqcluster.tools.monitoring.text_table import duration
+from zmqcluster.tools.monitoring.traffic.report import HAS_LEFT, NO_INSPECTOR, Details, NodeTraffic
 from zmqcluster.tools.monitoring.traffic.rows import Summary
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
 from zmqcluster.tools.monitoring.traffic.stored_queues import ConsumerReport, QueueReport
-from zmqcluster.tools.monitoring.traffic.summary import summarize
-from zmqcluster.tools.monitoring.unconnected_programs import with_unconnected_programs
+from zmqcluster.tools.monitoring.traffic.summary import Snapshot, summarize
 
 INTERVAL_S = 1.0
 TIMEOUT_S = 3.0
+
+UNKNOWN = "its event loop is blocked, or it is suspended: see its log"
 
 
 async def traffic_at(name: str, timeout_s: float = TIMEOUT_S) -> tuple[NodeTraffic, Details]:
@@ -55,7 +61,7 @@ async def add_queues(snapshot: Snapshot, stores: dict[str, dict[str, Any]], time
         try:
             answer = await call((inspect.NAME, name), ("stored queues and delays", timeout_s / 2), timeout_s=timeout_s)
         except (NoConnectionError, NoProcessError):
-            pass  # it has just ended, and its members with it
+            pass  # the node has just ended, and its members with it
         except ClusterError as error:
             is_ending = isinstance(error, ServerExited) and is_expected(error.reason)
             if not is_ending:
@@ -95,7 +101,7 @@ def _counting_nodes(stores: dict[str, dict[str, Any]]) -> list[str]:
 
 
 def add_server_faults(snapshot: Snapshot, stores: dict[str, dict[str, Any]]) -> None:
-    """Take them, and the publishers that wait, from the answers to ``store_at``."""
+    """Take the faults of servers, and the publishers that wait, from the answers to ``store_at``."""
     for name, store in stores.items():
         if name in snapshot.reports:
             snapshot.crashes[name] = [ServerCrashes(*each) for each in store.get("crashes", ())]
@@ -168,7 +174,7 @@ async def _add_unreached(snapshot: Snapshot, timeout_s: float) -> None:
 async def _unreached_by(name: str, timeout_s: float) -> dict[str, str]:
     try:
         return await inspect.at(name).unreached.within(timeout_s)()
-    except ClusterError:  # it has ended since its report
+    except ClusterError:  # the node has ended since its report
         return {}
 
 
@@ -199,3 +205,22 @@ async def _add_report(snapshot: Snapshot, name: str, known_to: str | None, timeo
 
 def _local_reason(name: str) -> str | None:
     return explain_silence(name) if own_node().run_directories() else None
+
+
+# --- why a program of this host runs and does not answer, from the ``BlockFile`` of its watchdog
+
+
+def explain_silence(node: str, *, without_file: str | None = UNKNOWN) -> str | None:
+    """Return the reason for a finding. None: ``node`` is not known to run on this host."""
+    run_dirs = RunDirectories()
+    pids = [entry.pid for entry in list_entries(run_dirs) if entry.is_alive and entry.name == node]
+    if not pids:
+        return None
+    for run_dir in run_dirs.paths:
+        with suppress(OSError, ValueError):  # there is no file, or it is just being written
+            block = json.loads(socket_path(run_dir, node, BLOCKED_SUFFIX).read_bytes())
+            line = line_among(reversed(block["calls"]))
+            if block["pid"] in pids and line is not None:
+                age_s = time.monotonic() - block["since_s"]
+                return f"its event loop has been blocked for {duration(age_s)}, and is at {encodable(line)}"
+    return without_file

@@ -9,8 +9,7 @@ from math import inf
 
 from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
-from zmqcluster.tools.monitoring.traffic.details import Gaps, Hang, Silence
-from zmqcluster.tools.monitoring.traffic.report import Subscribed
+from zmqcluster.tools.monitoring.traffic.report import Gaps, Hang, Silence, Subscribed
 from zmqcluster.tools.monitoring.traffic.stored_queues import QueueOverview
 
 

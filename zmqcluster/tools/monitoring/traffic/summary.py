@@ -3,17 +3,25 @@
 A link is counted where its messages arrive, because a queue or ``latest=True`` gets only a part of a topic.
 """
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import accumulate
 
 from zmqcluster.core import REQUEST_DURATIONS_S
+from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
-from zmqcluster.tools.monitoring.server_faults import DownChild
-from zmqcluster.tools.monitoring.traffic.details import Details, ScopeDetails, ServerDetails, SubscriptionDetails
-from zmqcluster.tools.monitoring.traffic.program_names import label_of, program_names
-from zmqcluster.tools.monitoring.traffic.report import Count, NodeTraffic, ScopeTraffic
+from zmqcluster.tools.monitoring.server_faults import DownChild, ServerCrashes
+from zmqcluster.tools.monitoring.traffic.report import (
+    Count,
+    Details,
+    NodeTraffic,
+    ScopeDetails,
+    ScopeTraffic,
+    ServerDetails,
+    SubscriptionDetails,
+)
 from zmqcluster.tools.monitoring.traffic.rows import (
     FilterRow,
     Flow,
@@ -24,8 +32,37 @@ from zmqcluster.tools.monitoring.traffic.rows import (
     Summary,
     TopicRow,
 )
-from zmqcluster.tools.monitoring.traffic.snapshot import Snapshot
-from zmqcluster.tools.monitoring.traffic.stored_queues import StoredQueueRow, queue_overview
+from zmqcluster.tools.monitoring.traffic.stored_queues import (
+    ConsumerReport,
+    QueueReport,
+    StoredQueueRow,
+    queue_overview,
+)
+
+CLIENT_NAME = re.compile(r"(?:([^@]+)-)?client-(\d+)-[0-9a-f]{6}@")
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """What the nodes of a cluster have reported at one moment, all by node.
+
+    ``silent`` says why each other node has not answered; for ``unreached`` see ``Summary``.
+    """
+
+    reports: dict[str, NodeTraffic]
+    silent: dict[str, str]
+    details: dict[str, Details] = field(default_factory=dict)
+    unreached: dict[str, str] = field(default_factory=dict)
+    queues: dict[str, QueueReport] = field(default_factory=dict)
+    delayed: dict[str, list[tuple[str, str, int]]] = field(default_factory=dict)  # scope, queue and count
+    unknown_stores: dict[str, str] = field(default_factory=dict)  # see ``QueueOverview``
+    store_files: dict[str, str] = field(default_factory=dict)  # of the nodes that have a SQLite store
+    consumers: dict[str, list[ConsumerReport]] = field(default_factory=dict)
+    enqueued: dict[str, set[tuple[str, str]]] = field(default_factory=dict)  # all scopes with topics, where known
+    crashes: dict[str, list[ServerCrashes]] = field(default_factory=dict)
+    stalls: dict[str, list[Stall]] = field(default_factory=dict)
+    droppable: dict[str, set[tuple[str, int]]] = field(default_factory=dict)  # see ``droppable_backlogs``
+    down_children: dict[str, list[DownChild]] = field(default_factory=dict)
 
 
 class Durations:
@@ -373,3 +410,29 @@ def _add_flow(total: Flow, flow: Flow) -> None:
     total.size_bytes += flow.size_bytes
     total.per_s += flow.per_s
     total.bytes_per_s += flow.bytes_per_s
+
+
+# --- the names of nodes for people
+
+
+def label_of(node: str) -> str | None:
+    """Return the name that a client has given to its Bus."""
+    client = CLIENT_NAME.match(node)
+    if client is None:
+        return None
+    return client[1]
+
+
+def program_names(nodes: Iterable[str]) -> dict[str, str]:
+    """Return the shortest unique name of each node: ``camera``, ``grader[4711]`` with its pid, or the full name."""
+    choices = {}
+    for node in sorted(set(nodes)):
+        client = CLIENT_NAME.match(node)
+        if client is None:
+            choices[node] = [node.partition("@")[0]]
+        elif client[1] is None:
+            choices[node] = [f"client[{client[2]}]"]
+        else:
+            choices[node] = [client[1], f"{client[1]}[{client[2]}]"]
+    uses = Counter(name for names in choices.values() for name in names)
+    return {node: next((name for name in names if uses[name] == 1), node) for node, names in choices.items()}

@@ -8,8 +8,7 @@ from zmqcluster.durable.once.once import SKIPPED_CALLS
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
 from zmqcluster.support.own_command import own_command
-from zmqcluster.tools.monitoring.open_work.known_starts import known_start
-from zmqcluster.tools.monitoring.open_work.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED
+from zmqcluster.tools.monitoring.workers.waiting_mail import DELAYED, HELD, OVERDUE, QUEUED, known_start
 
 Commands = list[list[str]]
 REPAIRS = {"failed": "retry", "held": "accept"}

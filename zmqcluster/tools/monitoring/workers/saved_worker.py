@@ -39,10 +39,10 @@ from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.row_store import Letter, RowStore, Stage
 from zmqcluster.stores.store import Key, Saved
-from zmqcluster.tools.monitoring.open_work.known_starts import known_start
-from zmqcluster.tools.monitoring.open_work.repair_commands import job_commands, letter_commands
 from zmqcluster.tools.monitoring.readable_state import is_internal
 from zmqcluster.tools.monitoring.shown_values import ShownValues, sendable
+from zmqcluster.tools.monitoring.workers.repair_commands import job_commands, letter_commands
+from zmqcluster.tools.monitoring.workers.waiting_mail import known_start
 
 Fields = dict[str, Any]
 

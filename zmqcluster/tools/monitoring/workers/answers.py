@@ -3,7 +3,7 @@
     ("store",)                      the node's commits and backlog, and its KindCounts: see worker_counts.py
     ("instance", kind, key)         whether the worker runs here, its shard, and its last crash here
     ("saved", kind, key)            see saved_worker.py
-    ("work counts", kind, ...)      its jobs and mail, also as "work lists": see open_work/answers.py
+    ("work counts", kind, ...)      its jobs and mail, also as "work lists": see surveys.py
     ("work kinds",)                 the kinds in the store, if the answer to "store" has said "surveys_any"
     ("find", text)                  the saved workers with this key, or KIND/KEY
     ("call text", kind, key, ...)   calls the worker, as a handle of ``Workers`` does: see typed_arguments.py
@@ -15,10 +15,12 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from typing import Any
+from typing import Any, cast
 
 from zmqcluster.cluster.registry.handle import ClusterRegistry
 from zmqcluster.core import STATE_WRITER, CallMethod, CastMethod, current_scheduler
+from zmqcluster.durable.indexes.maintenance import hosted_classes
+from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.durable.state.state_writer import StateWriter, current_writer
 from zmqcluster.durable.workers.call import WorkerCall
 from zmqcluster.durable.workers.directory import SwitchingLayout
@@ -29,22 +31,36 @@ from zmqcluster.durable.workers.waker import WAKERS
 from zmqcluster.errors import ClusterError, NoProcessError, NoSuchMethod, UsageError
 from zmqcluster.native.annotations import signature
 from zmqcluster.native.codec import encode_noted
+from zmqcluster.otp.gen_server import GenServer
 from zmqcluster.runtime.current_node import node
+from zmqcluster.stores.row_store import RowStore
 from zmqcluster.stores.store import Key
 from zmqcluster.support.secret_text import masked_text
-from zmqcluster.tools.monitoring.open_work.answers import incidents_count, work_counts, work_kinds, work_lists
-from zmqcluster.tools.monitoring.open_work.surveys import hosted_kinds
 from zmqcluster.tools.monitoring.recent_events import RECENT_EVENTS
-from zmqcluster.tools.monitoring.saved_worker import load_saved, saved_worker
 from zmqcluster.tools.monitoring.shown_values import ShownValues, sendable
 from zmqcluster.tools.monitoring.typed_arguments import refusal, typed_arguments
 from zmqcluster.tools.monitoring.worker_counts import kind_counts
+from zmqcluster.tools.monitoring.workers.repair_commands import commands_for_all, limit_commands
+from zmqcluster.tools.monitoring.workers.saved_limit import SavedHolder, SavedLimit, read_holders
+from zmqcluster.tools.monitoring.workers.saved_worker import load_saved, saved_worker, shown_job, shown_letter
+from zmqcluster.tools.monitoring.workers.surveys import (
+    SHOWN_MAX,
+    Overdue,
+    Survey,
+    hosted_kinds,
+    kind_lists_of,
+    surveys_of,
+)
+from zmqcluster.tools.monitoring.workers.waiting_mail import MAIL_STATUSES
 from zmqcluster.values.converter import Misfit
 
 log = logging.getLogger("zmqcluster.node")
 
 Fields = dict[str, Any]
 READ_S_MAX = 3.0
+
+COUNTS_WAIT_S, LISTS_WAIT_S = 0.3, 2.0
+COUNTING = "they are being counted"
 
 
 async def answer(request: tuple[Any, ...]) -> Fields:
@@ -221,3 +237,92 @@ async def _call(
         return {"remarks": remarks}
     reply = await WorkerCall(starter, method.bind(via)).within(limit_s)(*arguments, **keywords)
     return {"reply": encode_noted(reply)[0], "remarks": remarks}
+
+
+# --- open work
+
+
+def incidents_count(kind: str) -> int:
+    """Return how often a job of this node has failed or was held, or a letter was parked."""
+    node_local = current_scheduler().node_local
+    jobs, waker = node_local.get(NODE_JOBS), node_local.get(WAKERS, {}).get(kind)
+    of_jobs = 0 if jobs is None else jobs.events[kind, "failed"] + jobs.events[kind, "waiting"]
+    return of_jobs + (0 if waker is None else waker.parked_count)
+
+
+async def work_kinds() -> Fields:
+    """Return the kinds in the store. Some may have work, and no node that runs it."""
+    lists = kind_lists_of(current_scheduler())
+    await lists.refresh(COUNTS_WAIT_S)
+    if lists.last is None:
+        return {"problem": lists.problem or COUNTING}
+    return {"stored": lists.last.kinds, "age_s": lists.age_s}
+
+
+async def work_counts(kind: str, incidents: int) -> Fields:
+    """``tries`` is the highest number among the first retrying jobs."""
+    survey, fields = await _last(kind, incidents, COUNTS_WAIT_S)
+    if survey is not None:
+        fields |= {"counts": survey.counts, "tries": max((job.tries for _, job in survey.jobs["retrying"]), default=0)}
+        fields["lower_bounds"] = survey.lower_bounds
+        fields["killers"] = {status: killer._asdict() for status, killer in survey.killers.items()}
+        fields["limit"] = survey.limit and _shown_limit(survey.limit)
+    return fields
+
+
+async def work_lists(kind: str, incidents: int) -> Fields:
+    """Return a group for each status that occurs, with its first jobs or letters."""
+    survey, fields = await _last(kind, incidents, LISTS_WAIT_S)
+    if survey is None:
+        return fields
+    values = _values_of(kind)
+    items = {
+        status: [{"key": name, **shown_job(Key(kind, name), job, values)} for name, job in jobs]
+        for status, jobs in survey.jobs.items()
+    }
+    store = cast("RowStore", current_writer().store)
+    items["overdue"] = [_shown_overdue(each, values) for each in survey.overdue]
+    for status in filter(survey.counts.get, MAIL_STATUSES):
+        letters = await survey.mail.first_letters(store, status, SHOWN_MAX)
+        items[status] = [{"key": each.to.name, **await shown_letter(each, values)} for each in letters]
+    groups = {
+        status: {"count": count, "items": items[status], "commands": commands_for_all(kind, status)}
+        for status, count in survey.counts.items()
+        if count
+    }
+    if (limit := survey.limit) is not None:
+        holders = [_shown_holder(each) for each in await read_holders(store, limit.name, SHOWN_MAX)]
+        fields["limit"] = {**_shown_limit(limit), "items": holders, "commands": limit_commands(limit.name)}
+    return {**fields, "groups": groups, "lower_bounds": survey.lower_bounds, "hidden_by": values.hidden_by}
+
+
+def _values_of(kind: str) -> ShownValues:
+    """A class decides whether its values and errors are shown, so they are hidden on a node without it."""
+    classes = hosted_classes().get(kind)
+    return ShownValues(classes[-1].cls if classes else GenServer, is_allowed=bool(classes) and node().inspect_values)
+
+
+def _shown_overdue(work: Overdue, values: ShownValues) -> Fields:
+    job = work.job and shown_job(work.key, work.job, values)
+    return {"key": work.key.name, "job": job, "alarm": work.alarm and work.alarm._asdict()}
+
+
+def _shown_limit(limit: SavedLimit) -> Fields:
+    plain = {name: getattr(limit, name) for name in ("name", "status", "holders", "backlog", "oldest_wait_s")}
+    return {**plain, "settings": limit.shown_settings()}
+
+
+def _shown_holder(holder: SavedHolder) -> Fields:
+    values = _values_of(holder.kind)
+    job = holder.job and shown_job(Key(holder.kind, holder.key), holder.job, values)
+    group = "" if values.hidden_by else holder.group
+    return {**holder._asdict(), "step": sendable(holder.step), "group": group, "job": job}
+
+
+async def _last(kind: str, incidents: int, wait_s: float) -> tuple[Survey | None, Fields]:
+    surveys = surveys_of(current_scheduler(), kind)
+    surveys.on_incidents(incidents)
+    await surveys.refresh(wait_s)
+    if surveys.last is None or surveys.is_outdated:
+        return None, {"problem": surveys.problem or COUNTING}
+    return surveys.last, {"age_s": surveys.age_s}

@@ -11,6 +11,7 @@ because the peer logs it.
 
 import asyncio
 import errno
+import re
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
@@ -18,7 +19,8 @@ from itertools import count
 from typing import Any, Final
 
 from zmqcluster import telemetry
-from zmqcluster.core import message
+from zmqcluster.cluster.replica_keys import STRONG_REGISTRIES
+from zmqcluster.core import current_scheduler, message
 from zmqcluster.errors import ClusterError, ConfigError, ConnectionFailed
 from zmqcluster.ids import NodeName
 from zmqcluster.network.node_identity import is_client_name
@@ -31,6 +33,7 @@ from zmqcluster.runtime.connections.network import dial_endpoints
 from zmqcluster.runtime.current_node import connect, node
 from zmqcluster.support.constants import DEFAULT_PORT
 from zmqcluster.support.frozen import frozen
+lazy from zmqcluster.cluster.strong_registry import StrongRegistry
 
 CONNECT_S_MAX = 9.0  # a node that cannot dial back reports this after its set-up time, 7 s
 ANSWER_S_MAX = 2.0
@@ -76,6 +79,10 @@ UNREACHABLE = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM,
 ZMTP_SIGNATURE = b"\xff\x00\x00\x00\x00\x00\x00\x00\x01\x7f"  # its length may be any. Source: RFC 37
 HTTP_REQUEST = b"GET / HTTP/1.0\r\n\r\n"
 _numbers = count(1)
+
+# The random suffixes of a ReplicaSet and its pod. Source: Kubernetes's SafeEncodeString, without vowels.
+DRAWN = "[bcdfghjklmnpqrstvwxz2456789]"
+DEPLOYMENT_POD = re.compile(rf"-{DRAWN}{{8,10}}-{DRAWN}{{5}}(?=[.@:]|$)")
 
 
 @message(tag="inspect.diagnosis")
@@ -323,3 +330,35 @@ async def _check_voters(
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
+
+
+# --- this node's strong registries: why they may refuse names, or grant one twice
+#
+# This reads what the node knows already, and sends no message.
+
+
+def voter_problems() -> list[str]:
+    """Return what is wrong with the voters of each strong registry of this node."""
+    found = STRONG_REGISTRIES.items(current_scheduler().node_local)
+    return [f"strong registry {scope!r}: {problem}" for scope, held in found for problem in _problems(scope, held)]
+
+
+def _problems(scope: str, held: Any) -> Iterator[str]:
+    state, own = StrongRegistry(scope).state(), held.strong.node
+    for voter in state.voters:
+        if DEPLOYMENT_POD.search(voter):
+            yield f"the voter {voter} is a pod of a Deployment, whose next pod has another name: use a StatefulSet"
+    for peer, voters in held.strong.other_voters.items():
+        differing = len(set(voters) ^ set(held.strong.voters))
+        is_complete = voters and held.strong.voters
+        rule = f"{differing} differ, and only one may while you change them" if is_complete else "every node needs them"
+        yield f"the voters of {own} are {_listed(held.strong.voters)}, those of {peer} are {_listed(voters)}: {rule}"
+    if not state.has_majority and held.strong.leases.outside_voter is not None:
+        yield f"etcd does not answer {own}: {held.strong.leases.outside_voter.problem}"
+    elif not state.has_majority:
+        silent = [voter for voter in state.voters if voter not in state.heard]
+        yield f"only {len(state.heard)} of {len(state.voters)} voters answer {own}, not {_listed(silent)}"
+
+
+def _listed(voters: tuple[str, ...] | list[str]) -> str:
+    return ", ".join(voters) or "not given"

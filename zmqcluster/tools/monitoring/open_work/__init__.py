@@ -1,1 +1,0 @@
-"""Open work: the jobs, alarms and letters of a kind that wait, are overdue or have failed, as the store has them."""
