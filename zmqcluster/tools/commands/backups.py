@@ -27,6 +27,8 @@ from zmqcluster.support.system.threads import ThreadExecutor
 from zmqcluster.tools.commands.chosen_store import store_of_settings
 from zmqcluster.tools.commands.command import DONE, FAILED, Command, Options, print_remark, print_text
 from zmqcluster.tools.monitoring.readable_state import is_internal
+lazy from zmqcluster.stores.postgres import backup as postgres_backup
+lazy from zmqcluster.stores.sqlite import backup as sqlite_backup
 
 SQLITE_START = b"SQLite format 3\0"
 OTHER_FILES = {  # by their first bytes
@@ -56,8 +58,6 @@ def _back_up(options: Options) -> None:
     for taken in (file, Path(f"{file}-wal")):
         if taken.exists():
             raise ConfigError(f"{taken} exists, and a backup overwrites nothing: name a new file")
-    from zmqcluster.stores.sqlite import backup as sqlite_backup  # slow to import
-
     contents = BackupContents()
     with closing(module.read_rows(store)) as rows:
         sqlite_backup.write_backup(file, contents.count(rows))
@@ -65,8 +65,6 @@ def _back_up(options: Options) -> None:
 
 
 def _restore(options: Options) -> None:
-    from zmqcluster.stores.sqlite import backup as sqlite_backup  # slow to import
-
     file, (module, store) = _file_of(options), _store_of(options)
     _check_backup(file)
     if isinstance(store, Path) and store.exists() and store.samefile(file):
@@ -118,11 +116,7 @@ def _store_of(options: Options) -> tuple[Any, Any]:
     name = _name_of_store(options)
     path = getattr(open_store(name), "path", None)
     if path is not None:
-        from zmqcluster.stores.sqlite import backup as sqlite_backup
-
         return sqlite_backup, path
-    from zmqcluster.stores.postgres import backup as postgres_backup  # needs the extra zmqcluster[postgres]
-
     return postgres_backup, postgres_conninfo(name)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.tools.commands.command import Command, Options
+lazy from zmqcluster.demo.program import run_demo
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -19,11 +20,9 @@ def _configure(options: argparse.ArgumentParser) -> None:
 
 
 def _perform(options: Options) -> int:
-    """Run the demo. It is a program that uses the whole package, so it is imported only here."""
+    """Run the demo. It is a program that uses the whole package, so it is imported lazily."""
     if options.rate is not None and not math.isfinite(options.rate):
         raise ConfigError(f"--rate takes a number of donations per second, not {options.rate}")
-    from zmqcluster.demo.program import run_demo  # imports most of the package
-
     return run_demo(options.file, options.rate, options.store)
 
 

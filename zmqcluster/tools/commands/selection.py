@@ -13,6 +13,7 @@ from typing import Any
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Key, Store
 from zmqcluster.tools.commands.command import Options
+lazy from zmqcluster.stores.row_store import row_store_of
 
 END_OF_OPTIONS = "--"
 PLAIN = "\0"  # put before a word that argparse would misread. No argument of a process has this character
@@ -79,7 +80,5 @@ async def _exists(store: Store, key: Key) -> bool:
     (saved,) = await store.load([key])
     if saved.state is not None:
         return True
-    from zmqcluster.stores.row_store import row_store_of  # ``node`` does not need it
-
     rows = await row_store_of(store)
     return rows is not None and await anext(rows.letters(*key), None) is not None

@@ -9,6 +9,7 @@ from zmqcluster.tools.commands.chosen_cluster import security_to_watch
 from zmqcluster.tools.commands.command import EVERY_S, Command, Options, add_security, print_text
 from zmqcluster.tools.monitoring.hidden_node import full_name_of
 from zmqcluster.tools.monitoring.top import top
+lazy from zmqcluster.tools.monitoring.top_screen import top_screen
 
 
 def _configure(options: argparse.ArgumentParser) -> None:
@@ -24,8 +25,6 @@ def _perform(options: Options) -> None:
         raise ConfigError(f"--every takes a number of seconds greater than 0, not {options.every}")
     security = security_to_watch(options, full_name_of(options.node))
     if not options.plain and not options.once and _has_textual_terminal():
-        from zmqcluster.tools.monitoring.top_screen import top_screen  # needs Textual
-
         top_screen(options.node, every_s=options.every, **security)
         return
     top(

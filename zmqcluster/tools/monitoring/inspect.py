@@ -56,6 +56,10 @@ from zmqcluster.tools.monitoring.supervision_tree import (
     tree_with_pauses,
 )
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
+lazy from zmqcluster.tools.monitoring import queue_readings
+lazy from zmqcluster.tools.monitoring.traffic.node_counts import detailed_traffic, droppable_backlogs
+lazy from zmqcluster.tools.monitoring.typed_arguments import encoded_arguments
+lazy from zmqcluster.tools.monitoring.workers.answers import answer
 
 __all__ = [
     "Branch",
@@ -518,8 +522,6 @@ class Inspector(SystemServer):
                 spawn(_reply_about_queues, wait_s, caller)
                 return NoReply()
             case ("detailed traffic",):
-                from zmqcluster.tools.monitoring.traffic.node_counts import detailed_traffic
-
                 return detailed_traffic(own_node())
         return super().handle_call(request, caller)
 
@@ -532,13 +534,8 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
     if request == ("store",) and STATE_WRITER not in current_scheduler().node_local and not children_counts():
         fields: dict[str, Any] = {"kinds": [], "store": None}  # each poll asks this, also of programs without workers
     else:
-        from zmqcluster.tools.monitoring.workers.answers import answer  # slow to import, unless the program has workers
-
         fields = await answer(request)
     if request == ("store",):
-        from zmqcluster.tools.monitoring import queue_readings  # slow to import
-        from zmqcluster.tools.monitoring.traffic.node_counts import droppable_backlogs
-
         fields["counts_queues"] = queue_readings.may_have_queues(own_node())
         fields["store_use"] = queue_readings.store_use(own_node())
         fields["store_file"] = queue_readings.store_file(own_node())
@@ -554,16 +551,12 @@ async def _reply_about_workers(request: tuple[Any, ...], caller: Call) -> None:
 
 
 async def _reply_about_queues(wait_s: float, caller: Call) -> None:
-    from zmqcluster.tools.monitoring.queue_readings import queue_readings  # slow to import
-
-    readings = queue_readings(own_node())
+    readings = queue_readings.queue_readings(own_node())
     report = await readings.report(wait_s)
     reply(caller, (report, readings.delayed))
 
 
 async def _reply_with_arguments(request: tuple[Any, ...], caller: Call) -> None:
-    from zmqcluster.tools.monitoring.typed_arguments import encoded_arguments  # slow to import
-
     reply(caller, encoded_arguments(*request))
 
 

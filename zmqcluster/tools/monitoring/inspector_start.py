@@ -12,13 +12,12 @@ from zmqcluster.runtime.process import receive, register, send, spawn, unregiste
 from zmqcluster.support.constants import INSPECTOR_NAME
 from zmqcluster.support.late_imports import await_import
 from zmqcluster.tools.monitoring.recent_events import record_events
+lazy from zmqcluster.tools.monitoring import inspect
 
 
 async def serve_on_demand() -> None:
     """The default service of a node with a name."""
     if current_scheduler().virtual or "zmqcluster.tools.monitoring.inspect" in sys.modules:
-        from zmqcluster.tools.monitoring import inspect
-
         await inspect.serve()
     else:
         record_events()
@@ -39,18 +38,16 @@ async def _wait_for_question() -> None:
 
 
 def _import_inspector() -> None:
-    """Import the inspector, and what it needs for the questions of ``top`` and ``topics``."""
+    """Import the inspector, and what it needs for ``top`` and ``topics``, before the event loop would have to."""
     import zmqcluster.tools.monitoring.inspect
     import zmqcluster.tools.monitoring.queue_readings
     import zmqcluster.tools.monitoring.traffic.node_counts  # noqa: F401
 
 
 async def _hand_over(question: Any) -> None:
-    from zmqcluster.tools.monitoring.inspect import Inspector, keep_inspector
-
-    inspector = await Inspector.start()
+    inspector = await inspect.Inspector.start()
     set_label("keep_inspector")
     unregister(INSPECTOR_NAME)
     register(INSPECTOR_NAME, inspector.pid)
     send(INSPECTOR_NAME, question)
-    await keep_inspector()  # this process must not end, because the callers of those questions monitor it
+    await inspect.keep_inspector()  # this process must not end, because the callers of those questions monitor it

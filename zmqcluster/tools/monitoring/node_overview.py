@@ -8,6 +8,7 @@ from zmqcluster.network.node_identity import is_client_name
 from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.support.frozen import frozen
 from zmqcluster.tools.monitoring.worker_counts import directories
+lazy from zmqcluster.cluster.supervisor.child_processes import PROCESSES
 
 
 @message(tag="inspect.peer_overview")
@@ -90,6 +91,4 @@ def children_counts() -> dict[str, int]:
     node_local = current_scheduler().node_local
     if not SUPERVISORS.items(node_local):
         return {}
-    from zmqcluster.cluster.supervisor.child_processes import PROCESSES  # slow to import, unless the program uses it
-
     return {scope: len(processes) for scope, processes in PROCESSES.items(node_local)}

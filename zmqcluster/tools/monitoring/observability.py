@@ -11,6 +11,7 @@ from zmqcluster.core import set_tracer
 from zmqcluster.runtime.current_node import node as current_node
 from zmqcluster.runtime.extras import needs_extra
 from zmqcluster.runtime.node import Node
+lazy from zmqcluster.durable.state import tracing
 
 
 def metrics_collector(node: Node | None = None) -> Collector:
@@ -40,8 +41,6 @@ def trace_calls(provider: TracerProvider | None = None, *, enabled: bool = True)
     Raises:
         ConfigError: opentelemetry-api is not installed.
     """
-    from zmqcluster.durable.state import tracing  # slow to import, unless the program has workers
-
     if enabled:
         with needs_extra("opentelemetry"):
             from zmqcluster.tools.monitoring.opentelemetry import BusTracer

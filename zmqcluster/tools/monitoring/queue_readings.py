@@ -20,6 +20,7 @@ from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.node_counts import ROWS_MAX, brief, scopes_of
 from zmqcluster.tools.monitoring.traffic.stored_queues import CountedQueue, QueueReport, StoreCounts
 from zmqcluster.tools.monitoring.worker_counts import directories
+lazy from zmqcluster.stores.queues import summary
 lazy from zmqcluster.stores.queues.store import QueueStore
 lazy from zmqcluster.stores.store import Store
 
@@ -158,8 +159,6 @@ class QueueReadings:
             self._is_idle.set()
 
     async def _read(self) -> tuple[StoreCounts, list[tuple[str, str, int]]]:
-        from zmqcluster.stores.queues.store import QueueStore  # slow to import
-
         store = self._shared_store() or QueueStore(self._other_store or self._node.store)
         try:
             return await _count(store, shows_values=self._node.inspect_values)
@@ -169,8 +168,6 @@ class QueueReadings:
 
 
 async def _count(store: QueueStore, *, shows_values: bool) -> tuple[StoreCounts, list[tuple[str, str, int]]]:
-    from zmqcluster.stores.queues import summary
-
     if not await store.open(may_migrate=False):
         return StoreCounts("", (), 0, ()), []
     queues = []

@@ -12,6 +12,7 @@ from zmqcluster.native.json_number import NUMBER_TAG
 from zmqcluster.native.shapes.library_shape import SECRET
 from zmqcluster.support.constants import DEPTH_MAX, MASK
 from zmqcluster.values.plain import CLASS, HEADER_BYTES, open_extension
+lazy from zmqcluster.durable.state.state_format import noted_entries
 
 
 class KeyText(str):
@@ -22,8 +23,6 @@ class KeyText(str):
 
 def readable_state(encoded: bytes) -> dict[str, Any]:
     """Return the entries of a state. Secrets of pydantic are hidden. Raises DecodeError."""
-    from zmqcluster.durable.state.state_format import noted_entries  # ``node`` does not need it
-
     return {name: _readable(content, 0) for name, content in noted_entries(encoded).items()}
 
 

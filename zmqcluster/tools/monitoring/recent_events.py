@@ -27,6 +27,7 @@ from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.server_faults import CRASH_HISTORY, CrashHistory
 from zmqcluster.tools.monitoring.worker_counts import directories
+lazy from zmqcluster.support.secret_text import masked_text
 
 EVENTS_MAX = 500
 ABOUT_CHARS_MAX, TEXT_CHARS_MAX, DETAIL_CHARS_MAX = 200, 1_000, 4_000
@@ -109,12 +110,6 @@ def _reason(fields: Fields) -> str:
 
 def _trace(fields: Fields) -> str:
     return str(getattr(fields["reason"], "trace", ""))
-
-
-def _masked(text: str) -> str:
-    from zmqcluster.support.secret_text import masked_text  # slow to import
-
-    return masked_text(text)
 
 
 def _class_of_reason(fields: Fields) -> str:
@@ -271,7 +266,7 @@ class RecentEvents:
     def _of_worker(self, kind: str, what: str) -> EventFormat:
         form = FORMATS[kind]
         if self._shows_values:
-            return form._replace(text=lambda f: _masked(form.text(f)), detail=lambda f: _masked(form.detail(f)))
+            return form._replace(text=lambda f: masked_text(form.text(f)), detail=lambda f: masked_text(form.detail(f)))
         return form._replace(text=lambda f: f"{what}: {_class_of_reason(f)}", detail=_frames)
 
     def _add_overload(self, now_ms: int, fields: Fields) -> None:

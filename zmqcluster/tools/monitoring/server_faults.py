@@ -20,6 +20,7 @@ from zmqcluster.otp.server.handler_call_format import handler_call_of
 from zmqcluster.runtime.introspection import line_among
 from zmqcluster.support.node_local import NodeKey
 from zmqcluster.support.shown_text import encodable
+lazy from zmqcluster.cluster.replica import running_replica
 
 # So many crashes of one class on one node within the window are a problem, as in the alert ZmqclusterServerCrashes.
 CRASHES_MIN = 3
@@ -126,8 +127,6 @@ def recent_crashes(scheduler: Scheduler) -> list[ServerCrashes]:
 def down_children(scheduler: Scheduler) -> Iterator[DownChild]:
     """Yield those of the whole cluster, as far as this node's supervisors know them."""
     for scope, _ in SUPERVISORS.items(scheduler.node_local):
-        from zmqcluster.cluster.replica import running_replica  # slow to import, unless the program has a supervisor
-
         replica: Any = running_replica(scheduler, SUPERVISORS.prefix + scope)
         for record in () if replica is None else replica.down_children():
             yield DownChild(scope, record.id, record.state, record.owner.node)

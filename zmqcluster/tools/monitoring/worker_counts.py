@@ -5,7 +5,12 @@ from typing import NamedTuple
 
 from zmqcluster.core import Scheduler
 from zmqcluster.ids import Pid
+lazy from zmqcluster.cluster.replica import running_replica
+lazy from zmqcluster.cluster.replica_keys import SUPERVISORS
+lazy from zmqcluster.durable.state.state_writer import AWAKE
 lazy from zmqcluster.durable.workers.directory import Directory
+lazy from zmqcluster.durable.workers.starter import DIRECTORIES
+lazy from zmqcluster.durable.workers.switch import LayoutServer
 
 
 class KindCounts(NamedTuple):
@@ -41,9 +46,6 @@ def directories(scheduler: Scheduler) -> list[Directory]:
     """Return the directory of each kind. A program without ``Workers`` is spared their import, which is slow."""
     if "zmqcluster.durable.workers.directory" not in sys.modules:
         return []
-    from zmqcluster.durable.workers.directory import Directory
-    from zmqcluster.durable.workers.starter import DIRECTORIES
-
     return [each for _, each in DIRECTORIES.items(scheduler.node_local) if isinstance(each, Directory)]
 
 
@@ -59,11 +61,6 @@ def kind_counts(scheduler: Scheduler) -> list[KindCounts]:
 
 
 def _counts(scheduler: Scheduler, directory: Directory) -> KindCounts | None:
-    from zmqcluster.cluster.replica import running_replica
-    from zmqcluster.cluster.replica_keys import SUPERVISORS
-    from zmqcluster.durable.state.state_writer import AWAKE
-    from zmqcluster.durable.workers.switch import LayoutServer
-
     starter = directory.starter
     replica = running_replica(scheduler, SUPERVISORS.prefix + starter.supervisor.scope)
     if not isinstance(replica, LayoutServer):
