@@ -1,23 +1,43 @@
 """Chaos campaign: a cluster of OS processes under load, one fault after the other, and a check after each.
 
-start all ──> load ──> fault ──> repair ──> pause the load ──> wait until all guarantees hold ──> load ──> ...
+    start all ──> load ──> fault ──> repair ──> pause the load ──> wait until all guarantees hold ──> load ──> ...
+
+The faults are drawn from a seed:
+
+    kill      SIGKILL, and a restart after a while
+    freeze    SIGSTOP ... SIGCONT, as a machine that is paused or swaps
+    cut       the network is partitioned in two, and heals
+    drain     SIGTERM: the node hands its workers over, leaves, and is restarted
+    upgrade   as drain, but restarted with the other interpreter
+    flood     all nodes call a server of this node at ten times its capacity
 """
 
 import asyncio
 import contextlib
+import json
+import os
 import signal
 import sys
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, takewhile
+from pathlib import Path
+from random import Random
+from typing import Any
 
-from zmqcluster.chaos.checks import census, problems
-from zmqcluster.chaos.faults import KILL, UPGRADE, ChaosFault
+from zmqcluster.chaos.checks import Snapshot, census, problems
 from zmqcluster.chaos.flood import CALLS_PER_S, flood_problems
-from zmqcluster.chaos.node_process import JsonLine, NodeProcess, Unresponsive
-from zmqcluster.chaos.snapshot import Snapshot
+
+KILL, FREEZE, CUT, DRAIN, UPGRADE, FLOOD = "kill", "freeze", "cut", "drain", "upgrade", "flood"
+LONGEST_S = 6.0  # three times the default timeout of the failure detector
+SHORTEST_S = 0.1
+SHORTEST_FLOOD_S = 1.0  # a shorter one may fit into the queue
+
+JsonLine = dict[str, Any]
+ANSWER_S_MAX = 60.0  # for a start or an order; longer than any shutdown of a healthy node
+LINE_BYTES_MAX = 1 << 28  # a snapshot lists every worker and name
 
 SETTLE_S_MAX = 15.0  # time to converge after a repair; with the defaults mostly the failure detector's timeout
 CHECK_S = 0.5  # between two snapshots
@@ -27,12 +47,140 @@ EXPLAINED_MAX = 3  # children whose history a failed run prints
 MEMORY_GROWTH_MAX = 1.5  # allowed growth of a process's memory since its first snapshot
 
 
+# --- the faults
+
+
+@dataclass(frozen=True, slots=True)
+class ChaosFault:
+    """``what`` happens to ``nodes`` and ends after ``seconds``. A cut separates ``nodes`` from all others."""
+
+    what: str
+    nodes: tuple[str, ...]
+    seconds: float
+
+    def __str__(self) -> str:
+        return f"{self.what} {', '.join(self.nodes)} for {self.seconds:.1f} s"
+
+
+def faults(random: Random, nodes: Sequence[str], kinds: Sequence[str]) -> Iterator[ChaosFault]:
+    """Yield faults endlessly, more short ones than long ones: a blip is a fault too.
+
+    One node is killed at a time, because ``ensure`` promises that a worker survives the loss of one.
+    """
+    while True:
+        what = random.choice(kinds)
+        count = random.randint(1, max(1, len(nodes) // 2)) if what == CUT else 1
+        seconds = LONGEST_S * random.random() ** 2 + (SHORTEST_FLOOD_S if what == FLOOD else SHORTEST_S)
+        yield ChaosFault(what, tuple(sorted(random.sample(nodes, count))), seconds)
+
+
+# --- the OS process of a node, as the parent controls it
+
+
+class Unresponsive(Exception):
+    """A node did not start, stop or respond in time, or exited unexpectedly."""
+
+
+class NodeProcess:
+    """One node. It keeps its name over restarts.
+
+    Args:
+        settings: passed to ``node_program``.
+        log: file to which all its processes write.
+        on_journal: called with each line of its journal.
+    """
+
+    def __init__(self, settings: dict[str, Any], log: Path, on_journal: Callable[[JsonLine], None]) -> None:
+        self.name: str = settings["name"]
+        self.endpoints: list[str] = []
+        self._settings = settings
+        self._log = log
+        self._on_journal = on_journal
+        self._process: asyncio.subprocess.Process | None = None
+        self._answers: asyncio.Queue[JsonLine] = asyncio.Queue()
+        self._reading: asyncio.Task[None] | None = None
+
+    async def start(self, python: str) -> None:
+        """Start the node with the interpreter ``python``, and wait until it is ready."""
+        self._answers = asyncio.Queue()
+        with self._log.open("ab") as log:
+            self._process = await asyncio.create_subprocess_exec(
+                *(python, "-m", "zmqcluster.chaos.node_program"),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=log,
+                limit=LINE_BYTES_MAX,
+            )
+        self._reading = asyncio.create_task(self._read(self._process, self._answers))
+        self._write(self._settings)
+        ready = await self._answer("start")
+        self.endpoints = ready["endpoints"]
+
+    async def order(self, do: str, **fields: Any) -> JsonLine:
+        """Send an order to the node, and return its answer. Raises Unresponsive."""
+        self._write({"do": do, **fields})
+        return await self._answer(do)
+
+    def send_signal(self, number: signal.Signals) -> None:
+        os.kill(self._running().pid, number)
+
+    async def end(self, number: signal.Signals) -> None:
+        """Send a signal that ends the process, and wait for its end. Raises Unresponsive."""
+        if self._process is None or self._process.returncode is not None:
+            return
+        self.send_signal(number)
+        try:
+            await asyncio.wait_for(self._process.wait(), ANSWER_S_MAX)
+        except TimeoutError:
+            raise Unresponsive(f"{self.name} has not exited {ANSWER_S_MAX:.0f} s after {number.name}") from None
+        if self._reading is not None:
+            await self._reading
+
+    def _running(self) -> asyncio.subprocess.Process:
+        assert self._process is not None, "the node was not started"
+        return self._process
+
+    def _write(self, value: object) -> None:
+        stdin = self._running().stdin
+        assert stdin is not None
+        stdin.write(json.dumps(value).encode() + b"\n")
+
+    async def _answer(self, asked: str) -> JsonLine:
+        try:
+            answer = await asyncio.wait_for(self._answers.get(), ANSWER_S_MAX)
+        except TimeoutError:
+            raise Unresponsive(f"{self.name} has not answered {asked!r} for {ANSWER_S_MAX:.0f} s") from None
+        if answer["event"] == "ended":
+            raise Unresponsive(
+                f"{self.name} exited unexpectedly during {asked!r}; exit code {self._running().returncode}"
+            )
+        if answer["event"] == "failed":
+            raise Unresponsive(f"{self.name} could not {asked}: {answer['problem']}")
+        return answer
+
+    async def _read(self, process: asyncio.subprocess.Process, answers: asyncio.Queue[JsonLine]) -> None:
+        assert process.stdout is not None
+        async for line in process.stdout:
+            if not line.endswith(b"\n"):
+                break  # a kill has truncated the line
+            event = json.loads(line)
+            if event["event"] == "journal":
+                self._on_journal(event)
+            else:
+                answers.put_nowait(event)
+        await process.wait()
+        answers.put_nowait({"event": "ended"})
+
+
+# --- the campaign
+
+
 class MergedJournal:
     """The journals of all nodes. For each child: True if it must run, False if it must not, None if unknown."""
 
     def __init__(self) -> None:
         self.children: dict[str, bool | None] = {}
-        self.problems: list[str] = []  # that the load has found
+        self.problems: list[str] = []  # the problems that the load has found
         self._lines: dict[str, deque[str]] = {}
 
     def add(self, line: JsonLine) -> None:

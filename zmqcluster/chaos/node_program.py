@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
 
+from zmqcluster.chaos.checks import records_of, take_snapshot
 from zmqcluster.chaos.flood import Flood
-from zmqcluster.chaos.snapshot import records_of, take_snapshot
 from zmqcluster.network.discovery.local import Local
 from zmqcluster.network.transport.zeromq.cuttable_transport import CutPeer, CuttableTransport
 from zmqcluster.program.load import load

@@ -6,8 +6,7 @@
     run.py      one run: which donation goes where, the kill, and what is counted
     reader.py   reads files of donations; donations.csv is the sample
     report.py   progress and result as text
-    page.py     the dashboard of the nodes
-    program.py  the program that ``python -m zmqcluster demo`` runs
+    program.py  the program that ``python -m zmqcluster demo`` runs, with the dashboard of its nodes
     partition/  the programs of the lab, which differ in what a worker does during a partition
 
 It uses the package as any program does, through its public names. ``import zmqcluster`` does not import it.

@@ -3,7 +3,7 @@
 from itertools import islice
 from random import Random
 
-from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, faults
+from zmqcluster.chaos.campaign import CUT, DRAIN, FLOOD, FREEZE, KILL, faults
 from zmqcluster.tools.commands import chaos
 
 NODES = ["a", "b", "c", "d", "e"]

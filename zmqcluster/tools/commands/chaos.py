@@ -19,10 +19,20 @@ from random import Random, SystemRandom
 from typing import Any
 
 from zmqcluster.chaos import counters
-from zmqcluster.chaos.campaign import Campaign, CampaignReport, MergedJournal
-from zmqcluster.chaos.faults import CUT, DRAIN, FLOOD, FREEZE, KILL, UPGRADE, faults
+from zmqcluster.chaos.campaign import (
+    CUT,
+    DRAIN,
+    FLOOD,
+    FREEZE,
+    KILL,
+    UPGRADE,
+    Campaign,
+    CampaignReport,
+    MergedJournal,
+    NodeProcess,
+    faults,
+)
 from zmqcluster.chaos.flood import ANSWERED, REFUSED, TIMED_OUT
-from zmqcluster.chaos.node_process import NodeProcess
 from zmqcluster.durable.workers.api import SHARDS_MAX
 from zmqcluster.errors import ConfigError
 from zmqcluster.program.load import check_module, search_current_folder
