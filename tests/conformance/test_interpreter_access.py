@@ -21,7 +21,7 @@ EXCEPTIONS = {
     "native/annotations.py": {"f_locals"},  # resolves the annotations of a class that a function defines
     "program/web_server.py": {"f_locals"},  # of gunicorn's frames, which change with gunicorn and not with Python
     "runtime/remote/callers.py": {"f_locals"},  # of a traceback
-    "testing/isolation/own_settings.py": {"f_locals"},  # the argument of os.environ.update
+    "testing/isolation/isolated_test.py": {"f_locals"},  # the argument of os.environ.update
 }
 
 

@@ -14,7 +14,7 @@ from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 from zmqcluster.core import current_scheduler
 from zmqcluster.durable.workers.directory import Directory
 from zmqcluster.ids import Pid
-from zmqcluster.runtime.current_node import node
+from zmqcluster.runtime.current_node import node as own_node
 from zmqcluster.runtime.process import is_alive
 from zmqcluster.support.system.memory import peak_resident_bytes, resident_bytes
 from zmqcluster.tools.monitoring.text_table import listed
@@ -97,7 +97,7 @@ def take_snapshot() -> Snapshot:
     node_local = current_scheduler().node_local
     names = {scope: _names(scope) for scope, _ in REGISTRIES.items(node_local)}
     return {
-        "nodes": node().nodes("visible", "this"),
+        "nodes": own_node().nodes("visible", "this"),
         "children": {scope: _children_of_node(scope) for scope, _ in SUPERVISORS.items(node_local)},
         "processes": {scope: _processes(core) for scope, core in SUPERVISORS.items(node_local)},
         "names": {scope: {key: repr(pid) for key, pid in found.items()} for scope, found in names.items()},
@@ -106,7 +106,7 @@ def take_snapshot() -> Snapshot:
             f"{scope}: {key}"
             for scope, found in names.items()
             for key, pid in found.items()
-            if pid.node == node().name and not is_alive(pid)
+            if pid.node == own_node().name and not is_alive(pid)
         ],
         "memory_bytes": resident_bytes() or peak_resident_bytes(),
     }

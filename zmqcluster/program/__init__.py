@@ -10,13 +10,10 @@
     node_arguments.py  the arguments that the program gives, and what a test may override
     real_store.py      refuses the program's real store in a test, and in a test's subprocess
     settings.py        the arguments of a node that come from the environment or a settings file
-    settings_file.py   reads the settings file
-    typed_options.py   converts the values of settings
     client_options.py  the options of a client's node
 
     iteration.py       iterates from another thread over an async iterable of the node
-    event_stream/      a stream or a followed Log as server-sent events
+    event_stream.py    a stream or a followed Log as server-sent events
     lifespan.py        runs a client or a Bus during the lifespan of an ASGI application
-    last_casts.py      keeps uvicorn running for the last casts of a Django application, which has no lifespan
-    web_server.py      the state of the web server that runs this process
+    web_server.py      the state of the web server that runs this process, and the last casts before uvicorn exits
 """

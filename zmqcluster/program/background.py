@@ -27,17 +27,15 @@ from zmqcluster.core import Scheduler
 from zmqcluster.errors import ConfigError, ProcessExit, UsageError
 from zmqcluster.integrations.django.detection import imported_django
 from zmqcluster.integrations.django.private_names import is_django_test
-from zmqcluster.program.event_stream.bodies import AsyncEvents, Events
-from zmqcluster.program.event_stream.response import Response
+from zmqcluster.program.event_stream import AsyncEvents, Events, Response
 from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.node_host import HOST, SECOND_NODE
 from zmqcluster.program.iteration import Iteration
-from zmqcluster.program.last_casts import LastCasts
 from zmqcluster.program.node_arguments import NodeArguments
 from zmqcluster.program.run import Tree, running_with
 from zmqcluster.program.settings import complete
-from zmqcluster.program.web_server import is_asgi_view, is_preloading, is_uvicorn
+from zmqcluster.program.web_server import LastCasts, is_asgi_view, is_preloading, is_uvicorn
 from zmqcluster.runtime.fairness import wait_until
 from zmqcluster.runtime.introspection import call_before_pools_close
 from zmqcluster.runtime.lazy_nodes import BACKGROUNDS, LAZY_NODES, WORKERS_NODES, CurrentTest, current_test, enter_node

@@ -8,12 +8,15 @@ directory if it exists. ``python -m zmqcluster config`` prints each setting with
 
 import logging
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import fields, replace
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any, cast
+from types import UnionType
+from typing import Any, cast, get_args, get_origin
+lazy import tomllib
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.integrations.django.private_names import is_django_test
@@ -21,7 +24,6 @@ from zmqcluster.native.annotations import signature
 from zmqcluster.network.discovery.discovery import Discovery, DiscoveryOptions
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.program.load import load
-from zmqcluster.program.typed_options import flag, list_of_texts, with_types
 from zmqcluster.runtime.lazy_nodes import current_test
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node_options import OPTIONS, NodeOptions, SettingForm
@@ -39,6 +41,15 @@ TOPOLOGIES = (
     *("Static", "HostsFile", "Local", "Multicast", "DNS", "DNSSRV"),
     *("Kubernetes", "KubernetesDNS", "KubernetesDNSSRV", "EtcdDiscovery"),
 )
+
+FILE_CHARS_MAX = 1 << 20
+TOML_ADVICE = (
+    'Put strings in straight quotes, as in name = "shop@10.0.0.5", write true and false in lowercase, '
+    "and retype the line if it was copied from a web page"
+)
+
+FLAGS = {"true": True, "yes": True, "on": True, "1": True, "false": False, "no": False, "off": False, "0": False}
+SEPARATORS = re.compile(r"[,;\s]+")
 
 
 @frozen
@@ -126,8 +137,6 @@ def _file_settings(environment: Mapping[str, str]) -> dict[str, Setting]:
     if FILE_VARIABLE not in environment and not path.is_file():
         return {}
     found = {}
-    from zmqcluster.program.settings_file import read_settings_file  # most programs need no TOML parser
-
     for name, value in read_settings_file(path).items():
         if value == "" and (name in PARSERS or name == "cookie_file"):
             continue  # ignored, like an empty variable
@@ -203,8 +212,6 @@ def _timing(value: Any, source: str) -> Timing:
 def _topologies(value: Any, source: str) -> list[Discovery]:
     """Tables, each with a ``type`` and its options; or the names of types that need none."""
     if isinstance(value, str) and "=" in value:
-        from zmqcluster.program.settings_file import parse_toml  # most programs need no TOML parser
-
         value = parse_toml(f"topologies = {value}", source)["topologies"]
     if isinstance(value, dict):
         tables = {label: _table(each, source) for label, each in value.items()}
@@ -234,6 +241,103 @@ def _topology(options: dict[str, Any], source: str) -> Discovery:
     except (TypeError, ConfigError) as error:  # TypeError: an argument without a default is missing
         raise ConfigError(f"{source}: {error}") from error
     return topology
+
+
+# --- the settings file: TOML in UTF-8, whose keys may have capitals and dashes
+
+
+def read_settings_file(path: Path) -> dict[str, Any]:
+    """Return the contents of a file. Raises ConfigError."""
+    try:
+        with path.open(encoding="utf-8-sig") as file:
+            return parse_toml(file.read(FILE_CHARS_MAX), str(path))
+    except OSError as error:
+        raise ConfigError(f"{path}: {error.strerror}") from error
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{path}: it is not UTF-8 text: save it as UTF-8") from error
+
+
+def parse_toml(text: str, source: str) -> dict[str, Any]:
+    """Return the table in ``text``, with its keys in lowercase. Raises ConfigError, which names ``source``."""
+    try:
+        table: dict[str, Any] = _with_small_keys(tomllib.loads(text))
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{source}: {error}. {TOML_ADVICE}") from error
+    return table
+
+
+def _with_small_keys(value: Any) -> Any:
+    match value:
+        case dict():
+            return {key.casefold().replace("-", "_"): _with_small_keys(each) for key, each in value.items()}
+        case list():
+            return [_with_small_keys(each) for each in value]
+        case _:
+            return value
+
+
+# --- types of options: numbers, flags and lists mean the same with or without quotes
+#
+#     Multicast(port: int, broadcast: bool, ...)  <──  {port = "45892", broadcast = "no"}
+#
+# In the environment all values are strings, and in a file many people quote them too.
+
+
+def flag(value: Any, source: str) -> bool:
+    """Return the flag that ``value`` means. Raises ConfigError."""
+    found = value if isinstance(value, bool) else FLAGS.get(str(value).strip().casefold())
+    if found is None:
+        raise ConfigError(f"{source} is true or false, not {value!r}")
+    return found
+
+
+def list_of_texts(value: Any, source: str) -> list[str]:
+    """Return the texts in a list, or in a text with commas. Raises ConfigError."""
+    values = SEPARATORS.split(value) if isinstance(value, str) else value
+    if not isinstance(values, list) or not all(isinstance(each, str) for each in values):
+        raise ConfigError(f"{source} is a list of texts, not {value!r}")
+    return [each.strip() for each in values if each.strip()]
+
+
+def _number(value: str, source: str) -> float:
+    for kind in (int, float):
+        try:
+            return kind(value)
+        except ValueError:
+            continue
+    raise ConfigError(f"{source} is a number, not {value!r}")
+
+
+READERS: dict[str, Callable[[Any, str], Any]] = {
+    "bool": flag,
+    "int": _number,
+    "float": _number,
+    **dict.fromkeys(("Iterable[str]", "Sequence[str]", "list[str]"), list_of_texts),
+}
+
+
+def with_types(options: Mapping[str, Any], annotations: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options with the types of their annotations, where they are text. Raises ConfigError."""
+    found = dict(options)
+    for name, value in options.items():
+        reader = READERS.get(_first_type(annotations.get(name)))
+        if reader is not None and isinstance(value, str):
+            found[name] = reader(value, name)
+    return found
+
+
+def _first_type(annotation: Any) -> str:
+    """Return ``int`` for an annotation such as ``int | None``, whether it is a type, its text or a ForwardRef."""
+    text = getattr(annotation, "__forward_arg__", annotation)
+    if isinstance(text, str):
+        return text.partition(" |")[0]
+    if get_origin(annotation) is UnionType:
+        return _first_type(get_args(annotation)[0])
+    name: str = getattr(annotation, "__name__", "")
+    return f"{name}[str]" if get_args(annotation) == (str,) else name
+
+
+# --- the parser of each setting
 
 
 FORMS: dict[SettingForm, Callable[[Any, str], Any]] = {

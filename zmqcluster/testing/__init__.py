@@ -6,56 +6,44 @@
 
 The modules are imported at their first use, because pytest imports the plugin in every run.
 
-    plugin.py                     the pytest plugin, with the fixtures ``node`` and ``cluster``
-    environments.py               the loop and the nodes of one test
-    async_fixtures.py             runs async fixtures as processes
-    leak_check.py                 finds what a test leaves behind
-    isolation/                    runs a web application on the node of a test
-    node_mixin.py                 ``NodeMixin``
+    plugin.py                 the pytest plugin, with the fixtures ``node`` and ``cluster``
+    environments.py           the loop, the nodes and the async fixtures of one test, and what the test leaves behind
+    isolation/                runs a web application on the node of a test
+    node_mixin.py             ``NodeMixin``
 
-    simulation.py                 ``Simulation``: complete nodes in virtual time
-    virtual_loop.py               the event loop of a simulation
-    callback_queue.pyx            the callbacks, timers and clock of the virtual loop
-    simulated_network.py          the network of a simulation
-    seeded_faults.py              the random latencies and faults of the simulated network
-    simulated_store.py            the database of a simulation
-    queue_tables.py               reads the stored queues in the simulated database
-    trace.py                      the events of a simulation's run
-    checkers.py                   the safety and liveness properties of a cluster
+    simulation.py             ``Simulation``: complete nodes in virtual time
+    virtual_loop.py           the event loop of a simulation
+    callback_queue.pyx        the callbacks, timers and clock of the virtual loop
+    simulated_network.py      the network of a simulation, with its random latencies and faults
+    simulated_store.py        the database of a simulation
+    trace.py                  the events of a simulation's run
+    checkers.py               the safety and liveness properties of a cluster
 
-    fault_check.py                ``check_faults``
-    fault_run.py                  one run of ``check_faults``
-    fault_plan.py                 draws the faults of a seed
-    fault_injector.py             causes and undoes the faults of a run
-    job_check.py                  ``check_jobs``
-    job_run.py                    one run of ``check_jobs``
-    job_boundaries.py             the points at which ``check_jobs`` kills a node
-    scenario_run.py               what the runs of ``check_faults`` and ``check_jobs`` share
-    stored_work.py                the work in the store that a run waits for
+    fault_check.py            ``check_faults``, and each of its runs
+    fault_injector.py         draws the faults of a seed, and causes and undoes them
+    scenario_run.py           what the runs of ``check_faults`` and ``check_jobs`` share
+    workers/                  ``check_jobs``, and the stored work that a run waits for
 
-    store_contract.py             the tests of a store
-    row_store_contract.py         the tests of a store with rows and mail
-    index_store_contract.py       the tests of a store with indexes
-    server_store_contract.py      the tests of a store that talks to a server
-    server_row_store_contract.py  the tests of a store that has rows and mail, and talks to a server
-    fault_proxy.py                the proxy that causes faults between a store and its server
+    store_contract.py         the tests of a store
+    row_store_contract.py     the tests of a store with rows and mail
+    index_store_contract.py   the tests of a store with indexes
+    server_store_contract.py  the tests of a store that talks to a server, with or without rows
+    fault_proxy.py            the proxy that causes faults between a store and its server
 """
 
 lazy from zmqcluster.testing import checkers
-lazy from zmqcluster.testing.fault_check import check_faults
-lazy from zmqcluster.testing.fault_run import FaultRun
+lazy from zmqcluster.testing.fault_check import FaultRun, check_faults
 lazy from zmqcluster.testing.index_store_contract import IndexStoreContract
-lazy from zmqcluster.testing.job_check import check_jobs
 lazy from zmqcluster.testing.node_mixin import NodeMixin
 lazy from zmqcluster.testing.row_store_contract import RowStoreContract
-lazy from zmqcluster.testing.seeded_faults import Conditions
-lazy from zmqcluster.testing.server_row_store_contract import ServerRowStoreContract
-lazy from zmqcluster.testing.server_store_contract import ServerStoreContract
+lazy from zmqcluster.testing.server_store_contract import ServerRowStoreContract, ServerStoreContract
+lazy from zmqcluster.testing.simulated_network import Conditions
 lazy from zmqcluster.testing.simulated_store import SimulatedStore
 lazy from zmqcluster.testing.simulation import Simulation, note
 lazy from zmqcluster.testing.store_contract import StoreContract
 lazy from zmqcluster.testing.trace import Trace
 lazy from zmqcluster.testing.virtual_loop import Deadlock, Livelock, VirtualLoop
+lazy from zmqcluster.testing.workers.job_check import check_jobs
 
 __all__ = [
     "Conditions", "Deadlock", "FaultRun", "IndexStoreContract", "Livelock", "NodeMixin", "RowStoreContract",

@@ -6,23 +6,26 @@ Environment.leaks()   ──> processes, timers and tasks that still exist ``GRA
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import inspect
+import os
+import sys
+from collections.abc import Callable, Collection, Coroutine, Iterator
+from pathlib import Path
+from types import FrameType
 from typing import Any
 
 from zmqcluster.core import Down, Scheduler
 from zmqcluster.durable.jobs.pool import NODE_JOBS
 from zmqcluster.errors import ProcessExit, ServerExited
 from zmqcluster.exits import Shutdown
-from zmqcluster.ids import Pid
+from zmqcluster.ids import Pid, Ref
 from zmqcluster.runtime.lifecycle.phase import shutdown_plan
 from zmqcluster.runtime.lifecycle.shutdown import SHUTDOWN_S
 from zmqcluster.runtime.node import Node
-from zmqcluster.runtime.process import exit, monitor, receive
+from zmqcluster.runtime.process import exit, monitor, receive, send_after, start_timer
 from zmqcluster.stores.memory import MemoryStore
-from zmqcluster.testing.async_fixtures import AsyncFixture
-from zmqcluster.testing.leak_check import LeakCheck
 from zmqcluster.testing.simulation import Simulation
-from zmqcluster.testing.virtual_loop import VirtualLoop
+from zmqcluster.testing.virtual_loop import CELL, VirtualLoop
 
 FIXTURE_S_MAX = 600.0  # virtual seconds for a fixture's setup, and for its teardown
 GRACE_S = 2.0  # virtual seconds in which linked processes may end
@@ -30,6 +33,11 @@ FORMED_MS_MAX = 30_000.0
 MORE_TIME = ". If it needs more time, add @pytest.mark.zmqcluster(within_s=...)"
 
 Test = Callable[[], Coroutine[Any, Any, Any]]
+
+PACKAGE = str(Path(__file__).parents[1]) + os.sep
+ASYNCIO = str(Path(asyncio.__file__).parent) + os.sep
+LIBRARY_PREFIX = "zmqcluster."  # of the names of processes that belong to the node, such as the inspector
+RUN_ONCE = "_run_once"  # one turn of the event loop; its callers have not started anything
 
 
 class Environment:
@@ -215,3 +223,146 @@ class ClusterEnvironment(Environment):
 
     def failure_note(self) -> str:
         return self.simulation.failure_note()
+
+
+# --- async fixtures as processes, which start before the test and end after it
+#
+#     start_fixture ──> the fixture's process ──yield value──> the test runs ──> end_fixtures ──> the code after the
+#     yield
+#
+# As for the process of the test: linked processes end with the fixture, and an exit signal that ends it fails the test.
+
+
+class AsyncFixture:
+    """One fixture. Its futures are set by ``run``, or by ``fail`` if an exit signal ends the process.
+
+    ``value`` is what it yields or returns, ``is_over`` tells it to continue after the yield, ``outcome`` is its result.
+    """
+
+    def __init__(self, name: str, function: Callable[[], Any], loop: asyncio.AbstractEventLoop) -> None:
+        self.name = name
+        self._function = function
+        self.value: asyncio.Future[Any] = loop.create_future()
+        self.is_over: asyncio.Future[None] = loop.create_future()
+        self.outcome: asyncio.Future[None] = loop.create_future()
+
+    async def run(self) -> None:
+        """Run the fixture; this is the main function of its process."""
+        try:
+            result = self._function()
+            self.value.set_result(await (anext(result) if inspect.isasyncgen(result) else result))
+            await self.is_over
+            if inspect.isasyncgen(result) and await anext(result, self) is not self:
+                raise RuntimeError(f"the fixture {self.name} yields more than once")
+        except ProcessExit:
+            raise
+        except BaseException as error:
+            self.fail(error)
+        else:
+            self.outcome.set_result(None)
+        exit(Shutdown("the fixture has ended"))
+
+    def fail(self, error: BaseException) -> None:
+        """Raise ``error`` in the set-up of the fixture, or in its teardown if the test has started."""
+        for future in (self.value, self.outcome):
+            if not future.done():
+                future.set_exception(error)
+                break
+
+
+# --- the leak check: processes, timers and tasks that a test leaves, with the lines that started them
+#
+#     spawn, send_after, create_task ──> on_start ── innermost frame of user code ──> call site
+#     leaks() ──> "process <a 7.0> processor, started in test_x at tests/test_a.py:12"
+#
+# Rules: a timer or task without user code on its stack belongs to the library, so it is not a leak. A process without
+# user code on its stack, such as a child of a supervisor, is shown with its parent instead of a line. A timer
+# that the library starts for itself is no leak either, even if it does so in a function that the user has called.
+
+
+class LeakCheck:
+    """Records what is started on the observed schedulers and on their loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._processes: dict[Pid, tuple[Scheduler, str | None]] = {}  # with the call site
+        self._timers: dict[Ref, tuple[Scheduler, str]] = {}
+        self._tasks: dict[asyncio.Task[Any], str] = {}
+        loop.set_task_factory(self._make_task)
+
+    def observe(self, scheduler: Scheduler) -> None:
+        """Record the processes and timers that start from now on."""
+
+        def on_start(started: Pid | Ref) -> None:
+            site = call_site(sys._getframe(1))
+            if isinstance(started, Pid):
+                self._processes[started] = (scheduler, site)
+            elif site is not None and not is_timer_of_library(sys._getframe(1)):
+                self._timers[started] = (scheduler, site)
+
+        scheduler.observe_starts(on_start)
+
+    def ignore(self, pid: Pid) -> None:
+        """Do not report ``pid``: it is not part of the test."""
+        self._processes.pop(pid, None)
+
+    def keep(self, schedulers: Collection[Scheduler]) -> None:
+        """Report only what is left on ``schedulers``; the other nodes have stopped or crashed."""
+        self._processes = {pid: start for pid, start in self._processes.items() if start[0] in schedulers}
+        self._timers = {ref: start for ref, start in self._timers.items() if start[0] in schedulers}
+        cells = {None, *(scheduler.context.get(CELL) for scheduler in schedulers)}
+        self._tasks = {task: site for task, site in self._tasks.items() if task.get_context().get(CELL) in cells}
+
+    def _make_task(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        task: asyncio.Task[Any] = asyncio.Task(coroutine, loop=loop, **options)
+        site = call_site(sys._getframe(1))
+        if site is not None:
+            self._tasks[task] = site
+        return task
+
+    def has_process(self) -> bool:
+        """Whether there is a leaked process."""
+        return any(True for _ in self._leaked_processes())
+
+    def leaks(self) -> list[str]:
+        """Return a line for each leaked process, timer and task, in the order of their starts."""
+        return [*self._leaked_processes(), *self._leaked_timers(), *self._leaked_tasks()]
+
+    def _leaked_processes(self) -> Iterator[str]:
+        for pid, (scheduler, site) in self._processes.items():
+            info = scheduler.describe(pid)
+            if info is not None and not any(name.startswith(LIBRARY_PREFIX) for name in info["names"]):
+                name = " ".join(info["names"]) or info["label"]
+                origin = f"started in {site}" if site else f"a child of {info['parent']!r}"
+                yield f"process {pid!r} {name}, {origin}"
+
+    def _leaked_timers(self) -> Iterator[str]:
+        for ref, (scheduler, site) in self._timers.items():
+            left_s = scheduler.read_timer(ref)
+            if left_s is not None:
+                yield f"timer {ref!r} with {left_s:g} s to go, started in {site}"
+
+    def _leaked_tasks(self) -> Iterator[str]:
+        for task, site in self._tasks.items():
+            if not task.done():
+                coroutine = task.get_coro()
+                yield f"task {getattr(coroutine, '__qualname__', coroutine)}, started in {site}"
+
+
+def is_timer_of_library(frame: FrameType) -> bool:
+    """Whether the code that starts a timer in ``frame``, directly or by a public function, is in this package."""
+    while frame.f_back is not None and frame.f_code in (send_after.__code__, start_timer.__code__):
+        frame = frame.f_back
+    return frame.f_code.co_filename.startswith(PACKAGE)
+
+
+def call_site(frame: FrameType | None) -> str | None:
+    """Return ``function at file:line`` of the innermost frame outside this package and asyncio; None without one."""
+    while frame is not None:
+        code = frame.f_code
+        if code.co_name == RUN_ONCE and code.co_filename.startswith((PACKAGE, ASYNCIO)):
+            return None
+        if not code.co_filename.startswith((PACKAGE, ASYNCIO)):
+            return f"{code.co_name} at {os.path.relpath(code.co_filename)}:{frame.f_lineno}"
+        frame = frame.f_back
+    return None

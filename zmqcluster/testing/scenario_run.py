@@ -22,7 +22,7 @@ from zmqcluster.stores.store import Key
 from zmqcluster.testing.checkers import full_mesh
 from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.simulation import Simulation
-from zmqcluster.testing.stored_work import StoredWork
+from zmqcluster.testing.workers.stored_work import StoredWork
 
 CALLER = "test"
 NEVER_MS = 10**13

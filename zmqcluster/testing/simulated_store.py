@@ -13,7 +13,8 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import Any, Literal, NoReturn, get_args
+from typing import Any, Literal, NamedTuple, NoReturn, get_args
+lazy from sqlite3 import Connection
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
@@ -21,7 +22,6 @@ from zmqcluster.stores.index_store import Hit, IndexedState, IndexRange, Repair
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.row_store import InboxRange, Letter, Page, RowChange, RowRange, Stage, StoredRow
 from zmqcluster.stores.store import Change, Key, Saved
-from zmqcluster.testing.queue_tables import UnfinishedMessage, copy_of, progress_of, unfinished_messages
 from zmqcluster.testing.simulated_network import short_name
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL
@@ -30,6 +30,18 @@ Failure = Literal["kill before", "kill after", "lost answer", "late"]
 
 LATENCY_S = 0.02
 LATE_S_MAX = 1.5  # of the requests that ``loss_share`` delays
+
+PROGRESS = """
+SELECT queue, state, count(*), sum(number), sum(failed_count) FROM zmqcluster_tasks GROUP BY queue, state
+UNION ALL SELECT NULL, NULL, NULL, max(number), NULL FROM zmqcluster_messages
+"""
+# A dead letter is finished, and so is an ordered queue that a dead letter has stopped.
+UNFINISHED = """
+SELECT q.name, m.id, CASE t.state WHEN 'running' THEN 0 ELSE t.due_ms END, t.state = 'running'
+FROM zmqcluster_tasks t JOIN zmqcluster_messages m USING (number) JOIN zmqcluster_queues q ON q.id = t.queue
+WHERE t.state <> 'failed'
+    AND NOT (q.is_ordered AND EXISTS (SELECT 1 FROM zmqcluster_tasks WHERE queue = q.id AND state = 'failed'))
+"""
 
 
 @dataclass(slots=True)
@@ -40,7 +52,7 @@ class Commit:
     node: str
     changes: list[Change]
     accepted: list[bool] = field(default_factory=list)  # for each change, once the commit is applied
-    is_of_queues: bool = False  # it changes stored queues, and no worker
+    is_of_queues: bool = False  # the commit changes stored queues, and no worker
 
 
 @dataclass(slots=True, eq=False)
@@ -191,7 +203,7 @@ class SimulatedStore(MemoryStore):
         for observer in self.on_commit:
             try:
                 observer(commit)
-            except Exception as error:  # it fails the test; the node would take it for an outage
+            except Exception as error:  # this error fails the test; the node would take it for an outage
                 asyncio.get_running_loop().call_exception_handler({"message": "on_commit", "exception": error})
 
     async def replace_letter(self, old: Letter, new: Letter | None) -> bool:
@@ -362,3 +374,30 @@ def _caller() -> str:
 def _check_seconds(name: str, value: float) -> None:
     if not is_duration(value):
         raise ConfigError(f"{name} is a number of seconds, not {value!r}")
+
+
+# --- queries of the tables of stored queues, which are a SQLite database in memory
+
+
+class UnfinishedMessage(NamedTuple):
+    queue: str
+    id: str
+    due_ms: int  # in virtual time
+    is_running: bool
+
+
+def progress_of(database: Connection) -> object:
+    """Return a value that changes when a message is enqueued, fetched or settled, but not when a lease is renewed."""
+    return database.execute(PROGRESS).fetchall()
+
+
+def unfinished_messages(database: Connection) -> list[UnfinishedMessage]:
+    return [UnfinishedMessage(*row) for row in database.execute(UNFINISHED)]
+
+
+def copy_of(database: Connection) -> Connection:
+    import sqlite3  # slow to import
+
+    copy = sqlite3.connect(":memory:", isolation_level=None)
+    database.backup(copy)
+    return copy

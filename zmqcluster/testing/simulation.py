@@ -49,8 +49,7 @@ from zmqcluster.runtime.wall_clock import wall_clock
 from zmqcluster.stores.memory import MemoryStore
 from zmqcluster.stores.store import Store
 from zmqcluster.support.node_local import NodeKey
-from zmqcluster.testing.seeded_faults import Conditions
-from zmqcluster.testing.simulated_network import SimulatedNetwork, short_name
+from zmqcluster.testing.simulated_network import Conditions, SimulatedNetwork, short_name
 from zmqcluster.testing.simulated_store import SimulatedStore
 from zmqcluster.testing.trace import Trace
 from zmqcluster.testing.virtual_loop import CELL, VirtualLoop

@@ -17,7 +17,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import monitor_nodes
 from zmqcluster.runtime.process import forever, receive, register, scheduler, self, send, spawn
 from zmqcluster.runtime.subscribers import Lagged
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 chat, crowd, names = PubSub("chat"), Groups("crowd"), ClusterRegistry("names", listeners=["listener"])

@@ -14,7 +14,7 @@ from zmqcluster.exits import Kill
 from zmqcluster.network.protocol.timing import Timing
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, forever, scheduler, send
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 LIMITS = LeaseLimits.of(Timing.local().silence_ms)

@@ -18,7 +18,7 @@ from zmqcluster.otp import sys
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import node
 from zmqcluster.runtime.process import forever, spawn
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 groups, online, names = Groups("crowd"), Presence("online"), ClusterRegistry("names")

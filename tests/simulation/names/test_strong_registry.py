@@ -21,7 +21,7 @@ from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, forever, receive, send, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 VOTERS = ["a@10.0.0.1:7100", "b@10.0.0.2:7100", "c@10.0.0.3:7100"]

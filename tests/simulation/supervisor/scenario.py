@@ -32,8 +32,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit as exit_process
 from zmqcluster.runtime.process import receive
 from zmqcluster.testing import checkers
-from zmqcluster.testing.seeded_faults import Conditions
-from zmqcluster.testing.simulated_network import short_name
+from zmqcluster.testing.simulated_network import Conditions, short_name
 from zmqcluster.testing.simulation import Simulation, note
 from zmqcluster.testing.trace import TraceEntry
 

@@ -17,7 +17,7 @@ from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.current_node import monitor_nodes
 from zmqcluster.runtime.process import now_s, receive, spawn
 from zmqcluster.testing import checkers
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 pytestmark = pytest.mark.usefixtures("quiet")

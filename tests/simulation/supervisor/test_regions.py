@@ -11,7 +11,7 @@ import zmqcluster as zc
 from tests.conformance.test_docs import blocks
 from tests.support.readme import manual
 from zmqcluster.testing import Simulation
-from zmqcluster.testing.seeded_faults import SeededFaults
+from zmqcluster.testing.simulated_network import SeededFaults
 
 ROUND_TRIPS_MS = {("eu", "us"): 80, ("ap", "us"): 120, ("ap", "eu"): 150}
 NODES = ["eu1", "eu2", "us1", "ap1"]

@@ -17,7 +17,7 @@ from zmqcluster.otp.child_spec import Child
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import forever, receive
 from zmqcluster.testing.checkers import full_mesh
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 PUSH_MS = 30  # until all nodes know a change

@@ -23,8 +23,7 @@ from typing import Any
 from tests.support.cookie import COOKIE
 from tests.support.names.linearizability import Operation, find_violation, registry_model
 from tests.support.node_process import free_name
-from zmqcluster.chaos.faults import CUT, FREEZE, KILL
-from zmqcluster.chaos.node_process import NodeProcess, Unresponsive
+from zmqcluster.chaos.campaign import CUT, FREEZE, KILL, NodeProcess, Unresponsive
 
 Line = dict[str, Any]
 VOTERS_COUNT, NODES_COUNT = 3, 4

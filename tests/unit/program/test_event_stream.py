@@ -28,9 +28,8 @@ from gunicorn.config import Config
 from gunicorn.workers.sync import SyncWorker
 
 import zmqcluster as zc
-from zmqcluster.program import web_server
-from zmqcluster.program.event_stream import bodies, response
-from zmqcluster.program.event_stream.encoding import END, HEARTBEAT, message, resume
+from zmqcluster.program import event_stream, web_server
+from zmqcluster.program.event_stream import END, HEARTBEAT, message, resume
 
 Read = Callable[..., list[bytes]]
 
@@ -54,7 +53,7 @@ async def quiet(closed: threading.Event) -> AsyncIterator[int]:
 
 @pytest.fixture
 def background(monkeypatch: pytest.MonkeyPatch) -> Iterator[zc.Background]:
-    monkeypatch.setattr(bodies, "CHECK_S", 0.001)
+    monkeypatch.setattr(event_stream, "CHECK_S", 0.001)
     with zc.Background() as started:
         yield started
 
@@ -103,7 +102,7 @@ def test_dataclass_keeps_its_cents() -> None:
 
 
 def test_slow_source_begins_with_a_heartbeat(background: zc.Background, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(response, "BEGIN_S_MAX", 0)
+    monkeypatch.setattr(event_stream, "BEGIN_S_MAX", 0)
     ready = asyncio.Event()
 
     async def slow() -> AsyncIterator[bool]:
@@ -123,7 +122,7 @@ def test_body_that_is_dropped_unread_stops_its_source(background: zc.Background)
 def test_cancelled_response_stops_its_source(background: zc.Background) -> None:
     closed = threading.Event()
 
-    async def send(body: bodies.AsyncEvents) -> list[bytes]:
+    async def send(body: event_stream.AsyncEvents) -> list[bytes]:
         return [chunk async for chunk in body]
 
     async def close_tab() -> None:
@@ -164,8 +163,8 @@ def test_stream_fails_shortly_before_the_timeout_of_a_shutdown(background, monke
 @pytest.mark.parametrize("protocol", ["h11", "auto"])
 @pytest.mark.parametrize("has_middleware", [False, True])
 def test_client_that_leaves_before_the_first_item_stops_its_source_only(monkeypatch, protocol, has_middleware):
-    monkeypatch.setattr(bodies, "CHECK_S", 0.001)
-    monkeypatch.setattr(response, "BEGIN_S_MAX", 600)
+    monkeypatch.setattr(event_stream, "CHECK_S", 0.001)
+    monkeypatch.setattr(event_stream, "BEGIN_S_MAX", 600)
     started, stopped, is_free = asyncio.Queue(), asyncio.Queue(), asyncio.Event()
     app = FastAPI()
     if has_middleware:  # which runs the route in another task
@@ -219,7 +218,7 @@ def test_plain_view_is_refused_under_asgi_only(background: zc.Background) -> Non
     """With an async middleware, a WSGI request reaches its view through asgiref too."""
     view = sync_to_async(lambda: background.events(quiet, threading.Event()))
 
-    def application(environ: object) -> bodies.Events:
+    def application(environ: object) -> event_stream.Events:
         return async_to_sync(view)()
 
     assert next(iter(application({}))) == b"data: 1\n\n"
@@ -321,7 +320,7 @@ def test_body_of_a_log_ends_in_the_virtual_time_of_a_test(node: zc.Node) -> None
     client.run(rooms["a"].say, "hello")
     first, *others = client.events(rooms["a"].lines.follow)
     assert first.startswith(b'data: "hello"\nid: ') and set(others) == {HEARTBEAT}
-    assert len(others) == pytest.approx(response.TEST_IDLE_S_MAX, abs=2)
+    assert len(others) == pytest.approx(event_stream.TEST_IDLE_S_MAX, abs=2)
 
 
 async def test_plain_view_under_asgi_runs_in_a_test(node: zc.Node) -> None:
@@ -353,15 +352,15 @@ class Tree(zc.Supervisor):
 @pytest.fixture
 def aged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[zc.Background]:
     """A node whose responses are too old from their start. The room "a" has the lines "x" and "y"."""
-    monkeypatch.setattr(bodies, "CHECK_S", 0.001)
-    monkeypatch.setattr(response, "AGE_S_MAX", 0)
+    monkeypatch.setattr(event_stream, "CHECK_S", 0.001)
+    monkeypatch.setattr(event_stream, "AGE_S_MAX", 0)
     with zc.Background(Tree, store=str(tmp_path / "rooms.db")) as started:
         started.run(rooms["a"].say, "x")
         started.run(rooms["a"].say, "y")
         yield started
 
 
-def events_of(body: bodies.Events) -> list[bytes]:
+def events_of(body: event_stream.Events) -> list[bytes]:
     return [chunk for chunk in body if chunk != HEARTBEAT]
 
 

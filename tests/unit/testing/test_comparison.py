@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import pytest
 from pydantic import create_model
 
-from zmqcluster.testing.job_check import Comparison
+from zmqcluster.testing.workers.job_check import Comparison
 
 
 class Pair(NamedTuple):

@@ -15,7 +15,7 @@ import zmqcluster as zc
 from tests.support.layouts import both_layouts, node_of, with_shards
 from tests.unit.testing.faulty_programs import DAY_S, accounts, check_mail, check_transfer, sent, users
 from zmqcluster.testing import FaultRun, check_faults
-from zmqcluster.testing.fault_plan import WEIGHTS, faults_of
+from zmqcluster.testing.fault_injector import WEIGHTS, faults_of
 
 FEW = {"seeds": 2, "kill_at_commits": False}
 DIGESTS = """

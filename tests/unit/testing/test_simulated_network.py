@@ -5,7 +5,7 @@ import random
 import pytest
 
 from zmqcluster.errors import ConfigError
-from zmqcluster.testing.seeded_faults import Conditions, SeededFaults
+from zmqcluster.testing.simulated_network import Conditions, SeededFaults
 
 
 def test_faults_when_the_seeds_are_equal_then_so_are_all_choices() -> None:

@@ -11,8 +11,8 @@ import pytest
 import zmqcluster as zc
 from zmqcluster.errors import StoreTimeout
 from zmqcluster.testing import check_faults, check_jobs
-from zmqcluster.testing.fault_run import without_logs
-from zmqcluster.testing.job_run import JobRun
+from zmqcluster.testing.fault_check import without_logs
+from zmqcluster.testing.workers.job_check import JobRun
 
 WEEK_S = 7 * 86_400
 

@@ -43,8 +43,8 @@ from zmqcluster.exits import Shutdown
 from zmqcluster.ids import Pid
 from zmqcluster.network.discovery.end_notes import crash_name
 from zmqcluster.network.discovery.meetings import holding_at_most, meet
-from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.futures import SharedFuture, settle
+from zmqcluster.program.host.host_thread import waits_for_stop
 from zmqcluster.program.host.node_host import HOST
 from zmqcluster.runtime.broadcasts.stopping import ANY_NODE, OFFERS_S
 from zmqcluster.runtime.fairness import wait_until

@@ -6,9 +6,8 @@
 
     node_host.py      ``HOST``: counts the leases, ends the leases at the exit, and forgets the leases after a fork
     lease.py          one node on a loop, from the node's start until its release
-    host_thread.py    the nodes' thread and its event loop
+    host_thread.py    the nodes' thread and its event loop, and the wait for a loop that may be blocked
     log_relay.py      keeps the program's logging handlers out of the nodes' thread
-    blocked_loop.py   a wait for a stop, which gives up on a loop that is blocked
     child_exit.py     the end of a child process, which runs no handlers of ``atexit``
     futures.py        the future that a caller shares with the loop
 """

@@ -6,6 +6,7 @@ import logging
 import selectors
 import sys
 import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context
@@ -20,9 +21,10 @@ from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.log_relay import LOG_RELAY
 from zmqcluster.runtime.forked_child import new_runner
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
-from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, end_tasks_and_threads
-from zmqcluster.runtime.node_loop import release_thread
+from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads
+from zmqcluster.runtime.node_loop import release_thread, thread_of
 from zmqcluster.runtime.thread_pool import use_daemon_threads
+from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.system.threads import Thread
 
 log = logging.getLogger("zmqcluster.node")
@@ -42,17 +44,19 @@ FINALIZING = (
     "do this at the end of a `with` block or in a function of atexit, and not in __del__"
 )
 
+TURN_S = 0.5  # at the deadline, a loop that does not respond within this time counts as blocked
+
 
 class LoopWatcher(Protocol):
     def on_gone(self) -> None: ...
 
 
 class HostThread:
-    """Nobody waits until it has its loop. So whatever it logs cannot block the caller.
+    """The thread. Nobody waits until it has its loop, so whatever it logs cannot block the caller.
 
     Attributes:
         ended: done when its loop is closed, with the exception that has ended it early, if any.
-        watchers: they are told of that. Only this thread adds one.
+        watchers: the objects that are told when the loop has ended. Only this thread adds one.
     """
 
     def __init__(self) -> None:
@@ -68,7 +72,7 @@ class HostThread:
     def start(self) -> None:
         try:
             self.thread.start()
-        except BaseException:  # after Ctrl-C, it may run all the same
+        except BaseException:  # after Ctrl-C, the thread may run all the same
             self.end(None)
             raise
 
@@ -164,3 +168,38 @@ def warn_of_frozen_greenlets() -> None:
 @cache
 def _warn_once_of_frozen_greenlets() -> None:
     log.warning(FROZEN_GREENLETS)
+
+
+# --- the wait of another thread for a node's stop: a blocked loop cannot keep its own deadline
+
+
+def waits_for_stop(find_loop: Callable[[], asyncio.AbstractEventLoop | None], limit_s: float) -> Iterator[float]:
+    """Yield the seconds for which to wait next. The iteration ends if the loop is still blocked after ``limit_s``.
+
+    ``find_loop`` returns None while the thread has yet to make its loop.
+    """
+    left_s = limit_s  # counted down, because a test may have frozen the clock
+    while True:
+        loop = find_loop()
+        has_turned = threading.Event()
+        if loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(has_turned.set)
+        is_last_wait = left_s <= 0
+        wait_s = min(REPORT_S, max(TURN_S, left_s))
+        left_s = max(0.0, left_s - wait_s)
+        yield wait_s
+        if loop is None or has_turned.is_set():
+            continue
+        if is_last_wait:
+            log.error("stopping: the node is abandoned, its loop is blocked at %s", _place_of(loop))
+            return
+        log.warning("stopping: the loop is blocked at %s, waiting at most %.0f s more", _place_of(loop), left_s)
+
+
+def _place_of(loop: asyncio.AbstractEventLoop) -> str:
+    calls = calls_of(thread_of(loop) or 0)
+    if not calls:
+        return "its end"
+    frame, line = calls[0]
+    return f"{frame.f_code.co_filename}:{line}"

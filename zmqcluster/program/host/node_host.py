@@ -27,10 +27,9 @@ from concurrent.futures import Future
 from functools import partial
 
 from zmqcluster.errors import UsageError
-from zmqcluster.program.host.blocked_loop import waits_for_stop
 from zmqcluster.program.host.child_exit import call_at_child_exit, deferred_sigterm
 from zmqcluster.program.host.futures import settle
-from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads
+from zmqcluster.program.host.host_thread import HostThread, LoopWatcher, check_threads, waits_for_stop
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.log_relay import LOG_RELAY
 from zmqcluster.runtime.fairness import wait_until

@@ -37,7 +37,7 @@ from zmqcluster.otp.gen_server import GenServer, stop
 from zmqcluster.otp.supervisor import Supervisor
 from zmqcluster.runtime.process import exit, receive, trap_exits, whereis
 from zmqcluster.runtime.process import self as this_process
-from zmqcluster.testing.seeded_faults import Conditions
+from zmqcluster.testing.simulated_network import Conditions
 from zmqcluster.testing.simulation import Simulation
 
 names = ClusterRegistry("test.names")

@@ -10,8 +10,8 @@ from zmqcluster.durable.limits.settings import KIND_PREFIX
 from zmqcluster.durable.state.state_format import ALARMS, REPEATS, TIMEOUTS, decode_entries
 from zmqcluster.otp.server.job_info import JobInfo
 from zmqcluster.stores.store import Key
-from zmqcluster.testing.job_boundaries import name_of
 from zmqcluster.testing.simulated_store import Commit, SimulatedStore
+from zmqcluster.testing.workers.job_boundaries import name_of
 
 RINGS_MAX = 50  # of one alarm; after that, time is skipped over it, and it misses rings as in a downtime
 LIMIT_RINGS_MAX = 2  # of a limit since the last change: its alarm restarts it, and frees the permits of forgotten jobs
