@@ -49,6 +49,7 @@ from zmqcluster.support.daemon_threads import in_own_thread
 from zmqcluster.support.end_of_loop import outlast_end_of_loop
 from zmqcluster.support.forks import notice_bypass, reset_in_child
 from zmqcluster.support.lazy_imports import uses_durable
+lazy from zmqcluster.durable.workers.send_queue import call_and_send_casts, current_send_queue
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -326,8 +327,6 @@ class Background:
         """Let the caller of a client learn of casts that find no node."""
         if not (kinds := self._client_kinds()):
             return call
-        from zmqcluster.durable.workers.send_queue import call_and_send_casts
-
         return partial(call_and_send_casts, call, kinds)
 
     def _client_kinds(self) -> list[str] | None:
@@ -456,8 +455,6 @@ def _on_ended(started: Future[asyncio.AbstractEventLoop], ended: Future[None]) -
 
 def _wait_for_casts(loop: asyncio.AbstractEventLoop, limit_s: float) -> None:
     """Wait a while for the casts to workers. Those that take longer are left to the stop of the node."""
-    from zmqcluster.durable.workers.send_queue import current_send_queue
-
     confirmed = threading.Event()
 
     async def wait() -> None:

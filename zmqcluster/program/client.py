@@ -187,25 +187,18 @@ def _is_part(part: object) -> bool:
     """Return whether a client can have this part. The slow imports come last, so that most clients are spared them."""
     if isinstance(part, PubSub | Presence | Groups | ClusterRegistry) or _is_durable(part):
         return True
-    from zmqcluster.cluster.strong_registry.handle import StrongRegistry
-
     return isinstance(part, StrongRegistry)
 
 
 def _is_durable(part: object) -> TypeGuard[Workers[Any] | Limit]:
     if not uses_durable():
         return False
-    from zmqcluster.durable.limits.limit import Limit
-    from zmqcluster.durable.workers.api import Workers
-
     return isinstance(part, Workers | Limit)
 
 
 def _is_workers(part: object) -> TypeGuard[Workers[Any]]:
     if not uses_durable():
         return False
-    from zmqcluster.durable.workers.api import Workers
-
     return isinstance(part, Workers)
 
 

@@ -12,6 +12,7 @@ from zmqcluster.program.settings import complete
 from zmqcluster.runtime.lazy_nodes import CurrentTest, callers_of, current_test
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.support.pytest_run import PYTEST_RUNS, inherited_run
+lazy from zmqcluster.program.real_store import check_store_of_node
 
 OF_CLUSTER = frozenset({"topologies", "transport"})
 OF_NODE = OF_CLUSTER | {"name", "store"}
@@ -64,8 +65,6 @@ class NodeArguments:
             return
         if "store" in self._options and any(map(_is_in_tests, self._callers)):
             return
-        from zmqcluster.program.real_store import check_store_of_node  # only tests need it
-
         code_file = self._callers[0].co_filename if "store" in self._options and self._callers else None
         check_store_of_node(complete(self._options)[0].get("store"), code_file)
 

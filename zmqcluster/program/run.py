@@ -22,6 +22,7 @@ from zmqcluster.runtime.lifecycle.run_node import LoopFactory, run_in_new_loop
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.support.lazy_imports import import_all, import_common, uses_durable
+lazy from zmqcluster.otp.supervisor import Supervisor
 
 type Tree = type[Any] | HasChildSpec | Sequence[Child]
 
@@ -37,8 +38,6 @@ def _supervised(tree: Any, arguments: tuple[Any, ...]) -> tuple[Any, tuple[Any, 
         return tree, arguments
     if arguments:
         raise ConfigError(f"{tree!r} takes no arguments: put several children into one list")
-    from zmqcluster.otp.supervisor import Supervisor  # a script with only a Bus is spared this import
-
     return Supervisor, (list(tree) if isinstance(tree, list | tuple) else [tree],)
 
 

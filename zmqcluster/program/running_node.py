@@ -27,6 +27,8 @@ from zmqcluster.runtime.lifecycle.shutdown import ShutdownTime, stop_program
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.node_options import NodeOptions
 from zmqcluster.runtime.process import forever
+lazy from zmqcluster.stores.memory import MemoryStore
+lazy from zmqcluster.tools.monitoring.health import health_service
 
 
 def _import_inspector() -> Callable[[], Coroutine[Any, Any, None]]:
@@ -103,15 +105,11 @@ def completed_options(
     found, program = complete(node)
     options: NodeOptions = {"services": SERVICES, **found}
     if is_django_test():
-        from zmqcluster.stores.memory import MemoryStore
-
         options.setdefault("store", MemoryStore())  # in place of the program's, which a test does not get
     has_name = options.get("name") is not None
     if address := health or program.health:
         if not has_name:
             raise ConfigError(f"health={address!r}: only a node with a name answers probes")
-        from zmqcluster.tools.monitoring.health import health_service  # its HTTP server is slow to import
-
         options["services"] = (*options["services"], health_service(address))
     if has_name and node.get("transport") is None:
         options["topologies"] = _with_entry(options.get("topologies", ()))

@@ -30,6 +30,7 @@ from zmqcluster.runtime.lifecycle.first_process import FINISH_S_MAX
 from zmqcluster.support.lazy_imports import uses_durable
 from zmqcluster.support.private_names import changed_in, private_attribute
 from zmqcluster.support.system.descriptors import PEER_HAS_CLOSED
+lazy from zmqcluster.durable.workers.send_queue import SEND_QUEUE
 
 log = logging.getLogger("zmqcluster.node")
 
@@ -257,7 +258,5 @@ class LastCasts:
     def _count(self) -> int:
         if not uses_durable() or self._scheduler.has_left:
             return 0
-        from zmqcluster.durable.workers.send_queue import SEND_QUEUE
-
         queue = self._scheduler.node_local.get(SEND_QUEUE)
         return 0 if queue is None else sum(tuple(queue.casts_counts.values()))  # a copy: the node's thread adds kinds

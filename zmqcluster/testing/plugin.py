@@ -41,7 +41,7 @@ lazy from zmqcluster.testing.isolation.isolated_test import IsolatedTest
 lazy from zmqcluster.testing.simulation import Simulation
 
 pytest.register_assert_rewrite(
-    *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_", "server_row_"))
+    *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_"))
 )
 
 
@@ -144,6 +144,7 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
 
 
 def _isolate(item: pytest.Function) -> None:
+    # Not a lazy import: pytest reads every attribute of a plugin, which would import the package in every run.
     from zmqcluster.testing.isolation.isolated_test import IsolatedTest
 
     _, definitions = _fixture_info(item)
@@ -217,7 +218,7 @@ def replace_shared(monkeypatch: pytest.MonkeyPatch) -> Callable[[Shared[Any], ob
 
 def _make(request: pytest.FixtureRequest, kind: str, *names: str) -> Any:
     """Create an environment with the arguments ``names`` of the mark."""
-    from zmqcluster.testing import environments
+    from zmqcluster.testing import environments  # not a lazy import: see ``_isolate``
 
     if ISOLATION not in request.config.stash and isinstance(request.node, pytest.Function):  # by getfixturevalue
         request.node.funcargs |= {name: request.getfixturevalue(name) for name in _builtin_fixtures(request.config)}

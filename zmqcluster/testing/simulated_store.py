@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, Literal, NamedTuple, NoReturn, get_args
-lazy from sqlite3 import Connection
+lazy import sqlite3
 
 from zmqcluster.errors import ConfigError, UsageError
 from zmqcluster.runtime.process import is_duration
@@ -386,18 +386,16 @@ class UnfinishedMessage(NamedTuple):
     is_running: bool
 
 
-def progress_of(database: Connection) -> object:
+def progress_of(database: sqlite3.Connection) -> object:
     """Return a value that changes when a message is enqueued, fetched or settled, but not when a lease is renewed."""
     return database.execute(PROGRESS).fetchall()
 
 
-def unfinished_messages(database: Connection) -> list[UnfinishedMessage]:
+def unfinished_messages(database: sqlite3.Connection) -> list[UnfinishedMessage]:
     return [UnfinishedMessage(*row) for row in database.execute(UNFINISHED)]
 
 
-def copy_of(database: Connection) -> Connection:
-    import sqlite3  # slow to import
-
+def copy_of(database: sqlite3.Connection) -> sqlite3.Connection:
     copy = sqlite3.connect(":memory:", isolation_level=None)
     database.backup(copy)
     return copy

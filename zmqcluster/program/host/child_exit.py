@@ -97,7 +97,7 @@ def _handle_sigterm() -> None:
 def _call_in_main_thread(function: Callable[[], None]) -> None:
     """Have the main thread call ``function`` when it next runs Python code, so before its task of the pool returns."""
     try:
-        import ctypes  # slow to import
+        import ctypes  # slow to import, and it may be missing
     except ImportError:  # a Python that was built without libffi
         log.warning(NO_HANDLER)
         return

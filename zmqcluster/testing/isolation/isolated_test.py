@@ -34,6 +34,7 @@ from zmqcluster.support.private_names import PYTHON, private_attribute
 from zmqcluster.testing.environments import Environment
 from zmqcluster.testing.isolation.thread_bridge import ThreadBridge
 from zmqcluster.testing.virtual_loop import VirtualLoop
+lazy from zmqcluster.testing.isolation.portal import patch_anyio
 
 SHARED = "the fixture {} outlasts the node of this test, so it cannot start the application: remove its scope="
 OTHER_LOOP = (
@@ -77,8 +78,6 @@ class IsolatedTest:
         self._settings = OwnSettings(self._patches, self.is_among, is_temporary, shared_variables)
         self._bridge = ThreadBridge(self._patches)
         if find_spec("anyio") is not None:
-            from zmqcluster.testing.isolation.portal import patch_anyio  # AnyIO is no dependency of ours
-
             patch_anyio(self._patches, self._loop_of_portal, self._bridge.pool_threads)
         CURRENT.append(self)
 
