@@ -231,7 +231,7 @@ def figures() -> dict[str, list[float]]:
             of(f"tools.monitoring.traffic.node_counts.{name}") for name in ("SCOPES_MAX", "ROWS_MAX")
         ],
         "the page of a worker": [
-            *(of(f"tools.monitoring.workers.saved_worker.{name}") for name in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
+            *(of(f"tools.monitoring.workers.saved_worker.{n}") for n in ("JOBS_SHOWN", "ROWS_SHOWN", "LISTED_MAX")),
             of("tools.monitoring.shown_values.VALUE_BYTES_MAX") / 1024,
             of("tools.monitoring.shown_values.TEXT_CHARS_MAX"),
         ],

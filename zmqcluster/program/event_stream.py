@@ -22,7 +22,7 @@ from zmqcluster.native.shapes.record_fields import has_fields, record_fields
 from zmqcluster.otp.streams.resumable import ON_FOLLOW, ResumableReader, ResumePosition
 from zmqcluster.program.iteration import Iteration
 from zmqcluster.program.web_server import CHECK_S, ServerShutdown, WaitingClient, is_hypercorn_wsgi
-from zmqcluster.runtime.current_test import current_test
+from zmqcluster.runtime.lazy_nodes import current_test
 
 log = logging.getLogger("zmqcluster.node")
 

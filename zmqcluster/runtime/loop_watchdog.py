@@ -372,7 +372,7 @@ class BlockFile:
     """Tells the tools of this host where the user's code blocks the loop, because the node cannot answer them.
 
     It is JSON: the ``pid``, ``since_s`` by the monotonic clock, and ``calls``, each a file, a line and a function.
-    tools/monitoring/traffic/blocked_loop.py reads it. If it cannot be written, the log still has the stack.
+    tools/monitoring/traffic/collect.py reads it. If it cannot be written, the log still has the stack.
     """
 
     def __init__(self, paths: Sequence[Path]) -> None:

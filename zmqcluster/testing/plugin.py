@@ -28,17 +28,20 @@ from contextlib import ExitStack
 from functools import partial, wraps
 from pathlib import Path
 from types import MethodType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from zmqcluster.support.private_names import changed_in
 from zmqcluster.support.pytest_run import STORE_VARIABLE, PytestRun, own_cluster, own_run_directory, running_tests
-lazy from zmqcluster.otp.shared import Shared
-lazy from zmqcluster.runtime.node import Node
-lazy from zmqcluster.testing.environments import Environment
-lazy from zmqcluster.testing.isolation.isolated_test import IsolatedTest
-lazy from zmqcluster.testing.simulation import Simulation
+
+# No lazy imports here: pytest reads every attribute of a plugin, which would import the package in each of its runs.
+if TYPE_CHECKING:
+    from zmqcluster.otp.shared import Shared
+    from zmqcluster.runtime.node import Node
+    from zmqcluster.testing.environments import Environment
+    from zmqcluster.testing.isolation.isolated_test import IsolatedTest
+    from zmqcluster.testing.simulation import Simulation
 
 pytest.register_assert_rewrite(
     *(f"zmqcluster.testing.{prefix}store_contract" for prefix in ("", "server_", "row_"))
@@ -144,7 +147,6 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
 
 
 def _isolate(item: pytest.Function) -> None:
-    # Not a lazy import: pytest reads every attribute of a plugin, which would import the package in every run.
     from zmqcluster.testing.isolation.isolated_test import IsolatedTest
 
     _, definitions = _fixture_info(item)
@@ -218,7 +220,7 @@ def replace_shared(monkeypatch: pytest.MonkeyPatch) -> Callable[[Shared[Any], ob
 
 def _make(request: pytest.FixtureRequest, kind: str, *names: str) -> Any:
     """Create an environment with the arguments ``names`` of the mark."""
-    from zmqcluster.testing import environments  # not a lazy import: see ``_isolate``
+    from zmqcluster.testing import environments
 
     if ISOLATION not in request.config.stash and isinstance(request.node, pytest.Function):  # by getfixturevalue
         request.node.funcargs |= {name: request.getfixturevalue(name) for name in _builtin_fixtures(request.config)}

@@ -1,8 +1,8 @@
 """Trace context propagation for stored work: letters, jobs, signals and alarms.
 
 ``tracer`` is None unless the program traces, and each caller checks that first, so that tracing costs no call while it
-is off. It is an object of a higher layer: tools/monitoring/workers/work_tracer.py. A *trace* is the text that is stored with
-the work. Work that begins outside a trace has "", which is not stored, and makes no span.
+is off. It is an object of a higher layer: tools/monitoring/workers/work_tracer.py. A *trace* is the text that is
+stored with the work. Work that begins outside a trace has "", which is not stored, and makes no span.
 """
 
 from collections.abc import Callable

@@ -20,11 +20,11 @@ from zmqcluster.program.host.futures import SharedFuture, settle
 from zmqcluster.program.host.lease import Lease
 from zmqcluster.program.host.log_relay import LOG_RELAY
 from zmqcluster.runtime.forked_child import new_runner
+from zmqcluster.runtime.introspection import calls_of
 from zmqcluster.runtime.lifecycle.run_node import fastest_loop
 from zmqcluster.runtime.lifecycle.shutdown import REPORT_S, ShutdownTime, end_tasks_and_threads
 from zmqcluster.runtime.node_loop import release_thread, thread_of
 from zmqcluster.runtime.thread_pool import use_daemon_threads
-from zmqcluster.runtime.thread_stack import calls_of
 from zmqcluster.support.system.threads import Thread
 
 log = logging.getLogger("zmqcluster.node")

@@ -19,7 +19,7 @@ from zmqcluster.ids import Pid
 from zmqcluster.support.frozen import frozen
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.worker_counts import listed_pids
-lazy from zmqcluster.cluster.supervisor.protocol.shard_placement import SHARD_PREFIX
+lazy from zmqcluster.cluster.supervisor.protocol.placement import SHARD_PREFIX
 lazy from zmqcluster.otp.dynamic_supervisor import DynamicSupervisor
 lazy from zmqcluster.otp.supervision.child_table import ChildInfo
 lazy from zmqcluster.otp.supervisor import Supervisor

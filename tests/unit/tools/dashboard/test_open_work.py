@@ -60,7 +60,8 @@ def scrape(cluster):
 @pytest.mark.parametrize("has_index", [True, False])
 def test_the_headline_names_what_needs_a_person(cluster, monkeypatch, has_index):
     if not has_index:
-        monkeypatch.setattr(surveys.JobIndex, "check", AsyncMock(side_effect=zc.IndexNotReady("kind", "jobs", "a test")))
+        not_ready = zc.IndexNotReady("kind", "jobs", "a test")
+        monkeypatch.setattr(surveys.JobIndex, "check", AsyncMock(side_effect=not_ready))
     cluster.run_on("a", lambda: start("suspended"))
     assert headline(cluster) == ["All is well:"]
     fill(cluster)

@@ -23,7 +23,7 @@ from zmqcluster.network.transport.node_entry import list_entries
 from zmqcluster.network.transport.run_directory import BLOCKED_SUFFIX, RunDirectories, socket_path
 from zmqcluster.runtime.broadcasts.addressing import Stall
 from zmqcluster.runtime.current_node import node as own_node
-from zmqcluster.runtime.thread_stack import line_among
+from zmqcluster.runtime.introspection import line_among
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring import inspect
 from zmqcluster.tools.monitoring.hidden_node import connect_to, with_unconnected_programs

@@ -31,10 +31,10 @@ from zmqcluster.core import QueuedRequest, ServiceQueue, Tallies
 from zmqcluster.ids import Pid
 from zmqcluster.runtime.broadcasts.addressing import ADDRESSING, addressing_of
 from zmqcluster.runtime.broadcasts.link import Link
+from zmqcluster.runtime.introspection import user_line
 from zmqcluster.runtime.node import Node
 from zmqcluster.runtime.overload import overload_counts
 from zmqcluster.runtime.subscribers import Pattern
-from zmqcluster.runtime.thread_stack import user_line
 from zmqcluster.support.secret_text import masked_text
 from zmqcluster.support.shown_text import encodable
 from zmqcluster.tools.monitoring.traffic.hangs import (

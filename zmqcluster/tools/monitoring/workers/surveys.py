@@ -17,8 +17,8 @@ from zmqcluster.durable.indexes.catalog import Catalog, read_catalog
 from zmqcluster.durable.indexes.job_search import JobFilter, JobIndex, JobSearch, SavedJob, shown_status
 from zmqcluster.durable.indexes.maintenance import HOSTED, job_entries_in, wanted_here
 from zmqcluster.durable.jobs.listing import info_of
+from zmqcluster.durable.jobs.pool import LENDING_LOSSES
 from zmqcluster.durable.jobs.record import records_in
-from zmqcluster.durable.jobs.suspects import LENDING_LOSSES
 from zmqcluster.durable.limits.delivery import WorkerPresence, presence_of
 from zmqcluster.durable.state.state_format import JOBS
 from zmqcluster.durable.state.state_writer import current_writer
