@@ -91,7 +91,7 @@ def find_lazily_imported[T](module: str, find: Callable[[], T | None]) -> T | No
     if import_if_lazy(module) and (found := find()) is not None:
         return found
     while _counts_when_complete != (counts := (len(sys.modules), len(sys.lazy_modules))):
-        for owner, name in _lazy_names_of_program():
+        for owner, name, _ in _lazy_names_of_program():
             with suppress(Exception):  # as in ``resolved``
                 getattr(owner, name)
             if (found := find()) is not None:
@@ -100,15 +100,20 @@ def find_lazily_imported[T](module: str, find: Callable[[], T | None]) -> T | No
     return None
 
 
-def _lazy_names_of_program() -> Iterator[tuple[ModuleType, str]]:
-    """Yield each placeholder of the modules that are not libraries, as its module and its name."""
+def lazy_packages_of_program() -> set[str]:
+    """Return the top-level modules and packages that the program's own lazy imports name."""
+    return {target.partition(".")[0] for _, _, target in _lazy_names_of_program()}
+
+
+def _lazy_names_of_program() -> Iterator[tuple[ModuleType, str, str]]:
+    """Yield each placeholder of the modules that are not libraries, as its module, its name and its target."""
     for module_name, module in sys.modules.copy().items():
         package = module_name.partition(".")[0]
         # A subclass of ModuleType may load its module when it is read.
         if type(module) is ModuleType and package != PACKAGE and package not in sys.stdlib_module_names:
             file = str(vars(module).get("__file__"))
             if "/site-packages/" not in file and "/dist-packages/" not in file:
-                yield from ((module, name) for name in placeholders_in(vars(module)))
+                yield from ((module, name, target) for name, target in placeholders_in(vars(module)).items())
 
 
 def _import_public_names(is_wanted: Callable[[str], bool]) -> None:

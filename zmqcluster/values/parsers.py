@@ -207,7 +207,8 @@ class Validators(OwnCode):
 
     @cached_property
     def _adapter(self) -> Any:
-        return pydantic.TypeAdapter(Annotated[self._parts])
+        annotated: Any = Annotated
+        return pydantic.TypeAdapter(annotated[self._parts])
 
     def prepare(self, converter: Converter, value: Any, plan: Plan) -> Any:
         if self._encoder is None:

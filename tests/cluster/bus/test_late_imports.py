@@ -214,7 +214,7 @@ def test_signal_handler_may_use_a_feature_while_python_searches_for_a_module():
 
 def test_signal_handler_gets_an_error_if_its_feature_needs_the_interrupted_import():
     step = "steps['zmqcluster.bus.services.caller'] = lambda: signal.raise_signal(signal.SIGUSR1)"
-    refusal, later = run(IN_IMPORT.format(f"{step}; import zmqcluster.bus.services.caller")).splitlines()
+    refusal, later = run(IN_IMPORT.format(f"{step}; import zmqcluster.bus.services.servers")).splitlines()
     assert "has interrupted an import" in refusal and later == "[]"
 
 

@@ -164,6 +164,7 @@ def test_release_of_jobs_covers_a_module_before_and_after_its_first_use(run, tmp
 
         if sys.argv[1:]:
             models.Item
+            import zmqcluster.values.parsers  # has lazy imports of its own
         print(running_release().digest)
     """
     before = run(source)

@@ -47,6 +47,7 @@ from zmqcluster.native.message_types import MESSAGE_TYPES
 from zmqcluster.native.newer_types import refuses_field_classes, without_newer_types
 from zmqcluster.native.shapes.custom_shape import CustomShape
 from zmqcluster.runtime.introspection import bytecode_of
+from zmqcluster.support.lazy_imports import lazy_packages_of_program
 
 PLAIN = frozenset((type(None), bool, int, float, str, bytes))
 DEPTH_MAX = 16  # what is nested more deeply is not compared
@@ -58,6 +59,7 @@ COMBINATIONS_MAX = 256  # the combinations of classes that are tried: all those 
 
 # A release leaves out these packages: which of their modules are imported depends on what the node has done.
 IGNORED_PACKAGES = (sys.stdlib_module_names | {"zmqcluster"}) - {"__main__"}
+OF_BUILD = "_sysconfigdata"  # this module of the standard library is missing from that list
 
 
 class FurtherFingerprints(NamedTuple):
@@ -282,7 +284,7 @@ class Release:
     def digest(self) -> str:
         """The first use reads the files."""
         names = sorted(name for name in self._module_names if name.partition(".")[0] not in IGNORED_PACKAGES)
-        paths = dict.fromkeys(path for name in names for path in _files_of(name))
+        paths = dict.fromkeys(path for name in names if not name.startswith(OF_BUILD) for path in _files_of(name))
         digest = hashlib.blake2b(digest_size=8)
         for path in paths:
             digest.update(_source_of(path))
@@ -299,12 +301,12 @@ class Release:
 @cache
 def running_release() -> Release:
     """Return the release with the modules that were imported at the first call."""
-    return Release({*sys.modules, *sys.lazy_modules})
+    return Release({*sys.modules, *lazy_packages_of_program()})
 
 
 def _files_of(module_name: str) -> list[Path]:
     file = inspect.getattr_static(sys.modules.get(module_name), "__file__", None)  # getattr would load a lazy module
-    if module_name not in sys.modules and "." not in module_name:  # ``find_spec`` would import a module's package
+    if module_name not in sys.modules and module_name.isidentifier():  # lazy, and ``find_spec`` imports no package
         file = getattr(find_spec(module_name), "origin", None)
     if not isinstance(file, str) or not file.endswith(".py"):
         return []
