@@ -258,7 +258,7 @@ releases: released $(foreach each,$(earlier),$(call build_of,$(commit_$(each))))
 released-path:  ## print the path of the Python that has the last release
 	@echo '$(released_python)'
 
-no_commit = The release $(1) is not in this folder's git history: run git fetch --unshallow, or see CONTRIBUTING.md.
+no_commit = The release $(1) is not in this folder's git history: run git fetch --unshallow, or see tests/README.md.
 
 # A release is compiled without optimisation. Its venv installs nothing: a path file leads to its folder, and then to the
 # libraries of our venv. Python does not read the path files among those, so it never finds our package.

@@ -44,7 +44,7 @@ Object = dict[str, Any]
 def missing_requirement() -> str | None:
     """Return why no control plane can run on this machine, for pytest.skip; None: it can."""
     if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
-        return f"not in PATH: {', '.join(missing)}; see CONTRIBUTING.md"
+        return f"not in PATH: {', '.join(missing)}; see tests/README.md"
     return namespaces.missing_requirement()
 
 
