@@ -92,7 +92,7 @@ def has_queue_tables(store: object, tables: Collection[str], applied_count: int)
     if missing and applied_count >= WITH_QUEUES:
         raise ConfigError(
             f"{store}: its table {missing[0]} has been dropped. Nothing was changed. To accept the loss, see "
-            "'Removing the stored queues' in docs/reference/operation-rules.md"
+            "'Removing the stored queues' in docs/operation/upgrading.md"
         )
     return not missing
 

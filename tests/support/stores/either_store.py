@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.support.postgres_server import sql
 
-OPERATION_RULES = Path(__file__).parents[3] / "docs/reference/operation-rules.md"
+UPGRADE_GUIDE = Path(__file__).parents[3] / "docs/operation/upgrading.md"
 
 
 def execute(store: str, statement: str) -> list[Any]:
@@ -22,6 +22,6 @@ def execute(store: str, statement: str) -> list[Any]:
 
 def remove_stored_queues(store: str) -> None:
     """Give a store the schema of release 0.6.0, as the guide to a rollback does."""
-    [script] = re.findall("```sql\n(DROP TABLE .*?)```", OPERATION_RULES.read_text("utf-8"), re.DOTALL)
+    [script] = re.findall("```sql\n(DROP TABLE .*?)```", UPGRADE_GUIDE.read_text("utf-8"), re.DOTALL)
     for statement in script.splitlines():
         execute(store, statement)
