@@ -7,7 +7,7 @@
 A digest goes over the session, so one is enough to reveal every change that a reader has missed. The later ones can
 only reveal a copy that a bug has damaged. Their pause grows with the readers, so a node gets as few in any cluster.
 
-A cluster supervisor takes only its intervals from here: its replicas publish in turn, see its ``digest_exchange``.
+A cluster supervisor takes only its intervals from here: its replicas publish in turn, see its ``DigestExchange``.
 """
 
 from zmqcluster.network.protocol.aligned_timers import until_multiple
