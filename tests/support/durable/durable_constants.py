@@ -11,16 +11,18 @@ IS_EARLIER_RELEASE = find_spec("zmqcluster.durable") is None
 PACKAGE = "zmqcluster.otp.durable" if IS_EARLIER_RELEASE else "zmqcluster.durable"
 # The path of a constant below the package, in this release and in 0.3.
 EARLIER_PATHS = {
-    "cleanup.expiry_rules": "expiry.rules",
+    "cleanup.expiry": "expiry.rules",
     "cleanup.row_sweep": "row_sweep",
     "cleanup.sweep_clock": "expiry.sweep_record",
     "cleanup.sweeper": "sweeper",
     "commit.staleness.MISSING_S_MAX": "staleness.MISSING_S_MAX",
     "commit.staleness.SETTLE_S": "staleness.SETTLE_S",
     "indexes.index.GRACE_S": "indexes.reader.PATIENCE_S",
-    "once.reply_rows.REPLIES_MAX": "reply_generations.REPLIES_MAX",
-    "once.reply_rows": "reply_rows",
+    "once.replies.REPLIES_MAX": "reply_generations.REPLIES_MAX",
+    "once.replies": "reply_rows",
 }
+# The module of a constant in this release, and from 0.4 to 0.10.
+MODULES_UNTIL_0_10 = {"cleanup.expiry": "cleanup.expiry_rules", "once.replies": "once.reply_rows"}
 
 
 @contextmanager
@@ -33,8 +35,11 @@ def changed_constants(values: Mapping[str, object]) -> Iterator[None]:
 
 
 def _path_here(path: str) -> str:
-    if not IS_EARLIER_RELEASE:
-        is_release_0_4 = find_spec(f"{PACKAGE}.commit.staleness") is None
-        return path.replace("commit.staleness.", "commit.committer.") if is_release_0_4 else path
     module, _, name = path.rpartition(".")
-    return EARLIER_PATHS.get(path) or f"{EARLIER_PATHS.get(module, module)}.{name}"
+    if IS_EARLIER_RELEASE:
+        return EARLIER_PATHS.get(path) or f"{EARLIER_PATHS.get(module, module)}.{name}"
+    if find_spec(f"{PACKAGE}.once.replies") is None:
+        module = MODULES_UNTIL_0_10.get(module, module)
+    if module == "commit.staleness" and find_spec(f"{PACKAGE}.{module}") is None:  # release 0.4
+        module = "commit.committer"
+    return f"{module}.{name}"

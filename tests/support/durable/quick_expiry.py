@@ -17,11 +17,11 @@ def quick_expiry(day_s: float = 10.0) -> Iterator[None]:
         "cleanup.row_sweep.FIRST_SWEEP_S": day_s / 10,
         "cleanup.row_sweep.TICK_S": day_s / 20,
         "cleanup.sweep_clock.TAKEOVER_S": min(12.0, 1.2 * day_s),
-        "cleanup.expiry_rules.KEPT_MS": day_s * 1000,
-        "cleanup.expiry_rules.REPLIES_MAX": LAST,
-        "cleanup.expiry_rules.DELETED_ROWS_MAX": 5,
-        "once.reply_rows.REPLIES_MAX": LAST,
-        "once.reply_rows.WINDOW_S": day_s,
+        "cleanup.expiry.KEPT_MS": day_s * 1000,
+        "cleanup.expiry.REPLIES_MAX": LAST,
+        "cleanup.expiry.DELETED_ROWS_MAX": 5,
+        "once.replies.REPLIES_MAX": LAST,
+        "once.replies.WINDOW_S": day_s,
         "commit.staleness.MISSING_S_MAX": 4 * day_s,
     }
     with changed_constants(constants):

@@ -71,7 +71,7 @@ async def serve() -> None:
 def main() -> None:
     store, name, *others = sys.argv[1:]
     with ExitStack() as patches:
-        constants = {"once.reply_rows.REPLIES_MAX": LAST}
+        constants = {"once.replies.REPLIES_MAX": LAST}
         has_expiry = not IS_EARLIER_RELEASE or find_spec("zmqcluster.otp.durable.expiry")  # since 0.3
         if has_expiry:
             patches.enter_context(quick_expiry(DAY_S))
