@@ -23,6 +23,7 @@ from zmqcluster.stores.row_store import (
 )
 from zmqcluster.stores.sql_rows import FORGET_STEP, TOMBSTONE_MS
 from zmqcluster.stores.store import Change, Key, Saved
+lazy from zmqcluster.stores.sqlite.queue_database import new_memory_connection
 
 
 class MemoryStore:
@@ -83,8 +84,6 @@ class MemoryStore:
     async def run_on_queues[T](self, transact: Callable[[sqlite3.Connection], T]) -> T:
         """Call ``transact`` with the database of stored queues, which is one of SQLite in memory."""
         if self._queues is None:
-            from zmqcluster.stores.sqlite.queue_database import new_memory_connection  # slow to import
-
             self._queues = new_memory_connection()
             weakref.finalize(self, self._queues.close)
         await asyncio.sleep(self._delay_s)

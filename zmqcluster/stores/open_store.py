@@ -8,6 +8,8 @@ from pathlib import Path
 
 from zmqcluster.errors import ConfigError
 from zmqcluster.stores.store import Store
+lazy from zmqcluster.stores.sqlite.store import SqliteStore
+lazy from zmqcluster.stores.store_address import looks_like_address, postgres_conninfo, sqlite_path
 
 log = logging.getLogger("zmqcluster.durable")
 
@@ -34,8 +36,6 @@ def open_store(store: Store | str | PathLike[str] | None) -> Store | None:
 
 
 def _store_at(text: str) -> Store:
-    from zmqcluster.stores.store_address import postgres_conninfo, sqlite_path  # slow to import
-
     if _is_file_name(text):
         return _sqlite(text)
     if (path := sqlite_path(text)) is not None:
@@ -52,8 +52,6 @@ def _store_at(text: str) -> Store:
 
 def _is_file_name(text: str) -> bool:
     """A text that looks like an address is a file name if the file exists: an earlier release created it."""
-    from zmqcluster.stores.store_address import looks_like_address
-
     if not looks_like_address(text):
         return True
     if "://" in text or not os.path.isfile(text):
@@ -84,14 +82,12 @@ def _sqlite(text: str) -> Store:
     path = _intended_path(text)
     if not Path(path).name:
         raise ConfigError(f"store={text!r}: {FORMS}")
-    from zmqcluster.stores.sqlite.store import SqliteStore  # slow to import
-
     return SqliteStore(path)
 
 
 def _postgres(conninfo: str) -> Store:
     try:
-        from zmqcluster.stores.postgres.store import PostgresStore
+        from zmqcluster.stores.postgres.store import PostgresStore  # here, so that a missing extra is explained
     except ImportError as error:
         raise ConfigError(f"a store in PostgreSQL needs the extra zmqcluster[postgres]: {error}") from error
     return PostgresStore(conninfo)

@@ -93,8 +93,6 @@ DECODERS: dict[int, Callable[[bytes], Any]] = {
 }
 
 
-
-
 class QueueConnection:
     """One thread at a time uses it, and that thread runs no event loop. Its methods raise OSError and Rejected.
 

@@ -20,6 +20,7 @@ from zmqcluster.stores.sqlite.executor import SqliteExecutor
 from zmqcluster.stores.sqlite.schema import apply_next, change_stage, check_library, read_schema, read_stage
 from zmqcluster.stores.store import Change, Key, Saved
 lazy from zmqcluster.stores.queues.database import QueueDatabase
+lazy from zmqcluster.stores.sqlite.queue_database import FileQueueDatabase
 
 PAGE_ROWS = 500  # rows per page of a listing
 SHORT_COUNT = 5_000  # entries that the thread of the commits counts, in less than a millisecond
@@ -58,8 +59,6 @@ class SqliteStore(SqlStore):
         return SqliteStore(self.path)
 
     def queue_database(self, *, is_synced: bool) -> QueueDatabase:
-        from zmqcluster.stores.sqlite.queue_database import FileQueueDatabase  # only stored queues need it
-
         return FileQueueDatabase(self.path, is_synced=is_synced)
 
     def limit_lock_waits(self, lock_s: float) -> None:
