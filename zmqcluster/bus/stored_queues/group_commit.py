@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from math import inf
-from sqlite3 import Connection as SqliteConnection
 from typing import NamedTuple
 
 from zmqcluster.bus.lifecycle.attachment import BusAttachment
@@ -18,7 +17,7 @@ from zmqcluster.network.discovery.meetings import MEETINGS
 from zmqcluster.runtime.broadcasts import offer  # noqa: F401  the copies need it, and a fork waits only for this import
 from zmqcluster.runtime.broadcasts.protocol.patterns import PatternIndex
 from zmqcluster.stores.queues.appending import Appended, EarlierMessage, MessageBatch
-from zmqcluster.stores.queues.database import Transact
+from zmqcluster.stores.queues.database import SqliteConnection, Transact
 from zmqcluster.stores.queues.records import NewMessage, QueueDefinition
 from zmqcluster.support.system.clocks import real_monotonic_s
 

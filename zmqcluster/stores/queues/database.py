@@ -12,10 +12,12 @@ The statistics of a queue often say that it is empty. PostgreSQL then takes any 
 even as its last, and reads all of it. So each statement must fit only the index that is meant.
 """
 
-from sqlite3 import Connection as SqliteConnection
+import sqlite3
 from typing import Any, NamedTuple, Protocol
 
 from zmqcluster.stores.queues.records import queue_id
+
+type SqliteConnection = sqlite3.Connection  # for the layers that import no database driver
 
 
 class Sql(NamedTuple):

@@ -393,8 +393,8 @@ def is_on_node() -> bool:
 
 def running_loop(kind: str) -> AbstractEventLoop | None:
     """Return the loop of the node; None if ``lazy_node`` has to start one."""
-    for node in LAZY_NODES:
-        node._stop_for_django_test()
+    for declared in LAZY_NODES:
+        declared._stop_for_django_test()
     test = current_test()
     if test is not None and not _is_hosted_by_test(kind, test):
         lazy = _client_of(kind)
