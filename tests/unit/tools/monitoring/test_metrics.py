@@ -251,7 +251,7 @@ def test_extra_is_missing_then_config_error_names_it(monkeypatch: pytest.MonkeyP
         with pytest.raises(zc.ConfigError, match=r"zmqcluster\[opentelemetry\]"):
             zc.trace_calls()
 
-    for module in ("prometheus", "bus_tracer"):  # imported directly: what they import may be loaded already
+    for module in ("prometheus", "opentelemetry"):  # imported directly: what they import may be loaded already
         monkeypatch.setitem(sys.modules, f"zmqcluster.tools.monitoring.{module}", None)
     run(main)
 
