@@ -55,7 +55,7 @@ def main(
         parser.error(f"unrecognized arguments: {printable(' '.join(map(without_password, unknown)))}")
     if isinstance(sys.stdout, io.TextIOWrapper) and not writes_utf_8():
         sys.stdout.reconfigure(errors="backslashreplace")
-    options.command_line = arguments  # for a command that runs itself again, and for selection.py
+    options.command_line = arguments  # for a command that runs itself again, and for tools/commands/selection.py
     try:
         with run_dir_of(options), around(options), _without_own_stalls(options.command):
             return _command(options.command).perform(options) or DONE

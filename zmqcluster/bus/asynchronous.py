@@ -1,6 +1,9 @@
 """``zc.AsyncBus``: ``zc.Bus`` for async code.
 
 Its methods check and encode their arguments at the call, and return a coroutine for the rest.
+
+An open bus has an *attachment* to a node. The bus's ``Lifetime`` opens and closes the attachment, whose *portal* runs
+calls on the node's event loop.
 """
 
 import asyncio
@@ -139,7 +142,7 @@ class AsyncBus:
         stopped. It stays open while the supervisor restarts other children, also with ``strategy="one_for_all"``. If
         the bus has node settings that differ from those of that node, its start fails with ``ConfigError``.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
+        with fork_lock:  # a forked child would wait forever for an import that is half done
             from zmqcluster.bus.lifecycle.supervised import child_spec_of
 
         return child_spec_of(self._lifetime)
@@ -425,7 +428,7 @@ class AsyncBus:
 
         See ``Bus.consume``.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
+        with fork_lock:  # a forked child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.consumer import prepare_consumer  # slow to import
             from zmqcluster.bus.stored_queues.options import ConsumerOptions
 
@@ -445,7 +448,7 @@ class AsyncBus:
 
         See ``Bus.stored_queue``.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
+        with fork_lock:  # a forked child would wait forever for an import that is half done
             from zmqcluster.bus.stored_queues.handle import AsyncStoredQueue  # slow to import
 
         return AsyncStoredQueue(self._lifetime, name)
@@ -560,7 +563,7 @@ class AsyncBus:
 
         See ``Bus.request_all``.
         """
-        with fork_lock:  # a child would wait forever for an import that is half done
+        with fork_lock:  # a forked child would wait forever for an import that is half done
             from zmqcluster.bus.services.request_all import RequestToAll  # most programs never need it
 
         require_await("bus.request_all(name, ...)")
@@ -663,17 +666,23 @@ async def attachment_of(bus: AsyncBus) -> BusAttachment:
 
 
 def use_from_threads(bus: AsyncBus) -> None:
-    """Before its start: a loop outside the main thread may end after one call, so it gets no node just for sending."""
+    """Do not run a node that only sends on a loop outside the main thread, because that loop may end after one call.
+
+    Call this before ``bus`` starts.
+    """
     bus._lifetime.expect_threads()
 
 
 def use_across_loops(bus: AsyncBus) -> None:
-    """Before its start: a node of its own runs in the background thread, where it outlives its first caller's loop."""
+    """Run the bus's own node in the background thread, where the node outlives the loop of the bus's first caller.
+
+    Call this before ``bus`` starts.
+    """
     bus._lifetime.prefer_thread()
 
 
 @cache  # an import statement in each call would slow concurrent producers
 def _import_enqueue() -> tuple[Callable[..., object], Callable[..., Coroutine[Any, Any, str]]]:
-    with fork_lock:  # a child would wait forever for an import that is half done
+    with fork_lock:  # a forked child would wait forever for an import that is half done
         from zmqcluster.bus.stored_queues.enqueue import checked_options, enqueue_in_task  # slow to import
     return checked_options, enqueue_in_task

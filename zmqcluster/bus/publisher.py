@@ -1,9 +1,12 @@
 """``BusPublisher``: the calls of ``bus.publish`` that the core cannot finish by itself. See native/bus/publisher.pxi.
 
-A blocking ``publish`` waits for the start, and while a subscription or the outbox is full. It waits for no subscription
-on an event loop. Some callers would wait forever even for the outbox: one on the node's own loop, a handler of logging,
-and a signal handler that has interrupted the start. They use the reserve of the outbox instead, and cannot publish with
-``wait=True``.
+A message passes through the *outbox*, the bounded queue from the callers of a Bus to its node's event loop. The outbox
+belongs to the *attachment*, which ties an open Bus to its node. A *plain* message is one without ``wait=True``.
+
+A blocking ``publish`` waits for the start of the Bus, and while a subscription or the outbox is full. If it is called
+on an event loop, it waits for no subscription. Some callers would wait forever even for the outbox: one on the node's
+own loop, a handler of logging, and a signal handler that has interrupted the start. They use the *reserve* instead,
+which is additional room in the outbox, and cannot publish with ``wait=True``. Beyond the reserve, messages are dropped.
 """
 
 import asyncio
@@ -41,63 +44,6 @@ DROPPED = (
 )
 IN_LOGGING = "a handler of logging must not block, so it cannot publish with wait=True. The message was not sent"
 
-# These call a handler under a lock. Other modules of Loguru do not count: ``@logger.catch`` wraps whole programs.
-LOGGING_MODULES = frozenset({"logging", "logging.handlers", "loguru._handler"})
-NODE_LOGGERS = frozenset({"zmqcluster", "asyncio"})
-
-
-@frozen
-class LogCall:
-    """A call of a logger that is under way. It has a ``record`` if it has passed through the module ``logging``."""
-
-    record: logging.LogRecord | None
-
-    @property
-    def is_of_node(self) -> bool:
-        """Whether a node or its loop may have logged this. A start for such a record would cause the next one."""
-        return self.record is not None and self.record.name.partition(".")[0] in NODE_LOGGERS
-
-    def use_last_resort(self) -> bool:
-        """Write the record to stderr, as ``logging`` does if there is no handler. Return False without a record."""
-        if self.record is None:
-            return False
-        is_routine = self.is_of_node and self.record.levelno < logging.WARNING
-        if logging.lastResort is not None and not is_routine:
-            logging.lastResort.handle(self.record)
-        return True
-
-
-def current_log_call() -> LogCall | None:
-    """Return the innermost call of a logger that has led to the caller, if any.
-
-    A handler of logging must never wait for the node. It holds its lock while it publishes, and if the node's thread
-    logs meanwhile, that thread waits for the lock. The stack is only read where ``publish`` would wait or trace.
-    """
-    found = None
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None:
-        if str(frame.f_globals.get("__name__")) in LOGGING_MODULES:
-            record = variable_in(frame, "record")
-            if isinstance(record, logging.LogRecord):
-                return LogCall(record)
-            found = LogCall(None)
-        frame = frame.f_back
-    return found
-
-
-def with_keyword_options[F: Callable[..., Any]](publish: F) -> F:
-    """Give ``publish`` a signature without its parameter ``_``, in which the later parameters are keyword-only.
-
-    ``_`` stands in for ``*``, and the core refuses a value for it. CPython has no fast path for the call of a function
-    with keyword-only parameters, so a real ``*`` would add 5 % to the cost of every message.
-    """
-    signature = inspect.signature(publish)
-    parameters = list(signature.parameters.values())
-    place = list(signature.parameters).index("_")
-    options = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters[place + 1 :]]
-    vars(publish)["__signature__"] = signature.replace(parameters=[*parameters[:place], *options])
-    return publish
-
 
 class BusPublisher(BasePublisher):
     """Publishes for one Bus, in any thread. The core calls these methods."""
@@ -115,7 +61,10 @@ class BusPublisher(BasePublisher):
         return checked_topic(topic)
 
     def checked_wait(self, surplus: object, wait: object, timeout_s: object, queue: object) -> float:
-        """Return the timeout of a call that has one, or that waits. Raises ConfigError and TypeError."""
+        """Check a call with ``wait=True``, ``timeout_s`` or ``queue``, and return its timeout.
+
+        ``surplus`` is the value of ``_``: see ``with_keyword_options``. Raises ConfigError and TypeError.
+        """
         if surplus is not None:
             raise TypeError("publish() takes at most 4 positional arguments: pass the other options by keyword")
         if wait is not None:
@@ -133,7 +82,7 @@ class BusPublisher(BasePublisher):
         return current_log_call() is None
 
     def publish_slow_path(self, message: Delivery) -> None:
-        """The Bus is not open, or a subscription or the outbox is full, or the value is retained."""
+        """Publish when the Bus is not open, a subscription or the outbox is full, or the value is to be retained."""
         attachment = self._lifetime.running()
         log_call = current_log_call()
         if log_call is not None:
@@ -167,12 +116,12 @@ class BusPublisher(BasePublisher):
                 raise
 
     def on_published_after_exit(self) -> None:
-        """A late handler of ``atexit`` has published. Nothing else would stop the node that it has started."""
+        """Stop the node that a late handler of ``atexit`` has started by publishing, because nothing else would."""
         if not self._lifetime.blocks_count and current_log_call() is None:
             HOST.stop()
 
     async def await_slow_path(self, message: Delivery) -> None:
-        """``publish_slow_path`` for a task, and also for a process or a busy link."""
+        """``publish_slow_path`` for a task. The core also calls this if the caller is a process, or a link is busy."""
         attachment = await self._lifetime.async_attachment()
         outbox = attachment.outbox
         if _must_wait(attachment, message, may_wait=True):
@@ -180,7 +129,7 @@ class BusPublisher(BasePublisher):
             return
         is_routed = not message.is_retained and outbox.route_at_once(message)
         has_waited = not is_routed and await _enqueue_from_task(attachment, message)
-        if not has_waited and outbox.turns.is_over():
+        if not has_waited and outbox.turns.is_over():  # a task that publishes in a loop must let other tasks run
             await outbox.turns.pass_on()
 
     def wait_for_room(self, message: Delivery, timeout_s: float, queue: str | None) -> None:
@@ -208,7 +157,7 @@ class BusPublisher(BasePublisher):
 
 
 def _must_wait(attachment: BusAttachment, message: Delivery, *, may_wait: bool) -> bool:
-    """Return whether a plain message waits for a subscription. Otherwise it is admitted, or may cause a gap."""
+    """Return whether a plain message must wait for a full subscription. One that cannot wait may cause a gap."""
     if attachment.outbox.admit(message):
         return False
     if not may_wait:
@@ -224,8 +173,8 @@ def _waiting_call(
     attachment: BusAttachment, message: Delivery, timeout_s: float, queue: str | None = None
 ) -> WaitingCall:
     queue = None if queue is None else _checked_queue(queue)
-    with fork_lock:  # a child would wait forever for an import that is half done
-        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never need it
+    with fork_lock:  # a forked child would wait forever for an import that is half done
+        from zmqcluster.bus.waiting_calls import WaitingCall  # most programs never wait
 
     return WaitingCall(attachment, message, timeout_s, queue, _step_for(attachment, message))
 
@@ -241,7 +190,7 @@ def _enqueue(attachment: BusAttachment, message: Delivery) -> None:
 
 
 async def _enqueue_from_task(attachment: BusAttachment, message: Delivery) -> bool:
-    """Return whether it had to wait. On the node's loop it always has to, or the outbox would never run."""
+    """Return whether the task had to wait. A task on the node's loop always waits, or the outbox would never run."""
     is_on_loop = asyncio._get_running_loop() is attachment.portal.loop
     sent = attachment.outbox.put_message(_step_for(attachment, message), message, message.is_retained or is_on_loop)
     try:
@@ -253,13 +202,16 @@ async def _enqueue_from_task(attachment: BusAttachment, message: Delivery) -> bo
 
 
 def publish_or_drop(attachment: BusAttachment, message: Delivery) -> None:
-    """For a caller that cannot wait, even for the start. Raises only if the Bus has ended or is closing."""
+    """Publish for a caller that cannot wait, even for the start. Raises only if the Bus has ended or is closing."""
     message.never_wait()
     attachment.outbox.put_or_drop(_step_for(attachment, message), message, partial(_report_dropped, attachment))
 
 
 def _step_for(attachment: BusAttachment, message: Delivery) -> Callable[[Delivery], None]:
-    """Return what the node's loop is to call. It is chosen once, because a try to route clears ``is_retained``."""
+    """Return the function with which the node's loop publishes ``message``.
+
+    The function is chosen in advance, because an attempt to route the message clears ``is_retained``.
+    """
     return partial(_publish_retained if message.is_retained else _publish, attachment)
 
 
@@ -274,3 +226,63 @@ def _publish_retained(attachment: BusAttachment, message: Delivery) -> None:
 def _report_dropped(attachment: BusAttachment, dropped: Unsent) -> None:
     attachment.endpoint.report_unsent(dropped)
     log.warning(DROPPED, attachment.scope, sum(dropped.values()))
+
+
+def with_keyword_options[F: Callable[..., Any]](publish: F) -> F:
+    """Give ``publish`` a signature without its parameter ``_``, in which the later parameters are keyword-only.
+
+    ``_`` stands in for ``*``, and the core refuses a value for it. CPython has no fast path for the call of a function
+    with keyword-only parameters, so a real ``*`` would add 5 % to the cost of every message.
+    """
+    signature = inspect.signature(publish)
+    parameters = list(signature.parameters.values())
+    place = list(signature.parameters).index("_")
+    options = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters[place + 1 :]]
+    vars(publish)["__signature__"] = signature.replace(parameters=[*parameters[:place], *options])
+    return publish
+
+
+# --- a ``publish`` by a handler of logging
+
+# These modules call a handler under a lock. Others of Loguru do not count: ``@logger.catch`` wraps whole programs.
+LOGGING_MODULES = frozenset({"logging", "logging.handlers", "loguru._handler"})
+NODE_LOGGERS = frozenset({"zmqcluster", "asyncio"})
+
+
+@frozen
+class LogCall:
+    """A call of a logger that is under way. It has a ``record`` if it has passed through the module ``logging``."""
+
+    record: logging.LogRecord | None
+
+    @property
+    def is_of_node(self) -> bool:
+        """Whether a node or its loop may have logged the record. Starting a node for it would log another."""
+        return self.record is not None and self.record.name.partition(".")[0] in NODE_LOGGERS
+
+    def use_last_resort(self) -> bool:
+        """Write the record to stderr, as ``logging`` does if there is no handler. Return False without a record."""
+        if self.record is None:
+            return False
+        is_routine = self.is_of_node and self.record.levelno < logging.WARNING
+        if logging.lastResort is not None and not is_routine:
+            logging.lastResort.handle(self.record)
+        return True
+
+
+def current_log_call() -> LogCall | None:
+    """Return the innermost call of a logger that has led to the caller, if any.
+
+    A handler of logging must never wait for the node. It holds its lock while it publishes, and if the node's thread
+    logs meanwhile, that thread waits for the lock. The stack is only read where ``publish`` would wait or trace.
+    """
+    found = None
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        if str(frame.f_globals.get("__name__")) in LOGGING_MODULES:
+            record = variable_in(frame, "record")
+            if isinstance(record, logging.LogRecord):
+                return LogCall(record)
+            found = LogCall(None)
+        frame = frame.f_back
+    return found

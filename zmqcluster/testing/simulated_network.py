@@ -4,6 +4,9 @@
               │ each one is recorded                           │ called by
               └──────────> trace                               └──> MemoryNetwork (delivers the frames)
 
+A *cut* is a network partition: a set of *routes*, each from one node to another, that pass no frames until ``heal``. A
+node's *cell* identifies its callbacks in the virtual event loop, which can suspend them: see virtual_loop.py.
+
 Invariant: all random choices derive from one ``random.Random``, so a seed determines all faults.
 """
 
@@ -48,12 +51,12 @@ class Conditions:
     latency_ms: Span = (0.2, 2.0)
     gossip_ms: Span = (0.2, 5.0)
     gossip_loss: float = 0.05
-    gossip_twice: float = 0.0  # duplicates, and below reordering: real transports have neither
+    gossip_twice: float = 0.0
     gossip_overtakes: float = 0.0
-    retry_ms: Span = (50.0, 150.0)  # between two dials. Source: libzmq RECONNECT_IVL and its jitter
-    notice_ms: Span = (5.0, 400.0)  # from a heal until an old connection resumes or breaks, as with TCP retransmission
-    outlives_cut: float = 0.5  # an old connection resumes after a heal
-    gives_up: float = 0.3  # the kernel ends a connection during a cut
+    retry_ms: Span = (50.0, 150.0)  # Source: libzmq RECONNECT_IVL and its jitter
+    notice_ms: Span = (5.0, 400.0)  # as with TCP retransmission
+    outlives_cut: float = 0.5
+    gives_up: float = 0.3
     gives_up_ms: Span = (100.0, 2_000.0)
 
     def __post_init__(self) -> None:
@@ -67,13 +70,16 @@ class Conditions:
 
 
 class SeededFaults:
-    """Implementation of ``transport.memory.pipe.NetworkFaults`` with random values from ``chance``."""
+    """Implementation of ``transport.memory.pipe.NetworkFaults`` with random values from ``chance``.
+
+    That protocol says what each method returns.
+    """
 
     def __init__(self, chance: random.Random, conditions: Conditions) -> None:
         self.conditions = conditions
-        self.routes_cut: set[tuple[str, str]] = set()  # never iterated
+        self.routes_cut: set[tuple[str, str]] = set()  # (source, target); never iterated: its order varies
         self._chance = chance
-        # Whether a cut ends a connection shows in NodeDown, so it must not depend on how many frames were sent before.
+        # Whether a cut ends a connection shows in NodeDown, so that draw must not depend on earlier frames.
         self._chance_of_cuts = random.Random(copy(chance).getrandbits(64))
 
     def change_conditions(self, **changes: Any) -> None:

@@ -218,7 +218,7 @@ class HandlerBinding:
         self.identity: Hashable | None = None
         self.is_kept = False
         self._calls: BackgroundCalls | None = None
-        self._serial = 0  # see binding.py
+        self._serial = 0  # of this registration: see ``BadMessages``
         self._has_repeated_crashes = False
         self._warnings = RateLimit()
         self._pid: Pid | None = None

@@ -1,7 +1,8 @@
 """The function of a service: whether it runs in a thread or on a loop, and what its caller gets for an error.
 
 The call itself is in native/bus/service_calls.pxi. Whatever it raises becomes a ``RemoteError``. For a *refusal*,
-which is a ``Refusal`` or an error of ``raises=``, that also describes the error, and caller.py makes a copy of it.
+which is a ``Refusal`` or an error of ``raises=``, the ``RemoteError`` also describes the original error, so that
+caller.py can raise a copy of it. An *instance* is the process that one ``serve`` starts: see instance.py.
 """
 
 import asyncio
@@ -67,8 +68,8 @@ class ServiceFunction:
         begins_in_task: whether it is called on a loop. Otherwise ``call_in_thread`` comes first.
         run: takes a request, and None or the awaitable that ``call_in_thread`` has returned for it. A task
             awaits it for the encoded result, or the caller's error.
-        runners: by such a task, the coroutine or the thread to which it has passed its latest request, if any. Its
-            instance removes that.
+        runners: for each such task, the coroutine or the thread to which the task has passed its latest request, if
+            any. The instance removes the entry.
         declared_failures: the outcomes that are refusals. They are counted, but not logged.
         cancellable_tasks: the task of each running request, if the function is cancellable.
     """
@@ -76,7 +77,7 @@ class ServiceFunction:
     takes_streams = False
     passes_request = False  # the function takes the request, a tuple of the arguments, and the keywords or None
     chained: tuple[object, bool] | None = None  # see ``ServiceMethod``
-    own_server: ServerMethod | None = None  # see instance.py
+    own_server: ServerMethod | None = None  # the method, if no other instance shares its server
 
     def __init__(
         self,
@@ -116,7 +117,7 @@ class ServiceFunction:
         return RUNNING_FUNCTION.get() is self
 
     async def _run_cancellable(self, run: Run, request: QueuedRequest, begun: Awaitable[Any] | None) -> Outcome:
-        """A task takes its further requests in the core, so only this learns which task has which."""
+        """Record the task of each request. The instance cannot, because a task takes further requests in the core."""
         self.cancellable_tasks[request] = asyncio.current_task()
         try:
             return await run(request, begun)
@@ -161,7 +162,7 @@ class ServiceFunction:
             return self.failure(error)
 
     def failure(self, error: BaseException, request: QueuedRequest | None = None) -> Failure:
-        """Return what the caller gets for ``error``. With ``request``, it is that of calling the function for it."""
+        """Return what the caller gets for ``error``. Pass ``request`` if the call for it has raised the error."""
         if request is not None:
             error = self.explained(error, request)
         is_of_codec = isinstance(error, DecodeError | EncodeError) and error.__traceback__ is None
@@ -178,7 +179,10 @@ class ServiceFunction:
         return failure
 
     def explained(self, error: BaseException, request: QueuedRequest) -> BaseException:
-        """Return what a call has raised. If the function has not raised it, it is plain, and has no traceback."""
+        """Return the error of a call, without the core's frames. An error from outside the function has no traceback.
+
+        Arguments that do not fit the function, and a result that is a generator, get a clearer error.
+        """
         entry = error.__traceback__  # of the frame that has caught it, which ``remote_error`` leaves out
         while entry is not None and entry.tb_next is not None:
             if not entry.tb_next.tb_frame.f_globals.get("__name__", "").startswith(CORE_MODULES):
@@ -194,7 +198,7 @@ class ServiceFunction:
         return self._parameters.binding_error(len(request.arguments) - len(keywords), keywords)
 
     def declare(self, errors: tuple[type[Exception], ...]) -> None:
-        """These are in ``raises=``, of ``serve`` or of the server's method for which the function stands."""
+        """Make ``errors`` refusals. They are the ``raises=`` of ``serve``, or of the served method of a server."""
         self._declared = errors
 
     def close(self) -> None:
@@ -203,13 +207,13 @@ class ServiceFunction:
         self.runner.close()
 
     async def _run_in_thread(self, request: QueuedRequest) -> Outcome:
-        """For a task. Usually the instance gives a plain function's requests to its threads directly."""
+        """Run a plain function for a task. Usually the instance gives its requests to the threads directly."""
         result = await self.runner.run_in_thread(self.call_in_thread, request)
         return result if isinstance(result, OUTCOMES) else await self.run(request, result)
 
 
 async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
-    """The coroutine of a task. ``Task.print_stack`` fails for a compiled one, which has no line number."""
+    """Wrap a compiled coroutine for a task. It has no line number, so ``Task.print_stack`` would fail for it."""
     return await calling
 
 
@@ -217,16 +221,26 @@ async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
 #
 # The method runs in its own server, which also handles other messages. A request whose method did not start fails with
 # NoProcessError, so its caller tries another instance of the service.
+#
+# The instance answers requests in asyncio tasks. Waking a task for each reply would take longer than a short method
+# does, so the core passes most requests to the server in a *chain* of calls, while the task sleeps:
+#
+#     call the method ──> its reply answers the request ──> take the next waiting request ──> call the method ...
+#
+# The chain ends and wakes the task when no request waits, when its time is used up, or when a call fails or cannot be
+# sent. The task then finishes that request in Python, where ``failure`` chooses the caller's error. The chain is in
+# native/bus/call_chain.pxi, and the task's loop is ``ServiceTask`` in native/bus/service_calls.pxi.
 
 HANDED_BACK = "the service %r hands its requests back to their callers, which retry until their timeouts. %s"
 
 
 class ServiceMethod(ServiceFunction):
-    """A ServiceTask makes most of its calls in a chain: see native/bus/call_chain.pxi.
+    """The function of a service that calls ``method`` for each request.
 
     Attributes:
-        chained: The arguments of that chain, or None if every request needs its task.
-        reply_of: Awaits the call that has ended a chain.
+        chained: What a chain needs: the bound method, and whether that has a timeout of its own. None if the task
+            must make each call itself: for a worker, a cancellable service, or a loop other than the node's.
+        reply_of: Awaits the call that has ended a chain, and returns its reply or raises its error.
     """
 
     passes_request = True

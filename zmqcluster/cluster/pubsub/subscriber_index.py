@@ -1,7 +1,11 @@
 """The processes that subscribe to one PubSub on one node, by topic and pattern.
 
-The subscriptions are the entries of a Registry with duplicate keys, which removes those of a process that exits. All
-here is derived from those entries.
+The subscriptions are the entries of a Registry with duplicate keys, which removes those of a process that exits. The
+registry's table has a *bag* of entries for each key, and a key stands for one topic or pattern. The index derives
+everything from the bags, and ``on_change`` keeps it current. A ``Filter`` is the text of a topic or a pattern.
+
+A member of an enum is a topic of its own, although its filter has the same text as its value. A broadcast to one of the
+two, while processes subscribe to the other, is a *near miss*, and is logged once.
 """
 
 import logging
@@ -27,7 +31,11 @@ class SubscribedTopic(NamedTuple):
 
 
 class SubscriberIndex:
-    """The subscribers of the PubSub ``scope``, whose subscriptions are in ``table``."""
+    """The subscribers of the PubSub ``scope``, whose subscriptions are in ``table``.
+
+    Attributes:
+        is_routed: the PubSub has ``routed=True``, so this node receives only the topics that it subscribes to.
+    """
 
     def __init__(self, scope: str, table: PartitionTable, *, is_routed: bool) -> None:
         self.is_routed = is_routed
@@ -63,7 +71,7 @@ class SubscriberIndex:
         return [next(iter(bag.values())).value.filter for bag in self._table.bags.values()]
 
     def oldest(self, count: int) -> list[SubscribedTopic]:
-        """Return at most ``count`` topics and patterns, each with at most as many subscribers. For any thread."""
+        """Return at most ``count`` topics and patterns, each with at most as many subscribers. Thread-safe."""
         found = []
         for bag in list(islice(self._table.bags.values(), count)):
             entries = list(islice(bag.values(), count))
@@ -106,7 +114,7 @@ class SubscriberIndex:
     # --- changes
 
     def on_change(self, key: Key) -> Filter:
-        """A subscription with this key has begun or ended. Return its filter."""
+        """Update the index after a subscription with this key has begun or ended. Return the filter of the key."""
         self._subscribers.pop(key, None)
         decoded = decode_key(key)
         if type(decoded) is tuple:

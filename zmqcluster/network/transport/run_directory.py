@@ -8,7 +8,7 @@
         4c1f…9a.ipc            receives frames
         4c1f…9a-gossip.ipc     publishes gossip
         4c1f…9a.blocked        exists while the node's event loop is blocked; see ``loop_watchdog``
-        created                empty; its time is the age of the directory; see ``discovery.hidden_programs``
+        created                empty; its time is the age of the directory; see ``discovery.node_entries``
         nodes/                 the entries; see ``discovery.local``
         ends/, stores/         notes for the tools; see ``discovery.end_notes`` and ``discovery.store_notes``
 

@@ -12,8 +12,8 @@ A graceful shutdown has these steps, which share one deadline. Features take par
     7. leave            the node delivers its broadcasts, and leaves the cluster             after_leaving
     8. end the loop     the remaining tasks and threads end, if the node owns its loop
 
-first_process.py runs steps 1 to 5, and run_node.py the others. shutdown.py has the deadline and the waits. A server's
-own handlers on a Bus are drained only at its turn to stop: see shutdown.py.
+first_process.py runs steps 1 to 5, and run_node.py the others. shutdown.py has the deadline and the waits. It also
+drains a server's own handlers on a Bus, which happens only at that server's turn to stop.
 """
 
 import asyncio

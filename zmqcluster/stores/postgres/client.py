@@ -3,6 +3,9 @@
 A frozen server looks like a slow one: its kernel, or the pooler in front of it, still acknowledges packets. While an
 answer is late, the client therefore searches for the primary again, and abandons the transaction if that is another
 server.
+
+``PostgresClient`` has one connection, and a transaction waits for its *turn* on it. ``SharedReads`` combines the reads
+that wait at the same moment into one transaction.
 """
 
 import asyncio
@@ -21,9 +24,10 @@ from zmqcluster.stores.postgres.schema import HAS_ROWS, prepare_tables
 from zmqcluster.stores.postgres.url import PostgresUrl
 from zmqcluster.stores.postgres.values import Row
 
-LATE_S = 1.0
+LATE_S = 1.0  # after so long without its answer, a transaction starts the search for another primary
 ANSWER_S_MAX = 10.0  # without a byte sent or received, for a small request
-# Such a lock stops all requests about its table, as during a restore or VACUUM FULL, so none of them is at fault.
+# Finds a lock on a whole table of the store, as during a restore or VACUUM FULL. Such a lock stops all requests about
+# the table, so a timeout then counts as an outage, and not as the fault of one request.
 LOCKED_TABLE = Statement("""
 SELECT relname::text, coalesce(pid, 0) FROM pg_locks JOIN pg_class c ON c.oid = relation
 WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
@@ -47,10 +51,15 @@ ANSWERS_BYTES_MAX = 16 * 1024 * 1024  # of one transaction; they are all in memo
 
 
 class PostgresClient:
-    """Connects at the first transaction, and at the next one after a failure. ``reads`` shares transactions."""
+    """The client connects at the first transaction, and again at the next one after a failure.
+
+    Attributes:
+        reads: runs queries in transactions that they share with other queries.
+        quickest_commit_s: the shortest commit on this connection, by which the store chooses the size of its batches.
+    """
 
     def __init__(self, url: PostgresUrl, only_reads: Callable[[], bool] = lambda: False) -> None:
-        self.quickest_commit_s = math.inf  # on this connection
+        self.quickest_commit_s = math.inf
         self._has_rows = False  # whether the tables of rows and mail were seen on this connection
         self._url = url
         self._only_reads = only_reads
@@ -58,7 +67,7 @@ class PostgresClient:
         self._turn = asyncio.Lock()
         self.reads = SharedReads(self._turn, self._transact_in_turn, self.close)
         self._was_connected = False
-        self._needed: set[str] = set()  # the statements whose ``is_needed`` has ever had a row
+        self._needed: set[str] = set()  # the SQL of statements that have proved needed: see ``_transact``
         self._watch: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
     async def transact(self, *statements: Statement) -> list[list[Row]]:
@@ -69,7 +78,7 @@ class PostgresClient:
     async def has_rows(self) -> bool:
         """Whether the tables of rows and mail exist, and this role may use them. Raises as ``transact``."""
         if not self._has_rows:
-            await self.transact()  # connects if necessary, and looks for them if it does
+            await self.transact()  # connects if necessary, and a new connection looks for the tables
         if not self._has_rows:
             self._has_rows = await self.reads.read(HAS_ROWS) == [(True,)]
         return self._has_rows
@@ -109,6 +118,7 @@ class PostgresClient:
     async def _transact(
         self, connection: Connection, statements: Sequence[Statement], bytes_max: float
     ) -> list[list[Row]]:
+        """Send the cheaper ``is_needed`` query in place of a statement, until that query has once returned a row."""
         sent = [each if each.text in self._needed else each.is_needed or each for each in statements]
         try:
             answers = await connection.transact(*sent, bytes_max=bytes_max)
@@ -169,11 +179,11 @@ async def close_after_failover(connection: Connection, url: PostgresUrl) -> None
 # transaction, and not only a pipeline, because a pooler may give its server connection to another client between two
 # transactions.
 #
-# An outage fails all reads. After any other error they are sent again in parts, until the one at fault is alone. Each
-# part waits for its turn, so a commit waits for one round trip at most.
+# An outage fails all reads. After any other error the reads are sent again in *parts*, each a smaller transaction,
+# until the read at fault is alone. Each part waits for its turn, so a commit waits for one round trip at most.
 #
-# The size of an answer is unknown until it comes. Those beyond ANSWERS_BYTES_MAX are dropped as they arrive, and their
-# reads are sent again, in parts of as many as have fitted.
+# The size of an answer is unknown until it comes. Answers beyond ANSWERS_BYTES_MAX are dropped as they arrive. Their
+# reads are sent again, in parts of as many reads as have fitted into the first transaction.
 
 
 class Read(NamedTuple):
@@ -273,7 +283,8 @@ class SharedReads:
         elif len(reads) == 1:
             _fail(self._parts.pop(0), error)
         else:
-            # A refusal comes at once, so halves find its read soonest. They would repeat a timeout at each level.
+            # A refusal comes at once, so bisection finds the refused read soonest. After a timeout each read is sent
+            # alone, because bisection would wait for that timeout again at each level.
             count = (len(reads) + 1) // 2 if isinstance(error, Rejected) else 1
             self._parts[:1] = _parts_of(reads, count)
 

@@ -2,9 +2,13 @@
 
     a step runs ── kill ── the commit of its result ── kill ── ... the job ends ── kill ── the commit of its outcome
 
-A failed try, the beginning and the end of a wait, a signal and the retry of a failed job each have such a pair too.
-A kill anywhere else leaves the same in the store as one of these, and less outside of it. Runs are equal up to their
-kill, so a boundary is identified by the number of its commit.
+``check_jobs`` runs a scenario once without a kill, while ``JobBoundaries`` watches the store. Each commit that saves
+the progress of a job gives two *boundaries*: a kill just before the commit, and one just after it. The scenario then
+runs again for each boundary. All runs are equal up to their kill, so the number of the commit identifies a boundary.
+
+Besides the result of a step, progress is a failed attempt of a step, the beginning or the end of a wait, a signal, and
+the retry of a failed job. Other kills need no test: each leaves the same data in the store as a kill at a boundary,
+and fewer effects outside the store.
 """
 
 from collections.abc import Iterator
@@ -22,7 +26,13 @@ from zmqcluster.testing.simulated_store import Commit, Failure
 
 
 class Boundary(NamedTuple):
-    """``place`` completes "a kill ...". After one ``is_in_step``, a step that has run runs again."""
+    """A moment at which a node is killed.
+
+    Attributes:
+        failure: whether the kill comes before or after the commit.
+        place: describes the moment in a report, after the words "a kill".
+        is_in_step: the function of a step has run, but the kill loses its result, so the step will run again.
+    """
 
     failure: Failure
     commit_number: int
@@ -31,11 +41,11 @@ class Boundary(NamedTuple):
 
 
 class JobEvent(NamedTuple):
-    """What a commit saves of a job, as the places of the kills before and after it."""
+    """The progress of a job that a commit saves. ``before`` and ``after`` are the ``place`` of its two boundaries."""
 
     before: str
     after: str
-    has_run: bool = False  # the function of a step
+    has_run: bool = False  # whether the function of a step has run before the commit
 
 
 def name_of(worker: Key, attribute: str) -> str:
@@ -43,20 +53,21 @@ def name_of(worker: Key, attribute: str) -> str:
 
 
 class JobBoundaries:
-    """Observes the commits of a run.
+    """Collects the boundaries and the outcomes of jobs from the commits of one run.
 
     Attributes:
-        outcomes: how each job has ended, by its name.
-        names: of job ids and step keys, which depend on the time. The names are the same in each run.
+        outcomes: how each job has ended, by the job's name.
+        names: a readable name for each job id and each idempotency key of a step. Ids and keys depend on the time,
+            while the names are the same in each run, so that runs can be compared.
     """
 
     def __init__(self) -> None:
         self.boundaries: list[Boundary] = []
         self.outcomes: dict[str, Any] = {}
         self.names: dict[str, str] = {}
-        self._counts: dict[str, int] = {}  # of the jobs of each method of each worker
-        self._rows: dict[tuple[str, bytes], bytes] = {}  # the last one of each job and name
-        self._failed: set[str] = set()
+        self._counts: dict[str, int] = {}  # the number of jobs, for each method of each worker
+        self._rows: dict[tuple[str, bytes], bytes] = {}  # the latest row of each step, by job id and row name
+        self._failed: set[str] = set()  # the ids of failed jobs; if one has a record again, it was retried
 
     def on_commit(self, commit: Commit) -> None:
         changes = [change for change, is_accepted in zip(commit.changes, commit.accepted, strict=True) if is_accepted]
@@ -123,7 +134,10 @@ def _saving(what: str) -> JobEvent:
 
 
 def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes, bytes]]:
-    """Yield each row that a change writes, after its job and its name. Each change repeats the inline ones."""
+    """Yield the job id, the name and the content of each row of a job that a change writes.
+
+    The first rows of a job are *inline*: they are part of its worker's state, so each change writes them again.
+    """
     for job_id, record in records_in(change.state).items():
         for name, inline in record.inline.items():
             yield job_id, name, inline
@@ -134,6 +148,7 @@ def _rows_of_jobs(change: Change) -> Iterator[tuple[str, bytes, bytes]]:
 
 
 def _ends(change: RowChange) -> Iterator[tuple[str, Outcome]]:
+    """Yield the id and the outcome of each job that ends with this change."""
     for collection, key, row in change.rows.written:
         if collection == ENDED and row is not None:
             yield key[8:].decode(), Outcome.of(row)

@@ -503,7 +503,7 @@ class Inspector(SystemServer):
 
     @call
     def voter_problems(self) -> list[str]:
-        """See ``voters_diagnosis``."""
+        """See ``voter_problems`` in diagnosis.py."""
         return voter_problems()
 
     def handle_call(self, request: Any, caller: Call) -> Any:

@@ -102,7 +102,7 @@ class HostedChildren:
         """Record that ``pid`` is the process of this run. Callers get it when another member has the record."""
         run = self.runs.by_number.get(number)
         if run is None or run.phase is not RunPhase.STARTING:
-            return []  # it is stopping, and the driver has the StopProcess
+            return []  # the run is stopping, and a StopProcess for this process has been emitted
         run.phase = RunPhase.RUNNING
         run.has_run = True
         run.conflict_since_ms = None
@@ -118,7 +118,7 @@ class HostedChildren:
     def end_life(self, record: ChildRecord, state: str, now_ms: int) -> ChildRecord:
         """Write that this life of the child has ended; return the merged record.
 
-        The next one may have begun: on its owner, which is unreachable, or elsewhere while this node was frozen.
+        The next life may have begun: on its owner, which is unreachable, or elsewhere while this node was frozen.
         """
         return self.write(record.as_ended(state, self.me, record.created_ms), now_ms)
 

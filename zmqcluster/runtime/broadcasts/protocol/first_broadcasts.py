@@ -1,7 +1,9 @@
 """The first broadcasts of a node, which it keeps for the peers that it has yet to meet.
 
-A program usually broadcasts before its first connection is up. So that it need not wait, the histories of a starting
-node keep each broadcast as it was encoded: see native/bus/history.pxi. It sends them when a first session begins.
+A program usually broadcasts before its first connection is up. So that the program need not wait, a starting node keeps
+each encoded broadcast in the *history* of its scope, the buffer of recent messages: see native/bus/history.pxi.
+``FirstBroadcasts`` reads the histories. When the node connects to a peer for the first time, in their *first session*,
+``plan_first_session`` decides which kept broadcasts the peer gets, and which *gaps* (missed broadcasts) it reports.
 
 Invariant: what is kept of a scope has no gap. Once a broadcast cannot be kept, its scope is *incomplete*, and no later
 broadcast of that scope is kept.
@@ -20,10 +22,10 @@ BYTES_MAX = 2 * SCOPE_BYTES_MAX  # of all scopes, so that a flood in one leaves 
 class KeptBroadcast(NamedTuple):
     number: int  # gives its place among the direct messages that wait for a session
     time_s: float
-    sender: int
+    sender: int  # the id of the process, or 0 for a Bus
     scope: str
-    key: object
-    head: bytes
+    key: object  # the topic or the group
+    head: bytes  # the encoded scope and key
     payload: bytes
     only_to: str | None = None  # the node of a direct broadcast
     wall_clock_ns: int | None = None  # only of a Bus's message
@@ -41,7 +43,8 @@ class FirstBroadcasts:
 
     def __init__(self, histories: Histories) -> None:
         self._histories = histories
-        self._is_assigned: dict[tuple[int, str], bool] = {}  # by number and queue, if that was deferred or claimed
+        # By the number of a broadcast and a queue group: False after ``defer``, and True after ``claim``.
+        self._is_assigned: dict[tuple[int, str], bool] = {}
 
     @property
     def is_open(self) -> bool:
@@ -71,12 +74,15 @@ class FirstBroadcasts:
         return sorted(kept, key=lambda each: each.number)
 
     def defer(self, number: int, queues: Iterable[str]) -> None:
-        """These queues were known at the time of a broadcast, but have yet to get it."""
+        """Note the queue groups that were known at the time of the broadcast ``number``, but have yet to get it."""
         for queue in queues:
             self._is_assigned[number, queue] = False
 
     def claim(self, number: int, queue: str, *, had_member: bool) -> bool:
-        """Return whether a kept broadcast is due to a queue. That is true at most once."""
+        """Return whether the caller must give a kept broadcast to a queue group. The result is True at most once.
+
+        The group gets the broadcast after ``defer``, or if the group ``had_member`` at the time of the broadcast.
+        """
         if queue in self._histories.assigned_queues.get(number, ()):
             return False
         if self._is_assigned.get((number, queue), not had_member):
@@ -101,30 +107,31 @@ def _kept_broadcast(scope: str, entry: Delivery | tuple[Any, ...], slept_s: floa
 
 # --- First sessions: the broadcasts and gaps that a publisher gives a node that it has not met before.
 #
-# These rules serve mailboxes, which get no replay, and cannot say how old they are. So the publisher says for how long
-# their node must have run to be concerned, and the node compares that with its own uptime.
+# These rules are for subscribers that are processes, as those of PubSub. They get no replay, and the publisher does not
+# know since when they have subscribed. So each broadcast and each gap comes with a minimum uptime, and the peer ignores
+# those for which it has not run long enough. For example, a peer that has run for 2 s ignores a broadcast of 3 s ago.
 #
-# The first ``STARTING_S`` of a node are a grace period. If it meets an older publisher within them, it reports no gap
-# for that publisher's earlier broadcasts. The subscriptions of a Bus need no grace period: see replay/.
+# The first ``STARTING_S`` of a node are a grace period. A node that meets an older publisher in that period reports no
+# gap for the publisher's earlier broadcasts. The subscriptions of a Bus need no grace period: see broadcasts/replay/.
 
 STARTING_S = 10.0
 
 
 class FirstSend(NamedTuple):
     broadcast: KeptBroadcast
-    uptime_s: float
+    uptime_s: float  # a peer with less uptime ignores the broadcast
 
 
 class FirstSession(NamedTuple):
-    """Each time is the uptime from which the peer takes a broadcast, or reports a gap in a scope."""
+    """What a new peer gets. The gaps are by scope, each with the minimum uptime at which the peer reports it."""
 
     sends: list[FirstSend]
-    gaps_before_s: dict[str, float]
-    gaps_after_s: dict[str, float]  # after the broadcasts that are sent
+    gaps_before_s: dict[str, float]  # of scopes without any of the ``sends``
+    gaps_after_s: dict[str, float]  # of the other scopes, in which the gap follows the broadcasts that are sent
 
 
 def uptime_to_report_s(publisher_uptime_s: float, missed_ago_s: float) -> float:
-    """Return for how long a node must have run, to report a broadcast of a publisher that it had not met."""
+    """Return the minimum uptime at which a node reports a gap for a broadcast of a publisher that it had not met."""
     return max(missed_ago_s, min(publisher_uptime_s, STARTING_S))
 
 
@@ -137,7 +144,14 @@ def plan_first_session(
     uptime_s: float,
     peer_uptime_s: float,
 ) -> FirstSession:
-    """``missed_s`` has the latest broadcast of each scope. ``peer_uptime_s`` is an estimate."""
+    """Return the broadcasts and gaps for a new peer. Only an incomplete scope has a gap.
+
+    Args:
+        kept: the kept broadcasts that are meant for the peer.
+        missed_s: by scope, the time of this node's latest broadcast, or ``-inf``.
+        uptime_s: for how long this node has run.
+        peer_uptime_s: an estimate of the same for the peer.
+    """
     gaps_s = {
         scope: uptime_to_report_s(uptime_s, now_s - time_s)
         for scope, time_s in missed_s.items()
@@ -145,9 +159,10 @@ def plan_first_session(
     }
     sends = []
     for each in kept:
-        # A node that will not report the gap gets nothing from before it.
+        # A peer that is too young to report the gap of a scope also ignores the broadcasts before that gap.
         needed_s = max(now_s - each.time_s, gaps_s.get(each.scope, 0.0))
-        # A flood is not sent in vain to a node that seems too young. If it is not, it reports the gap anyway.
+        # An incomplete scope may have megabytes, so they are not sent to a peer that seems too young for them. If the
+        # estimate is wrong, that peer still reports the gap. For a complete scope, the peer alone decides.
         is_left_to_peer = each.scope not in gaps_s
         if is_left_to_peer or peer_uptime_s >= needed_s:
             sends.append(FirstSend(each, needed_s))

@@ -50,7 +50,7 @@ def limit_commands(name: str) -> Commands:
 
 
 def commands_for_all(kind: str, status: str) -> Commands:
-    """``status`` is one of a survey: see survey.py."""
+    """``status`` is a key of ``Survey.counts``: see surveys.py."""
     if status == "overdue":
         return [["list all jobs", _command("jobs", [kind])]]
     if status == "suspected":
