@@ -167,7 +167,7 @@ def is_hook(node: ast.stmt) -> bool:
 def test_core_calls_each_hook_of_its_stub() -> None:
     classes = [node for node in ast.parse((PACKAGE / "_core.pyi").read_text()).body if isinstance(node, ast.ClassDef)]
     hooks = names_of([node for each in classes for node in each.body if is_hook(node)])
-    source = "".join(path.read_text() for path in (PACKAGE / "native").rglob("*.pxi"))
+    source = "".join(path.read_text() for path in [PACKAGE / "_core.pyx", *PACKAGE.rglob("*.pxi")])
     assert hooks
     assert [name for name in hooks if f".{name}(" not in source] == []
 

@@ -24,12 +24,12 @@ def figures() -> dict[str, list[float]]:
     """Return the figures of each row in their order, by the beginning of its first column."""
     budget = of("support.constants.MAILBOX_BYTES_MAX") / MIB
     subscriber, postponed = of("runtime.subscribers.SUBSCRIBER_PERCENT"), of("otp.state_machine.POSTPONED_PERCENT")
-    held = of("native.process.durable_backlog.NODE_HELD_BYTES_MAX") / MIB
+    held = of("native.durable.held_replies.NODE_HELD_BYTES_MAX") / MIB
     casts = of("durable.workers.send_queue.BYTES_MAX") / MIB
     return {
         "one mailbox": [budget / 4, of("support.constants.SENDER_PAUSE_NS_MAX") / 1e9],
         "all mailboxes": [budget],
-        "calls with a timeout": [of("native.process.overload_state.STANDING_WAIT_S_MAX")],
+        "calls with a timeout": [of("native.process.load_shedding.STANDING_WAIT_S_MAX")],
         "the mailbox of a subscriber": [subscriber, round(budget * subscriber / 100)],
         "the mailboxes of many": [
             of("runtime.subscribers.NODE_PERCENT"),
@@ -137,14 +137,14 @@ def figures() -> dict[str, list[float]]:
             of("cluster.map_replica.PAUSE_S_MAX"),
         ],
         "held replies": [
-            of("native.process.durable_backlog.SERVER_HELD_BYTES_MAX") / MIB,
+            of("native.durable.held_replies.SERVER_HELD_BYTES_MAX") / MIB,
             held,
             of("durable.commit.store_requests.LATE_S"),
         ],
         "committed replies": [
             held,
-            of("native.process.durable_backlog.TURN_REPLY_BYTES") / MIB,
-            of("native.process.durable_backlog.BACKLOG_LATE_S"),
+            of("native.durable.held_replies.TURN_REPLY_BYTES") / MIB,
+            of("native.durable.held_replies.BACKLOG_LATE_S"),
         ],
         "what one handler adds": [of("support.constants.COMMIT_BYTES_MAX") / MIB],
         "running callbacks": [
@@ -223,7 +223,7 @@ def figures() -> dict[str, list[float]]:
             of("durable.once.replies.SLICE_ROWS"),
         ],
         "counted topics": [
-            of(f"native.scheduler.tallies.{name}")
+            of(f"native.scheduler.counts.{name}")
             for name in ("TALLIES_MAX", "TALLIED_NAME_LENGTH_MAX", "TALLIES_KEPT")
         ],
         "calls that hang": [of("tools.monitoring.traffic.node_counts.HANGS_MAX")],

@@ -1,4 +1,4 @@
-"""Reference Mailbox: a queue of messages with an optional bound. See native/process/mailbox.pxi."""
+"""Reference Mailbox: a queue of messages with an optional bound. See _core.pyx."""
 
 from __future__ import annotations
 

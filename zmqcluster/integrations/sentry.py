@@ -1,6 +1,6 @@
 """Sentry: a scope for each unit of work, and the report of one that has failed.
 
-    the scope at the node's start ──┬─> each process, ``init`` and handler: see native/scheduler/work_scope.pxi
+    the scope at the node's start ──┬─> each process, ``init`` and handler: see native/scheduler/tracing.pxi
                                     └─> each attempt of a job, which is a process ──> each try of a step, or a task
 
 Sentry keeps the user, the tags and the breadcrumbs in two mutable objects, which copies of a context share. So each

@@ -1,8 +1,9 @@
 """The parts of the compiled core, the other extension modules, and the Python that they call.
 
-Start with _core.pyx, which includes these files and describes each of them:
+Start with _core.pyx. That file has the mailbox, the run queue and the dispatch, and includes and describes these files:
 
-    process/             a process: its mailbox, its calls, and how it runs
+    process/             a process: its state, its calls, and how it runs
+    durable/             servers that save their state
     scheduler/           the processes of one node
     connection/          the connection to another node
     bus/                 the path of the messages and requests of a Bus

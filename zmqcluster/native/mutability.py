@@ -15,7 +15,7 @@ from zmqcluster.native.shapes.record_fields import is_attrs, is_struct
 
 
 class Mutability(IntEnum):
-    """The numbers are also in process/durable_server.pxi."""
+    """The numbers are also in durable/held_replies.pxi."""
 
     ATOMIC = 0  # an enum member, a UUID, or anything that is not saved
     FROZEN = 1  # it cannot change, but it may contain mutable objects

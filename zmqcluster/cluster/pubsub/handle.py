@@ -292,7 +292,7 @@ class PubSub:
 #
 # For code that is not a process, a process subscribes in its place. The messages wait in that process's mailbox, so the
 # bounds of all subscribers apply, and losses arrive as ``Lagged``. The reader takes them from there itself, and the
-# process only wakes it: see native/process/mailbox_reader.pxi.
+# process only wakes it: see native/process/receive.pxi.
 
 
 class Listener(AsyncIterator[Any]):

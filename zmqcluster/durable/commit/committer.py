@@ -9,7 +9,7 @@ server that starts. A *query* is any other read, such as a page of rows or of an
 A node sends its store one request at a time, so a load or a query sees all changes that were made before it. If the
 store ``shares_round_trips``, the loads and queries between two commits are sent together. While the store is
 unreachable, the committer retries and the servers keep running. Their callers wait until their calls time out, or are
-refused if the backlog is too large (native/process/durable_backlog.pxi).
+refused if the backlog is too large (native/durable/held_replies.pxi).
 
 If the store refuses a change because another instance of the server has committed one, this instance is *stale*, and
 stops. A *revision check* asks the store the same question without saving anything. It runs before each reply while the

@@ -7,7 +7,7 @@ A *write set* holds what one or more handlers have written: rows, letters, and c
     a handler writes ──> unsettled ──the handler returns──> settled ──a request begins──> sent ──> committed
                              └──the handler raises: they end with the server
 
-The core makes these steps: see native/process/commit_tracker.pxi. Rows belong to one *life* of a server's key, which
+The core makes these steps: see native/durable/commit_tracker.pxi. Rows belong to one *life* of a server's key, which
 lasts from its first write until the key is forgotten. Each life has its own number, so it never sees older rows.
 
 Compiled as a part of the path of a letter: see docs/internals/decisions/compiled-code.md.

@@ -9,11 +9,11 @@ matter: a closed connection may be a killed process or a firewall. After MISSING
 
 Until the node trusts its instances, each reply waits for the store: for the commit of its change, or else for a
 revision check. The first reply of each server after that period waits too. The core holds the replies:
-native/process/commit_tracker.pxi.
+native/durable/commit_tracker.pxi.
 
 A node without peers cannot know whether another program runs the same servers on its store, as under ``uvicorn
 --workers 2``. Each of its replies therefore waits for a revision check too, but only while the store answers. On
-SQLite the check is left out if no other program has committed since the last one: native/process/commit_watch.pxi.
+SQLite the check is left out if no other program has committed since the last one: native/durable/commit_tracker.pxi.
 A node with peers does the same while it expects such a program, a *stranger*: see workers/other_clusters.py.
 """
 

@@ -1,5 +1,5 @@
 # Takes a message of a Bus to all that get it, on the node's loop. Its Route has all that is known about its topic: see
-# scheduler/broadcast_routes.pxi.
+# scheduler/broadcasts.pxi.
 #
 #    numbered ──> links that want all ──> history ──> links that want the latest ──> queues ──> sinks ──> mailboxes
 #

@@ -166,7 +166,7 @@ cdef int report_pending(PeerConnection connection) except -1:
     return 0
 
 
-# --- the end of a session, see notices.pxi
+# --- the end of a session, see process_exit.pxi
 
 cdef int notify_of_loss(PeerConnection connection, str problem) except -1:
     """Fail the calls to the lost node, send NoConnection over links and monitors, and forget those of its processes."""

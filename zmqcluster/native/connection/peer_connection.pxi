@@ -37,7 +37,7 @@ cdef enum:
 
 cdef enum Kind:
     SEND = 1
-    CALL = 2            # + number, request; then its timeout, if it has a deadline: see deadlines.pxi
+    CALL = 2            # + number, request; then its timeout, if it has a deadline: see load_shedding.pxi
     CALL_METHOD = 3     # + number, method, positional, keywords; then the same
     CAST = 4
     CAST_METHOD = 5

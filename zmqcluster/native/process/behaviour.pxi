@@ -128,9 +128,9 @@ cdef class Behaviour:
     functions, which are the slow paths: ``on_action(server, message, action)`` when a handler returned a ServerAction,
     ``on_parent_exit(server, reason)``, and ``on_exception(server, message, error)`` when a handler raised. An
     ``isolated`` server has context variables of its own. ``bound`` and ``policy`` are those of its mailbox.
-    ``on_exit`` and the names of ``read_only`` calls are for servers whose state is saved, see durable_server.pxi.
+    ``on_exit`` and the names of ``read_only`` calls are for servers whose state is saved: held_replies.pxi.
     ``on_stop(server, reason, was_interrupted)`` and ``may_finish(pid, reason, is_linked)`` are for servers that
-    override ``terminate``, see terminate.pxi.
+    override ``terminate``, see process_exit.pxi.
     """
     cdef readonly str name
     cdef dict calls

@@ -1,7 +1,7 @@
-# The process: its state, and the interface of asyncio.Task. Its behaviour is in the files that follow.
+# The process: its state, and the interface of asyncio.Task. Functions of other files have its behaviour.
 #
 #    COROUTINE   runs a coroutine to its end                                                        run_coroutine.pxi
-#    SERVING     a server: waits for messages and calls plain handlers with them                    run_server.pxi
+#    SERVING     a server: waits for messages and calls plain handlers with them                    _core.pyx
 #    HANDLING    a server whose async handler has not finished: other messages wait
 #    SLOW_PATH   a server that runs a coroutine of the layer above: init, a ServerAction, terminate
 #
@@ -24,13 +24,13 @@ cdef enum ProcessFlag:              # see server_flags.pxi
     CLEANING_UP = 32                # told to end, and its coroutine still awaits something: see process_exit.pxi
     TRACED = 128                    # some of its messages have the context of a trace: see tracing.pxi
     HAS_STOPPER = 64                # its parent or its node told it to end, and kills it when the time is over
-    LEASED = 256                    # it has asked for a strong name: see lease_guard.pxi
+    LEASED = 256                    # it has asked for a strong name: see server_flags.pxi
     DEPARTING = 512                 # extras.before_message is called before it takes a message: see draining.pxi
-    IN_INIT = 1024                  # this and the next: only for a server with ``terminate``, see terminate.pxi
+    IN_INIT = 1024                  # this and the next: only for a server with ``terminate``, see process_exit.pxi
     TERMINATING = 2048              # it runs ``terminate`` after a Stop or a crash
     OWES_TERMINATE = 16384          # it was stopped gracefully, and ``terminate`` has not begun
-    HAS_WORKLOAD = 4096             # calls have to wait for it: see node_load.pxi
-    NEEDS_ORIGINS = 8192            # it may drop a message that it has taken: see origins.pxi
+    HAS_WORKLOAD = 4096             # calls have to wait for it: see load_shedding.pxi
+    NEEDS_ORIGINS = 8192            # it may drop a message that it has taken: see eviction.pxi
 
 cdef enum MailboxRule:              # with one of them a message does not take the fast path into the mailbox
     HAS_BOUND = 1                   # extras.bound
@@ -97,7 +97,7 @@ cdef class ProcessExtras:
     cdef EndCallback end_callbacks  # a linked list
     cdef list callbacks             # those of a Task: (callback, context)
     cdef object ended_by            # the sender of its last exit signal
-    cdef object stop_reason         # while it handles its last messages: see terminate.pxi
+    cdef object stop_reason         # while it handles its last messages: see process_exit.pxi
     cdef list aliases
     cdef dict dictionary
     cdef uint32_t bound             # messages the mailbox holds at most
@@ -115,7 +115,7 @@ cdef class ProcessExtras:
     cdef object cleanup_timer       # a TimerHandle of the loop
     cdef object taken_origin        # of the message that is being handled, with NEEDS_ORIGINS
     cdef object server_context      # that of init; each async handler runs in a copy
-    cdef object work_scope          # while a handler is called: see work_scope.pxi
+    cdef object work_scope          # while a handler is called: see tracing.pxi
 
 
 @cython.final
@@ -377,3 +377,100 @@ cdef class Process(Runnable):
 
     def print_stack(self, *, limit=None, file=None):
         return asyncio.base_tasks._task_print_stack(self, limit, file)
+
+
+# --- The data behind process_info(): the state of a process as a dict.
+
+cdef dict description(Process process):
+    cdef ProcessExtras extras = process.extras if process.extras is not None else ProcessExtras.__new__(ProcessExtras)
+    return {
+        "names": list(extras.names or ()),
+        "links": list(extras.links or ()),
+        "monitors": [what[0] if type(what) is tuple else what for what in (extras.monitors or {}).values()],
+        "watchers": list((extras.watchers or {}).values()),
+        "trap_exits": bool(process.bits.traps_exits),
+        "aliases": list(extras.aliases or ()),
+        "queued": process.mailbox.used - process.mailbox.holes,
+        "bound": extras.bound if process.mailbox_rules & HAS_BOUND else None,
+        "status": status_of(process),
+        "current": frame_of(process.coroutine),
+        "memory": memory_of(process),
+        "parent": process.parent,
+        "label": extras.label if extras.label is not None else code_of(process),
+    }
+
+
+cdef str status_of(Process process):
+    if process.flags & SUSPENDED:
+        return "suspended"
+    if process.stepping:
+        return "running"
+    if process.queued:
+        return "ready"
+    return "hibernated" if process.bits.hibernated else "waiting"
+
+
+cdef object code_of(Process process):
+    if process.behaviour is not None:
+        return process.behaviour.name
+    return getattr(process.coroutine, "__qualname__", None)
+
+
+cdef object frame_of(object coroutine):
+    """The function and line at which a coroutine is: the innermost of the program, not those of asyncio below it."""
+    place = None
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        if place is not None and frame.f_globals.get("__name__", "").startswith("asyncio."):
+            break
+        place = f"{frame.f_code.co_qualname}:{frame.f_lineno}"
+        coroutine = coroutine.cr_await
+    return place
+
+
+cdef bint is_child(Process process, Pid parent) except -1:
+    """Whether a live server was started by ``parent``."""
+    return not process.exiting and process.parent == parent
+
+
+cdef object memory_of(Process process):
+    """The bytes of the process itself, without the values that it refers to."""
+    return sizeof(PyObject) * 2 + type(process).__basicsize__ + process.mailbox.capacity * sizeof(PyObject*)
+
+
+# --- mailboxes of the whole node, found without a description of each process
+
+cdef inline uint32_t queued_at(PyObject* process) noexcept:
+    return 0 if process == NULL else (<Process>process).mailbox.used - (<Process>process).mailbox.holes
+
+
+cdef tuple sum_queues(Table* table, Mutex* mutex, uint32_t first, uint32_t count):
+    cdef uint32_t slot, queued, longest = 0
+    lock(mutex)
+    cdef uint32_t end = min(table.capacity, first + count)
+    cdef uint64_t total = 0
+    for slot in range(max(first, <uint32_t>1), end):
+        queued = queued_at(table_at(table, slot))
+        longest = max(longest, queued)
+        total += queued
+    unlock(mutex)
+    return total, longest, end if end < table.capacity else 0
+
+
+cdef list find_longest_queues(Scheduler scheduler, Py_ssize_t count):
+    """See Scheduler.longest_queues. Of equals, the one in the older slot is first."""
+    cdef uint32_t slot, queued, shortest = 0
+    cdef PyObject* process
+    cdef list found = []                            # a heap of (messages, -slot, id)
+    for slot in range(1, scheduler.table.capacity if count > 0 else 0):
+        process = table_at(&scheduler.table, slot)
+        queued = queued_at(process)
+        if process == NULL or (queued <= shortest and len(found) >= count):
+            continue
+        entry = (queued, -<int64_t>slot, (<Process>process).id)
+        if len(found) < count:
+            heapq.heappush(found, entry)
+        else:
+            heapq.heapreplace(found, entry)
+        shortest = found[0][0]
+    found.sort(reverse=True)
+    return [(queued, new_pid(scheduler.node, scheduler.incarnation, id)) for queued, _, id in found]

@@ -185,3 +185,185 @@ cdef PySendResult resume_process_result(PyObject* outcome, PyObject* sent, PyObj
 
 
 zc_set_resume(<PyTypeObject*>ProcessResult, resume_process_result)
+
+
+# --- Patterns of receive: which messages it takes.
+
+@cython.final
+cdef class MessageAbout:
+    """A pattern for the package itself: a Down, or a message of the class ``kind``, whose ``ref`` is among ``refs``.
+
+    It skips 200,000 other messages in 1 ms. A function that does the same takes 24 ms.
+    """
+    cdef object kind
+    cdef object refs
+    cdef Ref only_ref               # None: there may be several, and ``refs`` may change
+
+    def __init__(self, type kind not None, refs):
+        self.kind = kind
+        self.refs = refs
+        self.only_ref = refs[0] if type(refs) is tuple and len(refs) == 1 else None
+
+
+cdef inline bint may_match(object match, PyObject* message) noexcept:
+    """Whether ``matches`` must be asked: a MessageAbout needs only the class of most messages."""
+    return (type(match) is not MessageAbout or Py_TYPE(message) == <PyTypeObject*>Down
+            or <PyObject*>Py_TYPE(message) == <PyObject*>(<MessageAbout>match).kind)
+
+
+cdef inline bint is_about(MessageAbout match, object message) except -1:
+    """Whether ``message``, for which ``may_match`` is true, has one of the refs. Many tasks leave many of them."""
+    ref = (<Down>message).ref if type(message) is Down else message.ref
+    return ref in match.refs if match.only_ref is None else is_same_ref(ref, match.only_ref)
+
+
+cdef inline bint is_same_ref(object one, Ref other) except -1:
+    """``one == other``, which compares the ids first: a long mailbox has many refs."""
+    return type(one) is Ref and (<Ref>one).id == other.id and one == other
+
+
+cpdef bint matches(object match, object message) except -1:
+    """Return whether ``message`` matches the pattern ``match``.
+
+    A type matches its instances, and so does a union of types. ``...`` matches anything. A tuple matches a tuple of the
+    same length whose parts match. A function is a predicate. Any other value matches an equal value of the same type.
+    """
+    cdef Py_ssize_t position
+    if isinstance(match, type):
+        return isinstance(message, match)
+    if match is ...:
+        return True
+    if type(match) is tuple:
+        if type(message) is not tuple or len(<tuple>message) != len(<tuple>match):
+            return False
+        for position in range(len(<tuple>match)):
+            if not matches((<tuple>match)[position], (<tuple>message)[position]):
+                return False
+        return True
+    if type(match) is MessageAbout:
+        return may_match(match, <PyObject*>message) and is_about(<MessageAbout>match, message)
+    if callable(match):
+        try:
+            decided = match(message)
+        except StopIteration as stop:               # would end the await of the receive without a message
+            raise RuntimeError(f"{match!r} raised StopIteration") from stop
+        if PyCoro_CheckExact(decided):
+            decided.close()
+            raise ConfigError(f"{match!r} is async: a pattern's function decides at once")
+        return bool(decided)
+    if type(match) is UnionType:
+        return isinstance(message, match)
+    return type(message) is type(match) and bool(message == match)
+
+
+cdef inline bint is_coroutine_function(object function) noexcept:
+    """Whether ``function``, a plain Python function, is an ``async def``."""
+    return (<PyCodeObject*>PyFunction_GET_CODE(function)).co_flags & CO_COROUTINE
+
+
+cpdef int check_pattern(object match) except -1:
+    """Raise ConfigError for a pattern that would match everything or nothing by mistake."""
+    if match is None or match is ... or (isinstance(match, type) and match is not Any):
+        return 0
+    if type(match) is tuple:
+        for part in <tuple>match:
+            check_pattern(part)
+        return 0
+    if PyFunction_Check(match):
+        if is_coroutine_function(match):
+            raise ConfigError(f"{match!r} is async: a pattern's function decides at once")
+        return 0
+    if type(match) is UnionType:
+        for part in match.__args__:
+            if not isinstance(part, type) or part is Any:       # a name in quotes, list[int], Any
+                raise no_pattern(part)
+    elif type(match) is GenericAlias or type(match).__module__ == "typing":
+        raise no_pattern(match)
+    return 0
+
+
+cdef object no_pattern(object match):
+    return ConfigError(f"{match!r} is no pattern: write a type, a union such as int | str, or ... for anything")
+
+
+# --- Reading the mailbox of a process from a plain asyncio task, for cluster/pubsub/listener.py.
+#
+# The process takes no message. It only awaits ``Arrival``, to wake the task. So the messages stay where the bounds of
+# mailboxes apply to them, and reading one costs no iteration of the event loop.
+
+cdef uint64_t READING_NS_MAX = constants.TURNS_MAX * constants.LONG_TURN_NS_MAX     # as long as a process may run
+cdef uint32_t READS_MAX = 32_768        # the same on a virtual clock, which stands still
+
+
+@cython.final
+cdef class MailboxReader:
+    """Takes the messages of a process of this node that does not receive them itself. It has none until ``open``."""
+    cdef Process process
+    cdef uint32_t reads_left
+    cdef uint64_t yield_at_ns
+
+    def open(self, Pid pid not None):
+        """Begin to read the mailbox of ``pid``, and discard what it holds now."""
+        self.process = require_scheduler("listen()").find_pid(pid)
+        self.take_all()
+        self.renew()
+
+    def close(self):
+        self.process = None
+
+    @property
+    def has_messages(self):
+        return self.process is not None and self.process.mailbox.used > 0
+
+    def take(self, default):
+        """Remove and return the first message. Return ``default`` without one, or if other tasks need their turn."""
+        cdef Process process = self.process
+        if process is None:
+            return default
+        if FREE_THREADED and is_other_thread(process.scheduler):
+            raise wrong_thread("listen()")
+        if not process.mailbox.used or not self.reads_left or clock_ns(process.scheduler) > self.yield_at_ns:
+            return default
+        self.reads_left -= 1
+        return as_taken(steal(ring_pop(&process.mailbox)))
+
+    def take_all(self):
+        """Remove and return all messages."""
+        cdef list messages = []
+        while self.process is not None and self.process.mailbox.used:
+            messages.append(as_taken(steal(ring_pop(&self.process.mailbox))))
+        return messages
+
+    def renew(self):
+        """Call this after other tasks have had their turn."""
+        if self.process is not None:
+            self.reads_left = READS_MAX
+            self.yield_at_ns = clock_ns(self.process.scheduler) + READING_NS_MAX
+
+
+@cython.final
+cdef class Arrival:
+    """``await Arrival()`` in a process waits until another message has arrived, and leaves it in the mailbox."""
+    cdef bint has_waited
+
+    def __await__(self):
+        return self
+
+    def __iter__(self):
+        return self
+
+
+cdef PySendResult resume_arrival(PyObject* arrival, PyObject* sent, PyObject** result) except PYGEN_ERROR:
+    cdef Process running = running_process()
+    if running is None:
+        raise NotInProcess("Arrival()")
+    if (<Arrival>arrival).has_waited:
+        Py_INCREF(None)
+        result[0] = Py_None
+        return PYGEN_RETURN
+    (<Arrival>arrival).has_waited = True
+    running.waiting = 1
+    return wait_for_mailbox(running, result)
+
+
+zc_set_resume(<PyTypeObject*>Arrival, resume_arrival)

@@ -73,7 +73,7 @@ cdef class Backlogs(Runnable):
     cdef uint64_t recount_ns            # when all_bytes is next corrected for a reader
     cdef int64_t filled_count           # of backlogs that are not empty
     cdef int64_t sample_interval        # in messages
-    cdef int64_t until_broadcast_sample  # in deliveries: see broadcast_receivers.pxi
+    cdef int64_t until_broadcast_sample  # in deliveries: see broadcasts.pxi
     cdef int64_t peak_bytes             # under pressure, since memory was last returned to the system
     cdef MailboxBacklog spared          # has the huge message that does not count in full
     cdef int64_t spared_bytes           # of that message, which are not counted

@@ -207,7 +207,7 @@ cdef int end_monitor(Process watcher, Ref ref, object what) except -1:
     return 0
 
 
-# --- the end of a process, see notices.pxi
+# --- the end of a process, see process_exit.pxi
 
 cdef int send_exit_signals(Process process, ProcessExtras extras, object reason) except -1:
     """Send EXIT to the links and DOWN to the watchers of a process that has ended, and remove its monitors."""

@@ -34,7 +34,7 @@ cdef class Scheduler(FrameReceiver):
     cdef readonly dict node_local       # storage per node for the layers above
     cdef readonly object context        # that of the node
     cdef WorkerContext worker_context   # for the next plain handler of a durable server
-    cdef object handler_context         # a copy of it for plain handlers, made for each turn: see run_queue.pxi
+    cdef object handler_context         # a copy of it for plain handlers, made for each turn: see _core.pyx
     cdef object turn_context            # the loop calls us in it: ``context``, or a copy, see allow_nested_loops
     cdef readonly bint virtual
     cdef bint debug                     # the loop is in asyncio's debug mode
@@ -49,7 +49,7 @@ cdef class Scheduler(FrameReceiver):
     cdef uint64_t next_ref
     cdef object __weakref__
 
-    # run_queue.pxi
+    # _core.pyx
     cdef Ring ready
     cdef readonly uint64_t turns
     cdef uint8_t turn_requested         # a turn runs, or will run
@@ -63,9 +63,9 @@ cdef class Scheduler(FrameReceiver):
     cdef uint32_t receives_max
     cdef object call_soon
     cdef object drain_callback
-    cdef object current_task            # see current_task.pxi
+    cdef object current_task            # see run_coroutine.pxi
 
-    # node_load.pxi
+    # load_shedding.pxi
     cdef uint8_t strain
     cdef NodeLoad load                  # None until it is needed
 
@@ -78,7 +78,7 @@ cdef class Scheduler(FrameReceiver):
     cdef bint is_calling_internally     # inside ``call_internal``
     cdef bint sender_waits              # inside ``send_or_pause``
 
-    # process_table.pxi and names_aliases.pxi
+    # process_table.pxi and names.pxi
     cdef Table table
     cdef Mutex table_lock               # held to change the table or counts_by_method, and by other threads to read
     cdef readonly bint hides_processes  # from the garbage collector, for a node that will be stopped in any case
@@ -87,14 +87,14 @@ cdef class Scheduler(FrameReceiver):
     cdef readonly uint32_t long_start_queues_count  # of its shards; without one, no start is refused
     cdef dict aliases                   # Ref -> (Process, AliasEnd)
 
-    # work_scope.pxi
+    # tracing.pxi
     cdef bint has_sentry                # the program has imported it
 
-    # lease_guard.pxi
+    # server_flags.pxi
     cdef dict lease_guards
     cdef int64_t leases_due_ms          # no lease ends before
 
-    # call_counts.pxi
+    # counts.pxi
     cdef CallCounts** counts_by_method  # by number of the method; NULL for one that was not called here
     cdef uint32_t counts_capacity
 
@@ -107,7 +107,7 @@ cdef class Scheduler(FrameReceiver):
     cdef Backlogs backlogs
     cdef bint is_sending_accepted       # sending a message whose refusal could be reported to nobody
 
-    # broadcast_routes.pxi and broadcast_links.pxi
+    # broadcasts.pxi and broadcast_links.pxi
     cdef readonly dict routes           # name of a scope -> Routes
     cdef readonly dict lagging          # by Pid, the subscribers that are losing messages: see runtime/subscribers.py
     cdef readonly Publisher publisher   # None on a node without a name
@@ -353,7 +353,7 @@ cdef class Scheduler(FrameReceiver):
         ready = [*ring_list(&self.ready), running_process()]
         return [(<Process>each).pid() for each in ready if isinstance(each, Process) and (<Process>each).exiting]
 
-    # --- leases, see lease_guard.pxi
+    # --- leases, see server_flags.pxi
     def lease_clock_ms(self):
         """The time in ms of a clock that never jumps. Unlike that of the loop, it counts while the host sleeps."""
         return lease_clock_ms(self)
@@ -468,7 +468,7 @@ cdef class Scheduler(FrameReceiver):
     cdef int end(self) except -1:
         return end_batch(self)
 
-    # --- inspection, see process_info.pxi
+    # --- inspection, see process.pxi
     @property
     def process_count(self):
         return self.table.used

@@ -32,6 +32,10 @@ cdef class BoundCall:
     cdef readonly str once_key      # the idempotency key, or None
     cdef readonly object server_class   # of the handle; None after ``CallMethod.bind``
 
+    @classmethod
+    def __class_getitem__(cls, types):
+        return GenericAlias(cls, types)
+
     def __call__(self, *arguments, **keywords):
         """Send the request; await the reply. Raises ServerExited, NoProcessError, NoConnectionError, CallTimeout."""
         if self.once_key is not None and send_keyed_call is not None:
@@ -158,7 +162,7 @@ cdef inline BoundCast bound_cast(object dest, str name):
 class Addressed:
     """Base of servers. ``_dest`` is the destination of a client handle; the state of a server has none."""
     __slots__ = ("_dest", "_saved")  # the CommitTracker of a durable server
-    _sheds_load = True              # its calls may expire, or be refused: see deadlines.pxi
+    _sheds_load = True              # its calls may expire, or be refused: see load_shedding.pxi
 
 
 cdef object ADDRESSED = Addressed
@@ -206,7 +210,11 @@ cdef class CallMethod:
     cdef readonly str name
     cdef readonly tuple raises
     cdef readonly bint read_only
-    cdef uint32_t number            # see call_counts.pxi
+    cdef uint32_t number            # see counts.pxi
+
+    @classmethod
+    def __class_getitem__(cls, types):
+        return GenericAlias(cls, types)
 
     def __init__(self, function, *, bint read_only=False, raises=()):
         self.function = decorated("call", function)
@@ -241,6 +249,10 @@ cdef class CastMethod:
     """The descriptor that ``@cast`` creates; ``function`` is the decorated function."""
     cdef readonly object function
     cdef readonly str name
+
+    @classmethod
+    def __class_getitem__(cls, types):
+        return GenericAlias(cls, types)
 
     def __init__(self, function):
         self.function = function

@@ -21,7 +21,7 @@ _log = logging.getLogger("zmqcluster.gen_server")
 class SystemServer(GenServer):
     """Base of supervisors, agents, registries and the like."""
 
-    _sheds_load = False  # a call to it runs even if its caller has timed out, see native/process/deadlines.pxi
+    _sheds_load = False  # a call to it runs even if its caller has timed out, see native/process/load_shedding.pxi
 
     def handle_call(self, request: Any, caller: Call) -> Any:
         """Refuse a request that the subclass does not know."""

@@ -1,7 +1,7 @@
 """The routes of one scope: for each topic or group, its receivers on this node and the links to the other nodes.
 
 The core reads a cached ``Route`` for each broadcast, and asks for a part of it only when that is stale: see
-broadcast_routes.pxi. Each node looks up its own receivers when the message arrives, so a connection carries it once,
+broadcasts.pxi. Each node looks up its own receivers when the message arrives, so a connection carries it once,
 whatever their number.
 Invariant: each receiver sees the same order as if the sender had sent to it directly, because no process relays.
 """

@@ -8,7 +8,7 @@
 Before each request the files on disk are compared with the open ones. One thread at a time uses a connection.
 
 A node without peers has a *watch* on the index, which shows it the commits of other programs without a request: see
-native/process/commit_watch.pxi.
+native/durable/commit_tracker.pxi.
 """
 
 import logging

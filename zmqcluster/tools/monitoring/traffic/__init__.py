@@ -3,7 +3,7 @@
 In each node:
 
     report.py         what one node reports: totals, durations, timeouts, gaps, hangs and silences
-    node_counts.py    reads the report from the node's counters, which are in native/scheduler/tallies.pxi
+    node_counts.py    reads the report from the node's counters, which are in native/scheduler/counts.pxi
     hangs.py          tells a call that hangs from a slow one, and a silence from a pause
     series.py         the same counts, for Prometheus
 

@@ -63,7 +63,7 @@ from zmqcluster.tools.monitoring.traffic.report import (
 
 ROWS_MAX = 500  # of each kind in a report; the scopes share them
 SCOPES_MAX = 100
-TEXT_LENGTH_MAX = 256  # as in tallies.pxi
+TEXT_LENGTH_MAX = 256  # as in counts.pxi
 VALIDATOR_TEXT = re.compile(r"( is refused by \w+: \w+): .*", re.DOTALL)  # may quote the value
 
 HANGS_MAX = 20  # of a scope; each costs a look at a stack

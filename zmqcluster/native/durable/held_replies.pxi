@@ -8,7 +8,7 @@
 # the time of any cleanup.
 #
 # The servers that have changed wait in the ``ChangeQueue`` of their node, and the state writer commits them in batches.
-# The memory that they hold meanwhile is bounded: see durable_backlog.pxi.
+# The memory that they hold meanwhile is bounded: see the last section.
 #
 # A server that may be stale waits there even without a change, so that the writer checks its revision before it
 # replies. That check is numbered like a change. See durable/commit/staleness.py for when this applies.
@@ -341,4 +341,291 @@ cdef int begin_last_save(Process process) except -1:
     process.coroutine = process.behaviour.on_exit(process.server, process.outcome)
     process.phase = SLOW_PATH
     step(process)
+    return 0
+
+
+# --- The queue of durable servers that wait for the next transaction. Its subclass, in durable/commit/committer.py,
+# talks to the store.
+
+cdef double SAME_FILES_S = 0.002        # how often reads from memory make sure that the store's files are not replaced
+
+
+cdef class ChangeQueue:
+    """Durable servers with a change that is in no transaction yet, in the order of their first such change."""
+    cdef list queue
+    cdef public object now_s            # returns the time of the loop
+    cdef public double asked_s          # start of the open request to the store
+    cdef double clock_s                 # the last result of read_clock
+    cdef public double trusted_from_s   # a server that the store has not confirmed since may be stale
+    cdef public double awake_until_s    # if the clock is past it, the node was paused: ``on_pause`` is called
+    cdef bint is_alone                  # the node has no peers: see CommitTracker.check_for_reply
+    cdef CommitWatch watch              # None if the store has no means to show the commits of other programs
+    cdef double news_s                  # when the watch last had news
+    cdef double same_files_until_s
+    cdef public bint is_late            # the open request to the store has taken long, or is being retried
+    cdef readonly Py_ssize_t held_bytes  # of all servers
+    cdef readonly dict backlogs         # PeerConnection -> ReplyBacklog
+    cdef Py_ssize_t replied_bytes       # to other nodes, since the last changes were taken
+
+    def __cinit__(self, *_):
+        self.queue = []
+        self.backlogs = {}
+
+    cdef double read_clock(self) except? -1:
+        cdef double now_s = self.now_s()
+        self.clock_s = now_s
+        if now_s > self.awake_until_s:
+            self.on_pause()
+        return now_s
+
+    def distrust_until(self, double until_s):
+        """Until then, have each reply wait for the store, because any server may be stale."""
+        self.trusted_from_s = until_s
+
+    def set_alone(self, bint is_alone):
+        """Say whether the node has no peers. Each reply then waits for the store, unless that is late or watched."""
+        self.is_alone = is_alone
+
+    def start_watch(self):
+        """Return a watch for the store to attach. While that has no news, replies need no revision check."""
+        self.watch = CommitWatch()
+        return self.watch
+
+    def is_running_now(self):
+        """Whether the caller is the process that commits the changes of this queue."""
+        return is_in_process() and running_process().pid() == self.pid
+
+    cdef inline bint has_no_news_since(self, double since_s) except -1:
+        """Whether the watch shows that no other program has committed since a request that began at ``since_s``."""
+        if self.watch is None:
+            return False
+        if self.watch.take_news():
+            self.news_s = self.now_s()
+            return False
+        if since_s <= self.news_s:
+            return False
+        if self.clock_s > self.same_files_until_s:
+            if not self.watch.has_same_files():
+                return False
+            self.same_files_until_s = self.clock_s + SAME_FILES_S
+        return True
+
+    def expect_tick_by(self, double due_s):
+        """Count the node as paused if the clock passes ``due_s`` before the next call."""
+        self.awake_until_s = due_s
+
+    cpdef save(self, CommitTracker state):
+        """Save ``state`` with the next transaction."""
+        self.queue.append(state)
+        if len(self.queue) == 1:             # else the state writer knows that there is something to save
+            self.wake()
+
+    def add_change(self, change, Py_ssize_t size_bytes, answer):
+        """Save a change that no server has made. The future ``answer`` is set to whether the store has accepted it."""
+        cdef Submission submission = Submission.__new__(Submission)
+        submission.change, submission.size_bytes, submission.answer = change, size_bytes, answer
+        submission.store_key, submission.writer = change.key, self
+        self.save(submission)
+
+    def take_changes(self, Py_ssize_t count_max, Py_ssize_t bytes_max, change_type):
+        """Remove the next servers from the queue. Return their states and a ``change_type`` of each to be saved, then
+        the same of those that are only to be checked.
+
+        Args:
+            bytes_max: the last change may exceed it.
+        """
+        cdef CommitTracker state
+        states, changes, unchanged, checks = [], [], [], []
+        self.replied_bytes = 0
+        for state in self.queue[:count_max]:
+            state.sent_number = state.change_number
+            state.is_change_sent = not state.only_checks
+            state.sent_unretried_count = state.unretried_count
+            if state.only_checks:
+                unchanged.append(state)
+                checks.append(CommitTracker.last_change(state, change_type))
+                continue
+            states.append(state)
+            if type(state) is Submission:
+                change = (<Submission>state).change
+                bytes_max -= (<Submission>state).size_bytes
+            else:
+                change = CommitTracker.last_change(state, change_type)
+                bytes_max -= len(state.encoded)
+            if state.entries is not None:
+                change = state.attach_entries(change, state.entries)
+                state.entries = None
+            if state.rows is not None:
+                change = state.rows.attach(change)
+                bytes_max -= state.rows.sent_bytes
+            changes.append(change)
+            if bytes_max < 0:
+                break
+        del self.queue[:len(states) + len(unchanged)]
+        return states, changes, unchanged, checks
+
+    def put_back(self, list unchanged):
+        """Undo ``take_changes`` for revision checks whose answer is lost: these servers are queued first."""
+        self.queue = list(dict.fromkeys(unchanged + self.queue))
+
+    def discard(self, states):
+        """Remove these servers from the queue, so that their changes are not saved."""
+        if states:
+            self.queue = [state for state in self.queue if state not in states]
+
+    def queued(self):
+        """Return the waiting servers, the oldest first."""
+        return self.queue.copy()
+
+    @property
+    def queued_count(self):
+        return len(self.queue)
+
+
+# --- Bounds of the memory that waits for the store: held replies with their requests, and what unsaved states have
+# grown.
+#
+#                               the store answers               a request to the store is late
+#    below the bounds           the server takes its messages   the same; replies without a caller are dropped
+#    above one of them          it pauses until its commit      it refuses calls with Overloaded
+#
+# A burst on a healthy store is therefore only slowed down, and a pause never outlasts the time after which a store is
+# late.
+#
+# Committed replies to another node leave TURN_REPLY_BYTES at a time, while its connection has room. All at once would
+# fill the connection, and a replica that cannot send ends the session. The rest waits in a ``ReplyBacklog``.
+
+cdef Py_ssize_t SERVER_HELD_BYTES_MAX = 8 * 1024 * 1024     # so one server does not use up the bound of its node
+cdef Py_ssize_t NODE_HELD_BYTES_MAX = 32 * 1024 * 1024      # also of the committed replies to one peer
+cdef Py_ssize_t TURN_REPLY_BYTES = 1024 * 1024              # about a millisecond of encoding
+cdef Py_ssize_t HELD_CALL_BYTES = 100                       # of an entry in a list of held replies
+cdef double BACKLOG_PAUSE_S = 0.002                         # while a connection has no room
+cdef double BACKLOG_LATE_S = 1.0
+
+
+cdef inline Py_ssize_t held_bytes_of(Call call, object reply) noexcept:
+    return HELD_CALL_BYTES + estimate_bytes(<PyObject*>call, AS_COPY) + estimate_bytes(<PyObject*>reply, AS_COPY)
+
+
+cdef inline bint holds_too_much(CommitTracker state) noexcept:
+    return state.held_bytes > SERVER_HELD_BYTES_MAX or state.writer.held_bytes > NODE_HELD_BYTES_MAX
+
+
+# --- while the store answers
+
+cdef int pause_until_saved(Process process, CommitTracker state) except -1:
+    """Let a server that holds too much take no message until its next commit, or until the store is late."""
+    cdef bint awaits_answer = state.saved_number < state.change_number and state.sent_number <= state.change_number
+    if awaits_answer and state.paused is None and not state.writer.is_late:
+        state.paused = process
+        process.pause_count += 1
+    return 0
+
+
+cdef int end_store_pause(CommitTracker state) except -1:
+    cdef Process process = state.paused
+    state.paused = None
+    return resume_process(process)
+
+
+# --- while it is late
+
+def on_store_late(states):
+    """Drop the held replies whose callers have gone, and let paused servers continue: they refuse calls now."""
+    cdef CommitTracker state
+    for state in states:
+        if state.may_skip_check:
+            state.skip_check()
+        if state.paused is not None:
+            end_store_pause(state)
+        if state.held is None:
+            continue
+        kept = []
+        for entry in state.held:
+            if has_caller_gone(<Call>entry[1]):
+                state.count_held(-<Py_ssize_t>entry[3])
+            else:
+                kept.append(entry)
+        state.held = kept or None
+
+
+cdef bint refuse_if_full(Process process, CommitTracker state, Call call) except -1:
+    """Refuse a call if its reply could be neither sent nor held; return whether it was refused."""
+    cdef ChangeQueue writer = state.writer
+    cdef ReplyBacklog backlog = writer.backlogs.get(call.connection) if call.incoming else None
+    if is_system_call(call):
+        return False
+    if backlog is not None and backlog.size_bytes > NODE_HELD_BYTES_MAX \
+            and writer.now_s() - backlog.since_s > BACKLOG_LATE_S:
+        reason, cause, count = "call_refused", "the caller's node takes its replies too slowly", len(backlog.replies)
+    elif writer.is_late and holds_too_much(state) and not needs_no_store(process, state, call):
+        reason, count = "store_backlog", len(state.held or ())
+        cause = f"too many changes wait for the store ({writer.problem().rstrip('.') or 'it is slow'})"
+    else:
+        return False
+    if process.flags & TRACED:
+        leave_trace(process, None)
+    process.scheduler.call_hook("on_overload", (reason, process.behaviour.name, 1))
+    call.fail_with(errors.Overloaded(call.server, None, count, cause))
+    return True
+
+
+cdef bint needs_no_store(Process process, CommitTracker state, Call call) except -1:
+    return (call.method in process.behaviour.read_only and state.change_number == state.saved_number
+            and not state.may_be_stale())
+
+
+# --- after the commit
+
+@cython.final
+cdef class ReplyBacklog:
+    """Committed replies that wait for the connection to one peer, the oldest first."""
+    cdef ChangeQueue writer
+    cdef PeerConnection connection
+    cdef object replies                 # a deque of (call, reply, bytes)
+    cdef Py_ssize_t size_bytes
+    cdef double since_s
+
+    def send_next(self):
+        """Called by the loop until none is left."""
+        cdef Call call
+        cdef Py_ssize_t left_bytes = TURN_REPLY_BYTES
+        while self.replies and left_bytes > 0:
+            call, reply, size_bytes = self.replies[0]
+            is_wanted = not has_caller_gone(call)
+            if is_wanted and not has_room_for_replies(self.connection):
+                break
+            self.replies.popleft()
+            self.size_bytes -= size_bytes
+            left_bytes -= size_bytes
+            if is_wanted:
+                call.is_held = 0
+                call.reply_with(reply)
+        if not self.replies or self.connection.scheduler.closed:
+            del self.writer.backlogs[self.connection]
+        else:
+            self.connection.scheduler.loop.call_later(BACKLOG_PAUSE_S if left_bytes > 0 else 0, self.send_next)
+
+
+cdef inline bint has_room_for_replies(PeerConnection connection) noexcept:
+    """The limit is far above that at which senders pause, so they cannot keep replies out."""
+    return connection.out.used + connection.shared_bytes < BUFFER_BYTES_MAX // 4
+
+
+cdef int send_committed(ChangeQueue writer, Call call, object reply, Py_ssize_t size_bytes) except -1:
+    """Send a reply whose change is saved, now or in a later turn."""
+    cdef PeerConnection connection = call.connection if call.incoming else None
+    cdef ReplyBacklog backlog = writer.backlogs.get(connection) if writer.backlogs else None
+    if backlog is None:
+        if connection is None or (writer.replied_bytes < TURN_REPLY_BYTES and has_room_for_replies(connection)):
+            if connection is not None:
+                writer.replied_bytes += size_bytes
+            call.is_held = 0
+            return call.reply_with(reply)
+        backlog = writer.backlogs[connection] = ReplyBacklog.__new__(ReplyBacklog)
+        backlog.writer, backlog.connection, backlog.replies = writer, connection, collections.deque()
+        backlog.since_s = writer.now_s()
+        connection.scheduler.loop.call_soon(backlog.send_next, context=connection.scheduler.context.copy())
+    backlog.replies.append((call, reply, size_bytes))
+    backlog.size_bytes += size_bytes
     return 0
