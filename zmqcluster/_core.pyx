@@ -450,13 +450,13 @@ cdef inline int deliver(Process process, object message) except -1:
     if process.mailbox_rules & (HAS_BOUND | HAS_ORIGINS):
         return deliver_by_rules(process, message)
     if must_grow(process):
-        held = process                              # a hook may end it
+        _held = process  # a hook may end it
         notice_growth(process)
     return push_message(process, message)
 
 
 cdef int deliver_by_rules(Process process, object message) except -1:
-    held = process                                  # a hook may end it
+    _held = process  # a hook may end it
     if process.mailbox_rules & HAS_BOUND and not make_room(process, message):
         return 0
     return push_with_origin(process, message, None)
@@ -496,7 +496,7 @@ cdef inline int push_message(Process process, object message) except -1:
 cdef int notice_busy(Process process) except -1:
     """Measure each doubling while the process awaits something else: its ring may have grown long before."""
     if process.mailbox.used >= MEASURED_MAILBOX and process is not running_process():
-        held = process                              # a hook may end it
+        _held = process  # a hook may end it
         add_arrivals(process, last_message_bytes(process), 0)
     return 0
 
