@@ -62,22 +62,15 @@ other parts, one concept per file:
 
     native/connection: other nodes
         peer_connection.pxi     the format of frames; writes envelopes for a peer
-        open_calls.pxi          finds the call that a reply is for
-        call_failures.pxi       sends the error of a call
+        remote_calls.pxi        finds the call that a reply is for, sends the error of a call, and polls for replies
         connection_lifecycle.pxi  the beginning and the end of a session
-        flow_control.pxi        the order and the speed of sending
-        worker_senders.pxi      makes the processes of a durable worker one sender
+        flow_control.pxi        the order and the speed of sending, and the memory of what waits
         congestion_window.pxi   how many bytes may be in flight
-        peer_pressure.pxi       reports full mailboxes to peers
-        internal_traffic.pxi    the messages of the package's own processes, which no full connection refuses
-        broadcast_totals.pxi    counts the broadcasts of each scope, and keeps the time of the latest
-        broadcast_links.pxi     encodes a broadcast once for all nodes
-        incoming_broadcasts.pxi decodes it there, and finds its route
+        senders.pxi             the rules for durable workers, for senders to full mailboxes, and for internal traffic
+        peer_broadcasts.pxi     encodes a broadcast once for all nodes; decodes it there, and finds its route
         broadcast_queues.pxi    lets other messages pass the broadcasts that wait
-        deferred_encoding.pxi   saves memory when many long messages wait
         shared_memory.pxi       long messages between the nodes of one host
         incoming_frames.pxi     reads the frames of peers
-        busy_polling.pxi        keeps the event loop awake while calls follow each other
 
     native/bus: the messages and requests of a Bus. Its __init__.py has their pictures, and lists its files
 
@@ -1266,49 +1259,29 @@ include "native/scheduler/fast_paths.pxi"
 include "native/durable/worker_calls.pxi"
 include "native/connection/congestion_window.pxi"
 include "native/connection/peer_connection.pxi"
-include "native/connection/open_calls.pxi"
-include "native/connection/call_failures.pxi"
+include "native/connection/remote_calls.pxi"
 include "native/connection/connection_lifecycle.pxi"
 include "native/connection/flow_control.pxi"
-include "native/connection/worker_senders.pxi"
-include "native/connection/peer_pressure.pxi"
-include "native/connection/internal_traffic.pxi"
-include "native/connection/broadcast_totals.pxi"
-include "native/connection/broadcast_links.pxi"
-include "native/connection/incoming_broadcasts.pxi"
+include "native/connection/senders.pxi"
+include "native/connection/peer_broadcasts.pxi"
 include "native/connection/broadcast_queues.pxi"
-include "native/connection/deferred_encoding.pxi"
 include "native/connection/incoming_frames.pxi"
 include "native/connection/shared_memory.pxi"
-include "native/connection/busy_polling.pxi"
 include "native/bus/deliveries.pxi"
-include "native/bus/headers.pxi"
-include "native/bus/gaps.pxi"
-include "native/bus/lock.pxi"
-include "native/bus/await_checks.pxi"
-include "native/bus/quick_coroutine.pxi"
-include "native/bus/signal_pipe.pxi"
+include "native/bus/coroutines.pxi"
 include "native/bus/waiting.pxi"
-include "native/bus/loop_activity.pxi"
 include "native/bus/publisher.pxi"
 include "native/bus/outbox.pxi"
 include "native/bus/routing.pxi"
 include "native/bus/history.pxi"
-include "native/bus/queue_members.pxi"
 include "native/bus/admission.pxi"
-include "native/bus/conflation.pxi"
 include "native/bus/sinks.pxi"
-include "native/bus/last_messages.pxi"
 include "native/bus/backlog.pxi"
-include "native/bus/decoder.pxi"
 include "native/bus/reader.pxi"
-include "native/bus/call_chain.pxi"
 include "native/bus/handler_calls.pxi"
-include "native/bus/requester.pxi"
 include "native/bus/requests.pxi"
 include "native/bus/balancer.pxi"
-include "native/bus/service_queue.pxi"
-include "native/bus/service_calls.pxi"
+include "native/bus/services.pxi"
 include "native/bus/direct_sends.pxi"
 include "native/bus/streams.pxi"
 include "native/bus/stream_reader.pxi"

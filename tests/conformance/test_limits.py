@@ -90,8 +90,8 @@ def figures() -> dict[str, list[float]]:
             of("support.constants.LONG_ENVELOPE_BYTES") / KIB,
         ],
         "topics whose last message": [
-            of("native.bus.last_messages.REMEMBERED_TOPICS_MAX"),
-            of("native.bus.last_messages.REMEMBERED_PUBLISHERS_MAX"),
+            of("native.bus.sinks.REMEMBERED_TOPICS_MAX"),
+            of("native.bus.sinks.REMEMBERED_PUBLISHERS_MAX"),
         ],
         "new messages of one publisher": [of("runtime.broadcasts.replay.recovery.HELD_BYTES_MAX") / MIB],
         "first messages of": [

@@ -1,6 +1,6 @@
 """Errors for a missing or surplus ``await``. Python's own come late, and do not say what to write.
 
-The core remembers which places of the program await their result: see native/bus/await_checks.pxi.
+The core remembers which places of the program await their result: see native/bus/coroutines.pxi.
 What an ``AsyncBus`` does about Trio and AnyIO is here too.
 """
 

@@ -1,4 +1,4 @@
-"""The headers of ``bus.publish``: their check and their bound. native/bus/headers.pxi has their place in a payload."""
+"""The headers of ``bus.publish``: their check and their bound. native/bus/deliveries.pxi puts them in a payload."""
 
 from collections.abc import Mapping
 from contextlib import suppress

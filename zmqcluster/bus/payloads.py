@@ -16,7 +16,7 @@ def _content_of(payload: Payload | memoryview) -> Content:
 class PlainDecoder(BaseDecoder):
     """Decodes any value. A class that this program lacks has its plain form."""
 
-    # --- called by the core: see native/bus/decoder.pxi
+    # --- called by the core: see native/bus/reader.pxi
 
     def convert(self, value: object, payload: Payload | memoryview) -> Any:
         """Without a type, each value stays as it was decoded."""

@@ -55,7 +55,7 @@ class Decoder(PlainDecoder):
             self._of_base64 = Decoder(hint, GATEWAY_JSON._replace(is_of_service=rules.is_of_service), copy=copy)
             self.for_sender = self._for_sender
 
-    # --- called by the core: see native/bus/decoder.pxi
+    # --- called by the core: see native/bus/reader.pxi
 
     def _for_sender(self, scheduler: Scheduler, sender: str) -> Decoder:
         driver = scheduler.node_local.get(BROADCAST_DRIVER)

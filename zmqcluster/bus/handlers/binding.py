@@ -363,7 +363,7 @@ class HandlerBinding:
 
     def _notifier(self, method: ServerMethod) -> Callable[..., Any]:
         async def notify(*arguments: object, sent: Awaitable[Any] | None = None) -> None:
-            """``sent`` is the first call, if a chain has made that already: see native/bus/call_chain.pxi."""
+            """``sent`` is the first call, if a chain has made that already: see native/bus/handler_calls.pxi."""
             for retries_count in count():
                 try:
                     if sent is None:

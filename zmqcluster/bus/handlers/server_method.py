@@ -7,7 +7,7 @@
 
 For ``consume``, two further outcomes cost the message no attempt: HandlerStopped and NoRoom.
 
-The server's side is in otp/server/handler_calls.py. For ``on`` and ``serve``, native/bus/call_chain.pxi sends most
+The server's side is in otp/server/handler_calls.py. For ``on`` and ``serve``, native/bus/handler_calls.pxi sends most
 calls, and passes only those that fail to this module.
 """
 

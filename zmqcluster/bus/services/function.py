@@ -1,6 +1,6 @@
 """The function of a service: whether it runs in a thread or on a loop, and what its caller gets for an error.
 
-The call itself is in native/bus/service_calls.pxi. Whatever it raises becomes a ``RemoteError``. For a *refusal*,
+The call itself is in native/bus/services.pxi. Whatever it raises becomes a ``RemoteError``. For a *refusal*,
 which is a ``Refusal`` or an error of ``raises=``, the ``RemoteError`` also describes the original error, so that
 caller.py can raise a copy of it. An *instance* is the process that one ``serve`` starts: see instance.py.
 """
@@ -229,7 +229,7 @@ async def _awaited(calling: Awaitable[Outcome]) -> Outcome:
 #
 # The chain ends and wakes the task when no request waits, when its time is used up, or when a call fails or cannot be
 # sent. The task then finishes that request in Python, where ``failure`` chooses the caller's error. The chain is in
-# native/bus/call_chain.pxi, and the task's loop is ``ServiceTask`` in native/bus/service_calls.pxi.
+# native/bus/handler_calls.pxi, and the task's loop is ``ServiceTask`` in native/bus/services.pxi.
 
 HANDED_BACK = "the service %r hands its requests back to their callers, which retry until their timeouts. %s"
 

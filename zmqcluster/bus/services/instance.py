@@ -7,7 +7,7 @@
 
 Invariant: a request that fails with ``Overloaded``, ``NoProcessError`` or ``LinkBusy`` did not run, and never will.
 Rules: each request is a deferred reply, which is what the drain of groups waits for. A task or thread that has finished
-one takes the next. The queue is in native/bus/service_queue.pxi.
+one takes the next. The queue is in native/bus/services.pxi.
 """
 
 import asyncio

@@ -2,7 +2,7 @@
 
     a call ──> bind to the contract ──> encode and check the arguments ──> a request or a stream ──> decode the result
 
-The contract is read once. The calls are in native/bus/requester.pxi.
+The contract is read once. The calls are in native/bus/requests.pxi.
 """
 
 import inspect

@@ -1,4 +1,4 @@
-"""A task whose ``bus.request`` cannot skip the outbox, and the errors of all callers: see native/bus/requester.pxi.
+"""A task whose ``bus.request`` cannot skip the outbox, and the errors of all callers: see native/bus/requests.pxi.
 
     a task ──> outbox ──> PendingRequest.start ──> native/bus/requests.pxi ──> the caller wakes
 """

@@ -6,7 +6,7 @@ publisher sends its values to that subscription alone, and its ``MarkReached`` t
 A subscription asks when it begins, when a publisher that retains first connects, and when its reader has met a gap.
 Those of one node take turns, because all answers together might not fit into the link.
 Invariant: a retained value never follows a newer message of its topic, unless that is of another publisher which has
-gone. It follows itself only after a gap. native/bus/last_messages.pxi decides that.
+gone. It follows itself only after a gap. native/bus/sinks.pxi decides that.
 """
 
 import asyncio

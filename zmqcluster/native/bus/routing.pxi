@@ -118,3 +118,370 @@ cdef Delivery delivery_of_broadcast(Routes routes, Route route, object message):
 
 cdef inline str topic_of(Route route):
     return <str>route.key if type(route.key) is str else "".join((route.key, ""))    # the text of an enum's member
+
+
+# === queue groups
+#
+# Gives a message to one member of each queue of its topic: the one with the least outstanding work.
+#
+# runtime/broadcasts/protocol/queue_table.py knows the members, and runtime/broadcasts/addressing.py decides about full
+# links and first broadcasts.
+
+cdef int64_t FULL_LOAD = 1LL << 40        # more than any outstanding work
+
+
+cdef class BaseMember:
+    """What this publisher has assigned to one member."""
+    cdef readonly str node
+    cdef readonly object address        # of the subscription, among those of its node
+    cdef public int64_t outstanding_count
+    cdef public int64_t protected_count  # of the outstanding messages, those up to the last protected one
+    cdef public int64_t allowed_count   # it is full when this is used up: see runtime/broadcasts/back_pressure
+    cdef int64_t last_turn
+    cdef BroadcastLink link             # see ``link_of``
+    cdef int64_t links_version
+
+    def __init__(self, str node not None, address, int64_t last_turn):
+        self.node = node
+        self.address = address
+        self.last_turn = last_turn
+        self.allowed_count = sys.maxsize
+        self.links_version = STALE_LINKS
+
+
+cdef class BaseQueueTable:
+    """The base of the table of members."""
+    cdef public int64_t version         # changes with the members, so that each route finds its queues again
+    cdef int64_t turn
+
+    def pick(self, members):
+        """Count a broadcast for the member with the least outstanding work. Equal ones take turns."""
+        return pick_member(self, list(members))
+
+
+cdef BaseMember pick_member(BaseQueueTable choice, list members):
+    cdef BaseMember chosen = None, member
+    cdef int64_t load, chosen_load = 0
+    for member in members:
+        load = member.outstanding_count if member.allowed_count > 0 else FULL_LOAD - member.allowed_count
+        if chosen is None or load < chosen_load or (load == chosen_load and member.last_turn < chosen.last_turn):
+            chosen = member
+            chosen_load = load
+    if chosen is None:
+        raise ValueError("the queue has no member")
+    choice.turn += 1
+    chosen.last_turn = choice.turn
+    chosen.outstanding_count += 1
+    chosen.allowed_count -= 1
+    return chosen
+
+
+cdef class BaseAddressing:
+    """_core.pyi declares the hooks that a subclass defines."""
+    cdef Scheduler scheduler
+    cdef readonly BaseQueueTable table
+    cdef readonly dict links            # by node
+    cdef readonly dict limits           # by scope, while anything is full: see admission.pxi
+    cdef public bint has_unassigned     # among the first broadcasts
+
+    def __init__(self, Scheduler scheduler not None, BaseQueueTable table not None, dict links not None):
+        self.scheduler = scheduler
+        self.table = table
+        self.links = links
+        self.limits = {}
+
+    def assign(self, str scope not None, list members not None, Delivery message not None, uint64_t sender):
+        """Send a message to one of the members of a queue."""
+        assign_to_member(self, scope, Route(message.topic), members, message, sender, message.is_protected)
+
+
+cdef inline BroadcastLink link_of(BaseAddressing addressing, BaseMember member):
+    """Return None for a member on this node, or if the session has ended."""
+    if member.links_version != links_version_of(addressing.scheduler):
+        member.link = addressing.links.get(member.node)
+        member.links_version = links_version_of(addressing.scheduler)
+    return member.link
+
+
+cdef inline bint has_waiting_broadcasts(Scheduler scheduler) noexcept:
+    return scheduler.publisher is not None and scheduler.publisher.is_reviewing
+
+
+cdef bint may_have_full_member(BaseAddressing addressing, list members) except -1:
+    """A quick test that never misses a full link."""
+    cdef BaseMember member
+    if not has_waiting_broadcasts(addressing.scheduler):
+        return False
+    for member in members:
+        link = link_of(addressing, member)
+        if link is not None and may_be_full(link):
+            return True
+    return False
+
+
+cdef int check_room_of_queues(Routes routes, Route route, bint can_wait) except -1:
+    """Raises LinkBusy."""
+    if not has_waiting_broadcasts(routes.scheduler):
+        return 0
+    for members in route.queues.values():
+        if may_have_full_member(routes.addressing, <list>members):
+            routes.addressing.check_room(members, can_wait)
+    return 0
+
+
+cdef int assign_to_queues(Routes routes, Route route, Delivery message) except -1:
+    """Give each queue the broadcast that the running code has just made."""
+    cdef BaseAddressing addressing = routes.addressing
+    cdef dict queues = route.queues
+    if addressing.has_unassigned and addressing.defers_first(routes.scope, queues):
+        return 0
+    note_assigned(routes, queues)
+    for members in queues.values():
+        assign_to_member(addressing, routes.scope, route, <list>members, message, running_id(), False)
+    return 0
+
+
+cdef inline int note_assigned(Routes routes, dict queues) except -1:
+    """These queues get the newest broadcast now, and must not get it again among the first broadcasts."""
+    cdef Publisher publisher = routes.scheduler.publisher
+    if publisher is not None and keeps_first(publisher.histories, routes.scope):
+        publisher.histories.assigned_queues[publisher.histories.last_number] = queues
+    return 0
+
+
+cdef int assign_to_member(BaseAddressing addressing, str scope, Route route, list members, Delivery message,
+                          uint64_t sender, bint is_protected) except -1:
+    cdef list preferred = members
+    if may_have_full_member(addressing, members):
+        preferred = addressing.candidates(members, sender, message.can_wait)
+    cdef BaseMember member = pick_member(addressing.table, preferred)
+    if send_to_member(addressing, scope, route, member, message, sender, is_protected):
+        return 0
+    members = [each for each in members if each is not member]
+    return assign_to_member(addressing, scope, route, members, message, sender, is_protected) if members else 0
+
+
+cdef inline bint send_to_member(BaseAddressing addressing, str scope, Route route, BaseMember member, Delivery message,
+                                uint64_t sender, bint is_protected) except -1:
+    """Send a message that counts as outstanding. Return False if an earlier send has ended the member's session."""
+    cdef bint is_sent = True
+    cdef BroadcastLink link = link_of(addressing, member)
+    if link is None and member.node != addressing.scheduler.node:
+        return False
+    if is_protected:
+        member.protected_count = member.outstanding_count
+    if link is not None:
+        link.totals.add_one(scope)
+        if is_protected and link.gives_credit:
+            send_protected(link, protected_head(scope, route, member.address), message, sender)
+        elif is_protected:
+            send_protected(link, addressed_head(scope, route, member.address), message, sender)
+        elif not message.can_wait:
+            head = unpaced_heads_of(route).get(scope, route, member.address)
+            is_sent = send_unless_full(link, scope, None, head, message, sender)
+        elif may_be_full(link) and addressing.waits_for_member(member):
+            send_protected(link, addressed_head(scope, route, member.address), message, sender)
+        else:
+            is_sent = send_unless_full(link, scope, None, addressed_head(scope, route, member.address), message, sender)
+        if not is_sent:
+            addressing.scheduler.call_hook("on_overload", ("broadcast_dropped", member.node, 1))
+        pause_if_ahead(link.connection, running_id())
+    elif scope in addressing.scheduler.routes:
+        message.publisher = addressing.scheduler.node
+        deliver_to_address(<Routes?>addressing.scheduler.routes[scope], member.address, message)
+    if (not is_sent or is_gap(message)) and member.outstanding_count > 0:
+        member.outstanding_count -= 1
+    return True
+
+
+# === conflation
+#
+# Conflation at the sender, for a node that wants only the latest broadcast of some topics.
+#
+#    offer ──> less than LATEST_QUOTA_BYTES since the last mark? ──yes──> sent
+#                                                                 └─no───> held, in place of an older one of its topic
+#
+# When the quota is used, the sender asks for a mark. Once the node has reached that, the held broadcasts follow, each
+# topic in turn. So little is ever on its way, and what arrives is fresh however slow the node is.
+#
+# A short broadcast also overwrites the one before it, if that has the same topic and its frame is still being written.
+# So a burst of one topic does not use up the quota.
+
+cdef object ALL_LATEST = 0              # their address. Any other subscription would see gaps between these broadcasts
+
+cdef enum:
+    LATEST_QUOTA_BYTES = 64 * 1024
+    LATEST_BATCH_BYTES = 256 * 1024     # of held ones after a mark. Their topics differ, so none makes another stale
+    HELD_BYTES_MAX = 64 * 1024 * 1024
+    HELD_ENTRY_BYTES = 300              # the memory of a held broadcast, without its payload
+
+
+@cython.final
+@cython.no_gc
+@cython.freelist(8)
+cdef class Held:
+    cdef readonly str scope
+    cdef bytes head                     # differs for each scope and topic
+    cdef readonly Delivery message
+    cdef readonly uint64_t sender
+    cdef readonly size_t size_bytes
+
+    @staticmethod
+    def of(str scope not None, Delivery message not None, uint64_t sender):
+        return new_held(scope, addressed_head(scope, Route(message.topic), ALL_LATEST), message, sender)
+
+
+cdef inline Held new_held(str scope, bytes head, Delivery message, uint64_t sender):
+    cdef Held held = Held.__new__(Held)
+    held.scope = scope
+    held.head = head
+    held.message = message
+    held.sender = sender
+    held.size_bytes = HELD_ENTRY_BYTES + message.size_bytes
+    return held
+
+
+@cython.final
+cdef class Conflation:
+    """The held broadcasts of one session.
+
+    Attributes:
+        unmarked_bytes: were sent since the node last reached a mark.
+        held_number: of the first message that was held since the node last had all; 0 for none. Later ones may have
+            passed it, so a replay begins there.
+    """
+    cdef readonly size_t unmarked_bytes
+    cdef readonly uint64_t held_number
+    cdef dict held                      # by head, in the order of their turns
+    cdef size_t held_bytes, held_bytes_max
+    cdef Held written                   # the last short one that was written into a frame without being held, or None
+    cdef EnvelopePlace place            # of that one
+
+    def __init__(self, size_t held_bytes_max=HELD_BYTES_MAX, *, uint64_t held_number=0):
+        self.held_number = held_number
+        self.held = {}
+        self.held_bytes_max = held_bytes_max
+
+    @property
+    def is_quota_used(self):
+        return self.unmarked_bytes >= LATEST_QUOTA_BYTES
+
+    cpdef bint holds(self, Held broadcast) except -1:
+        """Return whether one of the same scope and topic is held."""
+        return broadcast.head in self.held
+
+    cpdef bint pass_through(self, Held broadcast) except -1:
+        """Return whether a broadcast is due without being held, and if so count it."""
+        if self.held or self.unmarked_bytes >= LATEST_QUOTA_BYTES:
+            return False
+        self.unmarked_bytes += broadcast.size_bytes
+        return True
+
+    cpdef bint hold(self, Held broadcast) except -1:
+        """Hold a broadcast in place of an older one. Return False if there is no room; then neither is held."""
+        cdef Held older = self.held.get(broadcast.head)
+        if older is not None:
+            self.held_bytes -= older.size_bytes
+        if self.held_bytes > self.held_bytes_max:
+            self.held.pop(broadcast.head, None)
+            return False
+        if self.held_number == 0:
+            self.held_number = broadcast.message.number
+        self.held[broadcast.head] = broadcast
+        self.held_bytes += broadcast.size_bytes
+        return True
+
+    cpdef list take_due(self):
+        """Return the broadcasts that the quota has room for."""
+        cdef list due = []
+        cdef Held broadcast
+        if self.unmarked_bytes >= LATEST_QUOTA_BYTES:
+            return due
+        for broadcast in self.held.values():
+            if self.unmarked_bytes >= LATEST_BATCH_BYTES:
+                break
+            self.unmarked_bytes += broadcast.size_bytes
+            due.append(broadcast)
+        return self.released(due)
+
+    def take_matching(self, is_taken):
+        """Return those for which ``is_taken(scope, topic)`` is true, whatever the quota."""
+        return self.released([each for each in self.held.values() if is_taken(each.scope, each.message.topic)])
+
+    cdef list released(self, list broadcasts):
+        cdef Held broadcast
+        for broadcast in broadcasts:
+            del self.held[broadcast.head]
+            self.held_bytes -= broadcast.size_bytes
+        return broadcasts
+
+    def on_mark_reached(self):
+        self.unmarked_bytes = 0
+        self.written = None
+        if not self.held:
+            self.held_number = 0
+
+
+cdef int send_latest(BroadcastLink link, Held broadcast) except -1:
+    """Send a broadcast when the node is ready for it, unless a newer one of its topic comes first."""
+    cdef Conflation conflation = link.conflation
+    if may_overwrite(link, broadcast):
+        return overwrite_latest(link, broadcast)
+    if not conflation.holds(broadcast):
+        link.totals.add_one(broadcast.scope)    # now, so that it is reported if the session is lost
+    if conflation.pass_through(broadcast):
+        write_latest(link, broadcast)
+        if conflation.unmarked_bytes >= LATEST_QUOTA_BYTES:
+            link.mark_quota(broadcast.sender)
+        return 0
+    if not conflation.hold(broadcast):
+        send_held(link, broadcast)
+    if conflation.unmarked_bytes < LATEST_QUOTA_BYTES:
+        link.send_due()
+    return 0
+
+
+cdef inline bint is_short_message(Delivery message) noexcept:
+    return 0 < message.size_bytes < FRAME_BYTES_FIRST
+
+
+cdef int write_latest(BroadcastLink link, Held broadcast) except -1:
+    """Send a broadcast, and remember where it is written. A full link might write a notice in its place."""
+    cdef Conflation conflation = link.conflation
+    cdef PeerConnection connection = link.connection
+    cdef bint is_replaceable = is_short_message(broadcast.message) and not may_be_full(link)
+    conflation.written = None
+    conflation.place.frame = current_frame(connection)
+    conflation.place.start = max(connection.out.used, <size_t>HEADER_BYTES)
+    send_held(link, broadcast)
+    conflation.place.end = connection.out.used
+    if is_replaceable and conflation.place.end > conflation.place.start:    # otherwise it was sent or queued
+        conflation.written = broadcast
+    return 0
+
+
+cdef inline bint may_overwrite(BroadcastLink link, Held broadcast) except -1:
+    """Heads are compared by identity. A best-effort message has its own, because its loss is counted apart."""
+    cdef Conflation conflation = link.conflation
+    cdef Held older = conflation.written
+    if older is None or older.head is not broadcast.head or older.sender != broadcast.sender:
+        return False
+    if conflation.held or conflation.unmarked_bytes + broadcast.size_bytes >= LATEST_QUOTA_BYTES:
+        return False
+    return is_short_message(broadcast.message) and is_last_unsent(link.connection, &conflation.place)
+
+
+cdef int overwrite_latest(BroadcastLink link, Held broadcast) except -1:
+    """The two count as one broadcast, as when a held one is replaced."""
+    cdef Conflation conflation = link.conflation
+    cdef Content content = content_of(broadcast.head, broadcast.message)
+    overwrite_broadcast(link.connection, &conflation.place, &content)
+    conflation.unmarked_bytes += broadcast.size_bytes - conflation.written.size_bytes
+    conflation.written = broadcast
+    return 0
+
+
+cdef inline int send_held(BroadcastLink link, Held broadcast) except -1:
+    cdef Delivery message = broadcast.message
+    send_unless_full(link, broadcast.scope, message.topic, broadcast.head, message, broadcast.sender)
+    return 0

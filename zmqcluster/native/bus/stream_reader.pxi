@@ -161,7 +161,7 @@ cdef class StreamReader:
     cdef object portal
     cdef StreamInbox inbox
     cdef readonly object _error         # that has ended the stream
-    cdef BusyPoll poll                  # None, unless a thread reads it in a chain: see requester.pxi
+    cdef BusyPoll poll                  # None, unless a thread reads it in a chain: see requests.pxi
 
     cdef Mutex mutex                    # guards the next two fields. ``is_reading`` guards those after them
     cdef readonly bint _is_in_block

@@ -1,6 +1,6 @@
 # Broadcasts on a PeerConnection: where they wait, and which publishers are paused for them.
 #
-#    BROADCAST | content          broadcast_links.pxi encodes the content, once for all nodes, and decodes it
+#    BROADCAST | content          peer_broadcasts.pxi encodes the content, once for all nodes, and decodes it
 #
 # While the connection keeps up, a broadcast shares its frame with all other envelopes. When it falls behind, the
 # broadcasts of each publisher wait in that publisher's SenderQueue (flow_control.pxi). The publisher's later messages

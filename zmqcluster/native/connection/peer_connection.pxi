@@ -18,7 +18,7 @@
 # connection_lifecycle.pxi begins and ends the session.
 #
 # When more than BUFFER_BYTES_MAX are buffered, sending messages, calls and casts raises LinkBusy; for long ones see
-# deferred_encoding.pxi. Signals (LINK, EXIT, DOWN, ...) are always accepted: a process could wait forever for a lost
+# flow_control.pxi. Signals (LINK, EXIT, DOWN, ...) are always accepted: a process could wait forever for a lost
 # one, and their number is limited by that of links and monitors.
 #
 # LinkBusy promises that a call did not run, so it never takes the place of a reply. While a connection is full, servers
@@ -52,11 +52,11 @@ cdef enum Kind:
     DOWN = 14           # ref, reason
     PART = 15           # number of the sender queue, is last, some bytes of an envelope: no destination
     UNLINKED = 16       # + id of the sender, number: the answer to UNLINK
-    BROADCAST = 17      # head, payload: no destination, see broadcast_links.pxi
+    BROADCAST = 17      # head, payload: no destination, see peer_broadcasts.pxi
     MEMORY = 18         # no destination, see shared_memory.pxi
     ITEMS = 19          # number of a call, state, payloads: no destination, see bus/streams.pxi
     CREDIT = 20         # number of a call, state, items, bytes: the same
-    PRESSURE = 24       # key of a mailbox, level, length: no destination, see peer_pressure.pxi
+    PRESSURE = 24       # key of a mailbox, level, length: no destination, see senders.pxi
     TRACE = 32
     BY_NAME = 64
     BY_ALIAS = 128
@@ -513,7 +513,7 @@ cdef class PeerConnection:
         self.put_reason(mark, reason)
         return self.end_envelope_of(sender, mark, None)
 
-    # --- internal traffic, see internal_traffic.pxi
+    # --- internal traffic, see senders.pxi
     @property
     def shared_buffered_bytes(self):
         """Bytes that are not sent yet, and that a short message would wait for."""

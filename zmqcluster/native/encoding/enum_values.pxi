@@ -3,7 +3,7 @@
     0xc1 | u16 length | {"zc.enums": '{"shop:Status.PAID":"paid"}'} | the value, with ["shop:Status", "PAID"] in it
 
 A member is encoded as its tag and its name. Fingerprints hash those bytes, and release 0.9 accepts no further field
-there. So a member that equals an int, a float or a str has that value in a header: see native/bus/headers.pxi.
+there. So a member that equals an int, a float or a str has that value in a header: see native/bus/deliveries.pxi.
 """
 
 cdef enum:

@@ -29,7 +29,7 @@ cdef class Call(Runnable):
     cdef Call next_open
     cdef Call previous_open
     cdef PeerConnection connection
-    cdef DeferredEnvelope deferred  # the request, if it is not encoded yet: see deferred_encoding.pxi
+    cdef DeferredEnvelope deferred  # the request, if it is not encoded yet: see flow_control.pxi
     cdef CallCounts* counts         # of its method, see counts.pxi; NULL for one of another node, and a promise
     cdef uint64_t began_ns          # 0: it is not timed; of one from another node: when it came
     cdef CallOrigin origin          # None, unless it is traced, or asyncio is in its debug mode

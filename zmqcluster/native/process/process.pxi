@@ -123,7 +123,7 @@ cdef class Process(Runnable):
     """A mailbox, and the coroutine or server that reads it. Has the interface of asyncio.Task."""
     cdef Ring mailbox
     cdef readonly uint64_t id       # 0: runs in place of a Task, and is not in the process table
-    cdef uint64_t sender_id         # connections keep the order of each: see worker_senders.pxi
+    cdef uint64_t sender_id         # connections keep the order of each: see senders.pxi
     cdef object coroutine
     cdef object context             # None: that of the node
     cdef object waiting_for         # the Call or future this process waits for

@@ -60,7 +60,7 @@ cdef class MailboxBacklog:
     cdef uint8_t pressure
     cdef uint8_t passed_pressure        # of the mailbox that has paused this process, less one
     cdef uint64_t passed_until_ns       # 0: it passes none on
-    cdef dict told                      # (PeerConnection, key) -> None: who knows the pressure, see peer_pressure.pxi
+    cdef dict told                      # (PeerConnection, key) -> None: who knows the pressure, see senders.pxi
 
 
 @cython.final

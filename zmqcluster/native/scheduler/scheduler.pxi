@@ -107,7 +107,7 @@ cdef class Scheduler(FrameReceiver):
     cdef Backlogs backlogs
     cdef bint is_sending_accepted       # sending a message whose refusal could be reported to nobody
 
-    # broadcasts.pxi and broadcast_links.pxi
+    # broadcasts.pxi and peer_broadcasts.pxi
     cdef readonly dict routes           # name of a scope -> Routes
     cdef readonly dict lagging          # by Pid, the subscribers that are losing messages: see runtime/subscribers.py
     cdef readonly Publisher publisher   # None on a node without a name

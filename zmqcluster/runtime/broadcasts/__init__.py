@@ -25,6 +25,6 @@
     protocol/pacing.py            which nodes may slow the publishers down
     protocol/notices.py           what nodes tell each other about broadcasts
 
-The core does what each message needs: see broadcasts.pxi, broadcast_links.pxi and native/bus.
+The core does what each message needs: see broadcasts.pxi, peer_broadcasts.pxi and native/bus.
 Invariant: a subscriber gets the broadcasts of one publisher in their order, and ``Lagged`` for each gap.
 """

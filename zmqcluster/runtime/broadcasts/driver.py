@@ -63,7 +63,7 @@ from zmqcluster.support.node_log import RateLimit, log_fields
 log = logging.getLogger("zmqcluster.node")
 
 
-# --- The receiving side of one session: the cases that the core leaves to Python. See broadcast_links.pxi.
+# --- The receiving side of one session: the cases that the core leaves to Python. See peer_broadcasts.pxi.
 
 LISTENING_S = RECENT_S / 6  # between two notices that broadcasts have a receiver here
 

@@ -39,7 +39,7 @@ from zmqcluster.support.constants import BUFFER_BYTES_MAX, MESSAGE_BYTES_MAX
 #     the quota is used ──> a mark is sent, and broadcasts are held ──> the mark is reached ──> they are sent
 #
 # The *quota* bounds the bytes of such broadcasts that the peer has yet to read. promises.py tells when it has read
-# them. native/bus/conflation.pxi holds the broadcasts. It calls ``mark_quota`` and ``send_due`` on the link itself,
+# them. native/bus/routing.pxi holds the broadcasts. It calls ``mark_quota`` and ``send_due`` on the link itself,
 # which is why this part of ``Link`` is a base class.
 
 

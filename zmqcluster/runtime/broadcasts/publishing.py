@@ -1,4 +1,4 @@
-"""Publishing to other nodes: back pressure, and the cases that the core leaves to Python. See broadcast_links.pxi.
+"""Publishing to other nodes: back pressure, and the cases that the core leaves to Python. See peer_broadcasts.pxi.
 
     a broadcast ──> a Link for each node that gets it ──> sent, queued, or dropped and counted: see link.py
          └────────> the ledger, for the nodes that are not connected now

@@ -2,7 +2,7 @@
 
 A *queue* shares the broadcasts of a topic among its *members*, which are subscriptions of a Bus. The publisher assigns
 each broadcast to the member that has the fewest of its broadcasts *outstanding*: assigned, and not yet handled.
-The core makes that choice: see native/bus/queue_members.pxi.
+The core makes that choice: see native/bus/routing.pxi.
 Source: the queue groups of NATS, which also travel with the interest of a connection.
 """
 
